@@ -30,9 +30,13 @@ _NEVER_TEXT = (int, float, bool)
 _NUMBERS = (int, float, decimal.Decimal)
 _DAY_NUMBER = re.compile(r"[1-9]\d{4}(\.\d+)?", re.ASCII)  # 1927 to 2173; as seconds they would be a day of 1970
 _DAY = "A spreadsheet's day number; format its column as dates there, and save it again"
+_BARE_DATE = re.compile(r"(19|20)\d\d(0[1-9]|1[0-2])[0-3]\d", re.ASCII)
+_BARE = "A date without hyphens, or seconds since 1970"
+_SHORTENED = re.compile(r"-?\d\.\d{1,5}E\+[1-9]\d", re.ASCII)  # as Excel saves 12 digits and more
+_SHORT = "A spreadsheet has cut off its last digits; format its column as numbers or text there, and save it again"
 _DECIMAL = "--decimal point or --decimal comma"
 _ORDER = "--dates day-first or --dates month-first"
-_EXAMPLES = ("1234.50", "12", "true", "2026-03-04", "2026-03-04T09:30:00", "2026-03-04T09:30:00Z")
+_EXAMPLES = ("2026-03-04", "2026-03-04T09:30:00", "2026-03-04T09:30:00Z", "1234.50", "12", "true")
 
 
 class Cells:
@@ -124,6 +128,10 @@ class Cells:
             return found
         if isinstance(value, datetime) and _DAY_NUMBER.fullmatch(cell):
             raise msgspec.ValidationError(_DAY)
+        if isinstance(value, datetime) and _BARE_DATE.fullmatch(cell):
+            raise msgspec.ValidationError(_BARE)
+        if "E" in cell and isinstance(value, int) and _SHORTENED.fullmatch(cell):
+            raise msgspec.ValidationError(_SHORT)
         if (self._decimal or not point) and isinstance(value, _NUMBERS) and not isinstance(value, bool):
             return _one(numbers(cell, self._decimal), annotation, _DECIMAL) or value
         return value
@@ -154,7 +162,7 @@ class Cells:
 
     def _fits(self, name: str, value: Any) -> bool:
         try:
-            found = msgspec.convert(value, self._types.get(name, str), dec_hook=from_data)
+            found = msgspec.convert(value, self._types.get(name, Any), dec_hook=from_data)
         except msgspec.ValidationError:
             return False
         except TypeError:

@@ -26,6 +26,7 @@ _NUMBERS = {
 }
 _BRACKETS = re.compile(r"\(([^-].*)\)|([^-].*)-")  # bookkeepers' negative numbers
 _DATE = re.compile(r"(\d{1,4})([./-])(\d{1,2})\2(\d{1,4})(?:[ T]+(\d{1,2}:\d\d.*))?", re.ASCII)
+_HALF_DAY = re.compile(r"(0?[1-9]|1[0-2])(:[0-9:.]+)\s*([AP])M", re.IGNORECASE)
 _NAMED = ("%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y")
 _TRUTH = {"yes": "true", "y": "true", "on": "true", "no": "false", "n": "false", "off": "false"}
 
@@ -63,10 +64,16 @@ def dates(text: str, order: Order | None) -> list[datetime]:
         spelled = [(first, second, third)]
     else:
         day, month = (third, second, first), (third, first, second)
-        spelled = [day] if sign == "." or order == "day-first" else [month] if order else [day, month]
+        spelled = [month] if order == "month-first" else [day] if order or sign == "." else [day, month]
     found = []
     for year, month_, day_ in spelled:
         with suppress(ValueError):
-            clock = (time or "00:00").rjust(5, "0") if not time or time[1] != ":" else f"0{time}"
-            found.append(datetime.fromisoformat(f"{year}-{month_:0>2}-{day_:0>2}T{clock}"))
+            found.append(datetime.fromisoformat(f"{year}-{month_:0>2}-{day_:0>2}T{_clock(time or '0:00')}"))
     return list(dict.fromkeys(found))
+
+
+def _clock(time: str) -> str:
+    """A time of day with two digits for its hour, of 24."""
+    if half := _HALF_DAY.fullmatch(time):
+        return f"{int(half[1]) % 12 + 12 * (half[3] in 'Pp'):02}{half[2]}"
+    return f"0{time}" if time[1] == ":" else time

@@ -1,0 +1,51 @@
+"""Cells that are easily taken for another value than the one that is meant."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import pytest
+
+from taskmq.cli.cells import Cells
+from taskmq.cli.rows import RowFault
+
+
+def book(number: int, at: datetime, plain, **more) -> None:
+    pass
+
+
+CELLS = Cells("book", book, order="month-first")
+
+
+@pytest.mark.parametrize(
+    ("cell", "meant"),
+    [
+        ("03.04.2026", "2026-03-04T00:00:00"),
+        ("3/4/2026 9:30", "2026-03-04T09:30:00"),
+        ("3/4/2026 9:30 PM", "2026-03-04T21:30:00"),
+        ("3/4/2026 12:30:15 AM", "2026-03-04T00:30:15"),
+        ("3/4/2026 12:30pm", "2026-03-04T12:30:00"),
+        ("1772582400", "2026-03-04T00:00:00+00:00"),
+    ],
+)
+def test_moments_are_read_as_americans_write_them(cell: str, meant: str) -> None:
+    """The month comes first where the user says so, between dots, too, and a clock may have twelve hours."""
+    assert CELLS.convert(1, {"at": cell})["at"].isoformat() == meant
+
+
+@pytest.mark.parametrize(
+    ("name", "cell", "told"),
+    [
+        ("number", "1.23457E+15", "cut off its last digits"),
+        ("at", "20260304", "without hyphens.*for example, 2026-03-04T09:30:00"),
+    ],
+)
+def test_what_would_be_another_value_is_refused(name: str, cell: str, told: str) -> None:
+    """A long number that Excel has shortened is not filled with zeros, and a date is no second of 1970."""
+    with pytest.raises(RowFault, match=told):
+        CELLS.convert(1, {name: cell})
+
+
+def test_json_stays_as_it_is_where_no_type_is_named() -> None:
+    """3.0 stays a number for a parameter without an annotation."""
+    assert CELLS.mend(1, {"plain": 3.0, "other": 2.0}) == {"plain": 3.0, "other": 2.0}
