@@ -36,6 +36,20 @@ class Counts(NamedTuple):
 
 
 @dataclass(slots=True)
+class _Faults:
+    """The first faults of a file, and how many more there are: each holds on to its row and its frames."""
+
+    first: list[RowFault] = field(default_factory=list)
+    more: int = 0
+
+    def add(self, fault: RowFault) -> None:
+        if len(self.first) < _TOLD:
+            self.first.append(fault)
+        else:
+            self.more += 1
+
+
+@dataclass(slots=True)
 class Publication:
     """The publishing of one source; ``published`` and ``duplicates`` grow as it goes.
 
@@ -61,8 +75,8 @@ class Publication:
 
         ``first`` then has the first tasks.
         """
-        count, faults = 0, list[RowFault]()
-        items = self.recipe.items(self.source, faults)
+        count, faults = 0, _Faults()
+        items = self.recipe.items(self.source, faults.add)
         self._spooled = True
         try:
             while batch := list(islice(items, PUBLISH_BATCH)):
@@ -77,11 +91,11 @@ class Publication:
         except KeyboardInterrupt as interrupt:
             raise CliError("interrupted while checking; nothing was published", INTERRUPTED) from interrupt
         except RowFault as fault:  # the reader's: what comes behind cannot be told
-            faults.append(fault)
-        if faults:
-            told = "; ".join(str(fault) for fault in faults[:_TOLD])
-            others = f"; {len(faults) - _TOLD:,} more rows are wrong" if len(faults) > _TOLD else ""
-            raise CliError(f"{self.source.name}, {told}{others}; nothing was published", USAGE) from faults[0]
+            faults.add(fault)
+        if faults.first:
+            told = "; ".join(str(fault) for fault in faults.first)
+            others = f"; {faults.more:,} more rows are wrong" if faults.more else ""
+            raise CliError(f"{self.source.name}, {told}{others}; nothing was published", USAGE) from faults.first[0]
         return count
 
     def run(self, progress: Callable[[int], None]) -> Counts:

@@ -64,7 +64,7 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
             at += 1
         line += text.count("\n", start, at)
         if array and text[at : at + 1] == "]":
-            if (text[at + 1 :] + _chunk(lines, 1)).strip():
+            if any(map(str.strip, chain([text[at + 1 :]], lines))):
                 raise RowFault(line, "there is more after the end of the array")
             return
         try:
@@ -72,7 +72,7 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
         except (json.JSONDecodeError, RecursionError) as error:
             rest = text[at:]
             cut = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip()) - 1
-            more = _chunk(lines, max(_CHUNK, len(rest))) if cut else ""
+            more = _chunk(lines, max(_CHUNK, len(rest))) if cut or _within_a_value(error) else ""
             if more:
                 text, at = rest + more, 0
                 continue
@@ -88,8 +88,15 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
         at = end
 
 
+def _within_a_value(error: Exception) -> bool:
+    """Whether the text may only have ended too early, in a string or a word."""
+    if not isinstance(error, json.JSONDecodeError):
+        return False
+    return error.msg.startswith("Unterminated") or len(error.doc) - error.pos <= len(r"\ud83e\udd89")
+
+
 def _chunk(lines: Iterator[str], size: int) -> str:
-    """Whole lines, of at least this size together if there are so many."""
+    """Lines, of at least this size together if there are so many."""
     taken = []
     for line in lines:
         taken.append(line)

@@ -72,10 +72,10 @@ class Recipe:
     key_ttl: str
     cells: Cells | None = None
 
-    def items(self, source: Source, faults: list[RowFault] | None = None) -> Iterator[Item]:
+    def items(self, source: Source, on_fault: Callable[[RowFault], None] | None = None) -> Iterator[Item]:
         """The tasks of the source, row by row; raises ConfigError for a header and RowFault for a row that is wrong.
 
-        ``faults`` takes those of rows that can be read: they are left out then.
+        ``on_fault`` takes those of rows that can be read: they are left out then.
         """
         keys = RowKeys(self.source_id, self.task.name)
         task = self.task.using(key="row", key_ttl=self.key_ttl)
@@ -93,9 +93,9 @@ class Recipe:
                 try:
                     message = self._message(row, arguments_of(row), keys, point, task)
                 except RowFault as fault:
-                    if faults is None:
+                    if on_fault is None:
                         raise
-                    faults.append(fault)
+                    on_fault(fault)
                 else:
                     yield row.line, message
 

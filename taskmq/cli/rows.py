@@ -20,6 +20,7 @@ __all__ = ["Format", "Reading", "Row", "RowFault", "read_rows"]
 Format = Literal["csv", "json", "jsonl"]
 
 _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx and .ods, .xls
+_PIECE = 1 << 16
 _UNDECODED = re.compile("[\udc80-\udcff]")
 
 
@@ -38,33 +39,36 @@ def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> 
 
     Raises RowFault: for the header at once, for a row when the iteration comes to it.
     """
-    lines = _decoded(source, reading.encoding)
+    lines = _decoded(source, reading)
     if reading.form != "csv":
         return None, read_objects(lines)
     table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals)
     return table, table.rows
 
 
-def _decoded(source: IO[bytes], encoding: str | None) -> Iterator[str]:
+def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
+    """The lines; long ones of a JSON array in pieces, because programs write all of it into one."""
     buffered = io.BufferedReader(source, 1 << 16)  # type: ignore[type-var]  # whatever is open for reading bytes
     start = buffered.peek(4)[:4]
     if start in _WORKBOOKS:
         raise RowFault(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
-    encoding = encoding or _encoding(start)
+    encoding = reading.encoding or _encoding(start)
     errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
     text = io.TextIOWrapper(buffered, encoding, errors, newline="")
-    number = 0
+    array = reading.form != "csv" and buffered.peek().decode(encoding, "ignore").lstrip().startswith("[")
+    number, before = 1, 0
     try:
-        for number, line in enumerate(text, 1):
+        while line := text.readline(_PIECE if array else -1):
             if not line.isascii() and (stray := _UNDECODED.search(line)):
-                at = len(line[: stray.start()].encode()) + 1
+                at = before + len(line[: stray.start()].encode()) + 1
                 raise RowFault(
                     number,
                     f"not UTF-8 (byte {at}); say its encoding, e.g. --encoding cp1252 for a file of Western Windows",
                 )
             yield line
+            number, before = (number + 1, 0) if line[-1] in "\r\n" else (number, before + len(line.encode()))
     except UnicodeError as error:
-        raise RowFault(number + 1, f"not {encoding}: {error}; say its encoding with --encoding") from error
+        raise RowFault(number, f"not {encoding}: {error}; say its encoding with --encoding") from error
     finally:
         with suppress(ValueError):  # closed already
             text.detach().detach()

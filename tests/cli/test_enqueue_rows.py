@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 
 from taskmq import App, Handle, Limit, Partition
 from taskmq.cli.recipe import RowKeys
-from taskmq.cli.rows import Row
+from taskmq.cli.rows import Row, RowFault
 from taskmq.cli.spool import Spool
 from taskmq.message import Message
 from tests.cli.project import URL, Taskmq, tasks
@@ -372,6 +373,20 @@ def test_a_faulty_file_publishes_nothing(
     assert told in ran.err
     assert ran.err.count("\n") == 1
     assert not tasks()
+
+
+def test_faults_that_are_only_counted_are_not_kept(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A file whose rows are all wrong takes no more memory than a good one."""
+    kept = []
+
+    def count(*_: object) -> None:
+        gc.collect()
+        kept.append(sum(type(one) is RowFault for one in gc.get_objects()))
+
+    monkeypatch.setattr(Spool, "add", count)
+    ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE + "c,x\n" * 500))
+    assert "495 more rows are wrong" in ran.err
+    assert max(kept) < 100
 
 
 def test_a_missing_file_is_a_usage_error(taskmq: Taskmq, shop: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 
 import pytest
 
@@ -78,6 +79,29 @@ def test_a_fault_names_its_line(form: Format, data: bytes, told: str) -> None:
     with pytest.raises(RowFault) as fault:
         rows(data, form)
     assert str(fault.value).startswith(told)
+
+
+@pytest.mark.parametrize("escaped", [True, False])
+def test_an_array_in_one_line_may_be_cut_anywhere(monkeypatch: pytest.MonkeyPatch, escaped: bool) -> None:
+    """Wherever a piece of the line ends, the rows are the same, and so is what is said of a fault."""
+    values = [{"a": 'a rather long "🦉" ż', "b": [False, None, -1.5e-30]}] * 2
+    data = json.dumps(values, ensure_ascii=escaped).encode()
+    monkeypatch.setattr("taskmq.cli.objects._CHUNK", 1)
+    for size in range(1, len(data)):
+        monkeypatch.setattr("taskmq.cli.rows._PIECE", size)
+        assert rows(data, "json") == [(1, one) for one in values]
+        with pytest.raises(RowFault, match="more after the end"):
+            rows(data + b"\n\n" + data, "json")
+        with pytest.raises(RowFault, match=rf"line 1: not UTF-8 \(byte {len(data)}\)"):
+            rows(data[:-1] + b"\xff", "json")
+
+
+def test_an_array_in_one_line_is_not_read_at_once() -> None:
+    """Its first row comes when a small part of the file has been read."""
+    source = io.BytesIO(b"[" + b'{"a": 1}, ' * 200_000 + b"{}]")
+    _, found = read_rows(source, Reading("json"))
+    assert next(found).values == {"a": 1}
+    assert source.tell() < 200_000
 
 
 TABLE = [{"a": "1", "b": "x y"}, {"a": "2", "b": "ż"}]
