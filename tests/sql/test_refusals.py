@@ -72,6 +72,7 @@ def test_a_missing_file_of_a_url_is_told(url: str, option: str, tmp_path: Path) 
     "said",
     [
         'root certificate file "/ca.pem" does not exist',
+        "server does not support SSL, but SSL was required",
         "SSL error: certificate verify failed",
         'server certificate for "db" does not match host name "10.0.0.1"',
     ],
@@ -135,6 +136,17 @@ def test_missing_rights_are_told(side: Side) -> None:
         assert "GRANT DELETE, INSERT, UPDATE ON ALL TABLES" in tables.fix
         assert "GRANT USAGE ON ALL SEQUENCES" in sequences.fix
     store.close()
+
+
+def test_a_schema_that_postgresql_hides_is_told() -> None:
+    """Who may not use it hears of that right, and a migration is not told to migrate."""
+    side = shared("postgresql")
+    side.execute("CREATE USER outsider")
+    url = side.url(side.place(), user="outsider")
+    with pytest.raises(ConfigError, match="GRANT USAGE ON SCHEMA"):
+        open_store(url)
+    with pytest.raises(ConfigError, match="CREATE SCHEMA, or GRANT"):
+        open_schema(url).up()
 
 
 def test_the_rights_of_the_docs_are_enough(side: Side) -> None:

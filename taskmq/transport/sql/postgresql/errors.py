@@ -73,8 +73,16 @@ def translate(error: psycopg.Error) -> TaskMQError:
     said = _said(error)
     if state == "42501":
         return TransportError(f"the database user may not do this: {said}; taskmq doctor says what to grant")
-    if state in ("42P01", "3F000"):
-        return Mendable(f"the database has no taskmq schema ({said}): run taskmq migrate up")
+    if state == "42P01":  # the server hides a schema from who may not use it
+        return Mendable(
+            f"the database has no taskmq schema ({said}): run taskmq migrate up, "
+            "or if that was done, GRANT USAGE ON SCHEMA to this user"
+        )
+    if state == "3F000":
+        return Mendable(
+            f"the search_path names no schema that this user may use ({said}): "
+            "CREATE SCHEMA, or GRANT USAGE, CREATE ON SCHEMA to this user"
+        )
     if state == "42703":
         return Mendable(f"the database has the schema of another taskmq ({said}): run taskmq migrate up")
     if state in (READ_ONLY, "25P02"):
@@ -106,6 +114,8 @@ def refused(error: psycopg.Error, where: str) -> TaskMQError:
     if "certificate" in low:
         way = "sslmode=verify-ca takes one of another host" if "host name" in low else "sslrootcert=FILE names its CA"
         return Mendable(f"{where}: no connection with TLS: {said}; {way}")
+    if "does not support ssl" in low:
+        return Mendable(f"{where}: no connection with TLS: {said}; set ssl=on at the server, or change sslmode")
     if "role" in low and "does not exist" in low:
         return Mendable(f"{where}: {said}; create it, or name another user in the URL")
     if "database" in low and "does not exist" in low:
