@@ -55,7 +55,7 @@ def _to_data(value: Any) -> Any:
     kind: Any = type(value)
     if _is_pydantic(kind):
         return msgspec.Raw(_adapter(kind).dump_json(value, by_alias=True, round_trip=True))
-    if _is_from_text(kind):
+    if _is_from_text(kind) or kind is str:  # msgspec before 0.22 asks about the value of an enum that is a key
         return str(value)
     raise TypeError(f"objects of type {kind.__name__} have no form in JSON")
 

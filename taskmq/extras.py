@@ -9,25 +9,25 @@ from __future__ import annotations
 EXTRAS = {
     "redis": ("redis[hiredis]>=6.2,<9",),
     "redis-nolua": ("lupa>=2.1",),
-    "postgres": ("psycopg[binary]>=3.2",),
+    "postgres": ("psycopg[binary]>=3.2.1",),
     "mysql": ("PyMySQL[rsa]>=1.1",),
-    "amqp": ("pika>=1.5", "sqlalchemy>=2.0"),
+    "amqp": ("pika>=1.5.1", "sqlalchemy>=2.0.37"),
     "reload": ("watchfiles>=1.0",),
     "server": (
-        "h11>=0.14",
+        "h11>=0.16",
         "httpx2>=2.0",
         "jinja2>=3.1",
         "prometheus-client>=0.20",
-        "sqlalchemy>=2.0",
+        "sqlalchemy>=2.0.37",
         "starlette>=0.46",
-        "uvicorn[standard]>=0.35",
-        "websockets>=14",
+        "uvicorn[standard]>=0.52.1",
+        "websockets>=14.1",
     ),
     "metrics": ("prometheus-client>=0.20",),
     "trace": ("opentelemetry-api>=1.25",),
     "sentry": ("sentry-sdk>=2.0",),
-    "client": ("httpx2>=2.0", "websockets>=14"),
-    "web": ("jinja2>=3.1", "prometheus-client>=0.20", "uvicorn>=0.35"),
+    "client": ("httpx2>=2.0", "websockets>=14.1"),
+    "web": ("jinja2>=3.1", "prometheus-client>=0.20", "uvicorn>=0.52.1"),
 }
 
 

@@ -7,10 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from taskmq.cli.main import cli
-from tests.cli.project import SHOP, Ran, Taskmq
+from tests.cli.project import SHOP, Ran, Taskmq, runner
 
 
 @pytest.fixture
@@ -36,7 +35,7 @@ def taskmq(project: Path) -> Taskmq:
 
     def run(*words: str, stdin: bytes | str | None = None) -> Ran:
         forget_modules(project)
-        result = CliRunner().invoke(cli, list(words), input=stdin, prog_name="taskmq")
+        result = runner().invoke(cli, list(words), input=stdin, prog_name="taskmq")
         return Ran(result.exit_code, result.stdout, result.stderr)
 
     return run

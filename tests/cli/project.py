@@ -8,6 +8,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
+from click.testing import CliRunner
+
 from taskmq.outcome import Dead
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Find, Reserve, Settle, Settlement, Store
@@ -36,6 +38,13 @@ def record(case: str, activity: str, at: date | None = None, cost: float = 0.0) 
 def note(text: str) -> None:
     pass
 """
+
+
+def runner() -> CliRunner:
+    """One that keeps standard error apart, which click 8.1 has to be told."""
+    made = CliRunner()
+    made.mix_stderr = False
+    return made
 
 
 @dataclass(frozen=True)

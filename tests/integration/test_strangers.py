@@ -13,7 +13,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from taskmq import App
 from taskmq.cli.main import cli
@@ -23,6 +22,7 @@ from taskmq.testing.servers import redis_server
 from taskmq.testing.silent_proxy import SilentProxy
 from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_schema, open_store
+from tests.cli.project import runner
 from tests.integration.redis_help import admin, own_server, work_off
 from tests.sql.sides import shared
 
@@ -81,7 +81,7 @@ def test_a_server_of_another_kind_is_named(ports: dict[str, int]) -> None:
     for (found, wanted), text in zip(pairs, told, strict=True):
         assert re.search(rf"{found}.* answers at 127.0.0.1:{ports[found]}, not {wanted}", text)
     url = URLS["MySQL or MariaDB"].format(port=ports["PostgreSQL"])
-    said = CliRunner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
+    said = runner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
     assert said.exit_code == 2
     assert len(said.stderr.splitlines()) == 1
     assert "PostgreSQL answers at" in said.stderr

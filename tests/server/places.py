@@ -35,7 +35,7 @@ def shape(url: str) -> dict[str, tuple[set[str], set[str | None]]]:
         found = inspect(connection)
         return {
             table: (
-                {column["name"] for column in found.get_columns(table)},
+                set(connection.exec_driver_sql(f"SELECT * FROM {table} LIMIT 0").keys()),
                 {index["name"] for index in found.get_indexes(table)},
             )
             for table in found.get_table_names()

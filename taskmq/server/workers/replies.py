@@ -19,6 +19,8 @@ from taskmq.server.workers.messages import Epoch, Item, Ref
 Milliseconds = Annotated[int, Meta(ge=0)]
 Settled = Literal["RETRYING", "SCHEDULED", "SUCCEEDED", "FAILED", "CANCELLED", "EXPIRED"]
 
+OnlyTrue = Annotated[bool, Meta(extra_json_schema={"enum": [True]})]  # msgspec 0.19 has no Literal[True]
+
 
 class Resumed(msgspec.Struct, kw_only=True):
     """A delivery that goes on: started it may run, reserved it may be started. ``lease_ms`` is what is left."""
@@ -90,7 +92,7 @@ class Dispatch(msgspec.Struct, kw_only=True):
     type: Literal["dispatch"]
     ref: Ref
     tasks: Annotated[list[Dispatched], Meta(min_length=1)]
-    more: Literal[True] | UnsetType = UNSET
+    more: OnlyTrue | UnsetType = UNSET
 
 
 class Empty(msgspec.Struct, kw_only=True):
@@ -110,7 +112,7 @@ class StartedItem(msgspec.Struct, kw_only=True):
     attempt: int
     lease_ms: Milliseconds
     lease_until: Time
-    repeated: Literal[True] | UnsetType = UNSET
+    repeated: OnlyTrue | UnsetType = UNSET
 
 
 class FinishedItem(msgspec.Struct, kw_only=True):
@@ -121,7 +123,7 @@ class FinishedItem(msgspec.Struct, kw_only=True):
     state: Settled
     available_at: Time | UnsetType = UNSET
     released: list[Item] | UnsetType = UNSET
-    repeated: Literal[True] | UnsetType = UNSET
+    repeated: OnlyTrue | UnsetType = UNSET
 
 
 class RefusedItem(msgspec.Struct, kw_only=True):
