@@ -26,7 +26,7 @@ test: packages check pytest  ## everything that must hold before a commit: check
 packages:  ## the servers and programs that the tests start, from Debian; as root
 	@tests/packages.sh
 
-servers: packages $(VENV)/ready  ## test other versions of servers and Python, out of conda-forge; ARGS="mysql python-3.14"
+servers: packages $(VENV)/ready  ## test other versions of servers, drivers and Python, and the worker in Go; ARGS="mysql python-3.14"
 	$(BIN)/python -m tests.versions $(ARGS)
 
 pytest: $(VENV)/ready  ## the test suite alone; ARGS="-k word" selects, N=0 runs in one process

@@ -1,20 +1,24 @@
-"""``make servers``: each store on other versions of its server, and taskmq on other Pythons.
+"""``make servers``: each store on other versions of its server, and taskmq on other Pythons and its oldest libraries.
 
-Programs come from conda-forge, each into a folder of its own below .servers/, and stand first on PATH while the tests
-of their store run. Words select: ``make servers ARGS="mysql python-3.14"``; ``ARGS=--list`` shows what there is.
+Programs come from conda-forge, or else from Debian, each into a folder of its own below .servers/, and stand first on
+PATH while their tests run. Words select: ``make servers ARGS="mysql python-3.14"``; ``ARGS=--list`` names all.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+import tomllib
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+
+from packaging.requirements import Requirement
 
 HOME = Path(__file__).resolve().parent.parent
 FOLDER = HOME / ".servers"
@@ -44,6 +48,100 @@ _PYTHON = (
     *("tests/unit", "tests/cli", "tests/integration/test_pool_processes.py", "tests/integration/test_pool_asyncio.py"),
     *("tests/conformance/test_sqlite.py", "tests/server/test_client.py", "tests/server/test_worker.py"),
 )
+_TOOLS = (
+    "pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django django-tasks "
+    "opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
+)
+"""What the next tests need of the extra ``dev``, whose linters ask for newer libraries than taskmq does."""
+_LIBRARIES = (
+    *("tests/integration/test_redis_app.py", "tests/integration/test_redis_watch.py", _ACCESS),
+    *("tests/integration/test_redis_sentinel.py", "tests/integration/test_strangers.py"),
+    *("tests/sql/test_refusals.py", "tests/sql/test_mariadb_tls.py", "tests/sql/test_mariadb_bad_days.py"),
+    *("tests/sql/test_outages.py", "tests/sql/test_pgbouncer.py", "tests/sql/test_async_sqlalchemy.py", *_SERVED),
+    *("tests/amqp/test_work.py", "tests/amqp/test_state.py", "tests/amqp/test_errors.py"),
+    *("tests/server/test_client.py", "tests/server/test_worker.py", "tests/server/test_ui.py"),
+    *("tests/server/test_worker_protocol.py", "tests/server/test_bad_clients.py", "tests/server/test_http.py"),
+    *("tests/unit/test_signature.py", "tests/unit/test_pytest_plugin.py", "tests/cli/test_dev.py"),
+    *("tests/unit/test_conversion.py", "tests/unit/test_cron.py", "tests/cli/test_enqueue_rows.py"),
+    *("tests/cli/test_command.py", "tests/web/test_served.py", "tests/monitoring"),
+)
+
+
+def _conda(package: str, place: Path) -> None:
+    """A package of conda-forge."""
+    maker = next(filter(None, map(shutil.which, MAKERS)), None)
+    if maker is None:
+        sys.exit(f"make servers needs one of {', '.join(MAKERS)} on PATH: https://mamba.readthedocs.io")
+    subprocess.run(
+        [maker, "create", "-q", "-y", "-p", place, "--override-channels", "-c", "conda-forge", package], check=True
+    )
+
+
+def _python(package: str, place: Path) -> None:
+    """A Python of conda-forge, with what the tests need."""
+    _conda(package, place)
+    _environment(place / "bin" / "python", place, f"{HOME}[dev]")
+
+
+def _oldest(tools: str, place: Path) -> None:
+    """The running Python, with each library that users get at its lower bound."""
+    project = tomllib.loads((HOME / "pyproject.toml").read_text())["project"]
+    extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
+    wanted = map(Requirement, project["dependencies"] + extras)
+    pins = [f"{one.name}=={bound.version}" for one in wanted for bound in one.specifier if bound.operator == ">="]
+    _environment(Path(sys.executable), place, f"{HOME}[all]", *pins, *tools.split())
+
+
+def _environment(python: Path, place: Path, project: str, *more: str) -> None:
+    subprocess.run([python, "-m", "venv", place / "venv"], check=True)
+    subprocess.run([place / "venv/bin/pip", "install", "-q", "--no-compile", "--editable", project, *more], check=True)
+
+
+def _go(package: str, place: Path) -> None:
+    """A Go of conda-forge, and the one library that the worker needs."""
+    _conda(package, place)
+    _unpacked("trixie", "golang-github-gorilla-websocket-dev", place)
+    # Into Go's cache: on a busy machine this takes longer than a test may.
+    subprocess.run([place / "bin/go", "build", "net/http"], env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+
+
+def _mariadb(release: str, place: Path) -> None:
+    """The MariaDB of another release of Debian, which runs on the libraries of that release."""
+    root = _unpacked(release, "mariadb-server", place)
+    (loader,) = root.glob("usr/lib/*/ld-linux*")
+    server = root / "usr/sbin/mariadbd"
+    (place / "bin").mkdir()
+    for program in (server, root / "usr/bin/my_print_defaults"):
+        _script(program, loader, "--library-path", loader.parent, program.rename(program.with_suffix(".real")))
+    _script(place / "bin/mariadbd", server)
+    _script(
+        place / "bin/mariadb-install-db",
+        root / "usr/bin/mariadb-install-db",
+        last=f"--force --basedir={shlex.quote(f'{root}/usr')}",
+    )
+
+
+def _unpacked(release: str, package: str, place: Path) -> Path:
+    """A folder with a package and all that it needs, from this machine's mirror of Debian; nothing is installed."""
+    ask = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
+    mirrors = subprocess.check_output(ask, text=True).split()
+    if not mirrors:
+        sys.exit(f"{package} comes from Debian, and apt knows no mirror of it: run apt-get update")
+    for folder in ("lists", "archives"):
+        (place / folder / "partial").mkdir(parents=True)
+    (place / "sources.list").write_text(f"deb {mirrors[0]} {release} main\n")
+    apt = ["apt-get", "-qq", f"-oDir::State={place}", f"-oDir::Cache={place}", "-oDir::State::status=/dev/null"]
+    apt += [f"-oDir::Etc::SourceList={place}/sources.list", "-oDir::Etc::SourceParts=/dev/null"]
+    subprocess.run([*apt, "update"], check=True)
+    subprocess.run([*apt, "install", "--download-only", "--no-install-recommends", package], check=True)
+    for archive in place.glob("archives/*.deb"):
+        subprocess.run(["dpkg", "--extract", archive, place / "root"], check=True)
+    return place / "root"
+
+
+def _script(path: Path, *command: str | Path, last: str = "") -> None:
+    path.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, command))} "$@" {last}\n')
+    path.chmod(0o755)
 
 
 @dataclass(frozen=True)
@@ -54,6 +152,7 @@ class Version:
     package: str
     tests: tuple[str, ...]
     but: str = ""  # pytest's -k
+    bring: Callable[[str, Path], None] = _conda
 
 
 VERSIONS = (
@@ -62,12 +161,15 @@ VERSIONS = (
     Version("valkey-9", "valkey-server=9", _REDIS),
     Version("postgresql-17", "postgresql=17", _POSTGRESQL, "not mariadb"),
     Version("postgresql-18", "postgresql=18", _POSTGRESQL, "not mariadb"),
+    Version("mariadb-11.8", "trixie", _MYSQL, "not postgresql", _mariadb),
     Version("mysql-8.0", "mysql-server=8.0", _MYSQL, "not postgresql"),
     Version("mysql-8.4", "mysql-server=8.4", _MYSQL, "not postgresql"),
     Version("mysql-9", "mysql-server=9", _MYSQL, "not postgresql"),
     Version("rabbitmq-4.2", "rabbitmq-server=4.2", _AMQP),
-    Version("python-3.13", "python=3.13", _PYTHON),
-    Version("python-3.14", "python=3.14", _PYTHON),
+    Version("python-3.13", "python=3.13", _PYTHON, bring=_python),
+    Version("python-3.14", "python=3.14", _PYTHON, bring=_python),
+    Version("oldest", _TOOLS, _LIBRARIES, bring=_oldest),
+    Version("go", "go-nocgo", ("tests/examples/test_workers_in_other_languages.py",), "[go]", _go),
 )
 
 
@@ -98,8 +200,9 @@ def _run(version: Version, processes: str) -> str:
     print(f"\n── {version.name} ──", flush=True)
     began = time.monotonic()
     programs = _installed(version)
-    python = _python(programs) if version.name.startswith("python") else Path(sys.executable)
+    python = shutil.which(programs.with_name("venv") / "bin/python") or sys.executable
     place = {**os.environ, "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}", "CI": "true"}
+    place["GOPATH"] = str(programs.with_name("root") / "usr/share/gocode")
     select = ["-k", version.but] if version.but else []
     done = subprocess.run(
         [python, "-m", "pytest", "-n", processes, "--dist", "loadgroup", "-q", *select, *version.tests],
@@ -112,25 +215,14 @@ def _run(version: Version, processes: str) -> str:
 
 
 def _installed(version: Version) -> Path:
-    """The folder of its programs."""
+    """The folder of its programs; it is made anew if it is half made, or has the libraries of other requirements."""
     place = FOLDER / version.name
-    if not (place / "conda-meta" / "history").exists():
-        maker = next(filter(None, map(shutil.which, MAKERS)), None)
-        if maker is None:
-            sys.exit(f"make servers needs one of {', '.join(MAKERS)} on PATH: https://mamba.readthedocs.io")
-        command = [maker, "create", "-q", "-y", "-p", str(place), "--override-channels", "-c", "conda-forge"]
-        subprocess.run([*command, version.package], check=True)
+    ready, project = place / "ready", (HOME / "pyproject.toml").read_text()
+    if not ready.exists() or ((place / "venv").exists() and ready.read_text() != project):
+        shutil.rmtree(place, ignore_errors=True)
+        version.bring(version.package, place)
+        ready.write_text(project)
     return place / "bin"
-
-
-def _python(programs: Path) -> Path:
-    """An environment of this Python with what the tests need."""
-    home = programs.parent / "venv"
-    if not (home / "ready").exists():
-        subprocess.run([programs / "python", "-m", "venv", "--clear", home], check=True)
-        subprocess.run([home / "bin" / "pip", "install", "-q", "--editable", f"{HOME}[dev]"], check=True)
-        (home / "ready").touch()
-    return home / "bin" / "python"
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ SILENCE = 1.5
 
 GO_PATH = Path(os.environ.get("GOPATH", "/usr/share/gocode"))
 HAS_GO = shutil.which("go") is not None and (GO_PATH / "src/github.com/gorilla/websocket").is_dir()
-"""After ``apt-get install golang-go golang-github-gorilla-websocket-dev`` the worker in Go is tested, too."""
+"""``make servers ARGS=go`` brings both, as does ``apt-get install golang-go golang-github-gorilla-websocket-dev``."""
 
 
 @pytest.fixture(scope="module", params=["python", "node", *(["go"] if HAS_GO else [])])
@@ -50,13 +50,8 @@ def of_node(place: Path) -> list[str]:
 
 
 def of_go(place: Path) -> list[str]:
-    """With Debian's Go and its package of gorilla/websocket."""
-    modules = {
-        "GO111MODULE": "off",
-        "GOPATH": str(GO_PATH),
-        "GOCACHE": str(place.with_name("cache")),
-        "CGO_ENABLED": "0",
-    }
+    """With Debian's package of gorilla/websocket."""
+    modules = {"GO111MODULE": "off", "GOPATH": str(GO_PATH), "CGO_ENABLED": "0"}
     build = ["go", "build", "-o", str(place), "."]
     subprocess.run(build, cwd=EXAMPLES / "go-worker", env={**os.environ, **modules}, check=True)
     return [str(place)]
