@@ -74,15 +74,16 @@ local function enter_script(name, KEYS, ARGV)
     reset()
     clean = true
   end
-  P, now = ARGV[1], tonumber(ARGV[2])
-  H, home = P, nil
+  P, H, home = ARGV[1], ARGV[1], nil
   if KEYS[1] then
     H = sub(KEYS[1], 1, -#'state' - 1)
     home = sub(H, #P + 2, -#'}:' - 1)
   end
-  if now == 0 then
+  if ARGV[2] == '0' then
     local time = redis.call('TIME')
     now = time[1] * 1000000 + time[2]
+  else
+    now = ARGV[2] + 0
   end
   local reply = fast_path[name] and fast_path[name](ARGV)
   if reply then

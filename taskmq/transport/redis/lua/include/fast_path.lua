@@ -62,8 +62,9 @@
 -- A table with nil in its constructor is made as large as it will be for one task: to grow it later costs more than all
 -- else that is done to it.
 --
--- What is left of a call for one task is 15 µs of Lua and seven to ten commands. A task in a partition costs two more
--- commands in each call, which read and change the partition's own line.
+-- What is left of a call for one task is some Lua and seven to ten commands, each of which costs the server about 5,000
+-- instructions. Fewer would take another layout of keys, which workers of other versions share. A task in a partition
+-- costs two more commands in each call, which read and change the partition's own line.
 
 local ack_as_text
 do
@@ -71,10 +72,35 @@ do
 local MOST = 1000 -- tasks
 local keys_of, key_of_spec, is_idle, read_entries = idle.keys_of, idle.key_of_spec, idle.is_idle, idle.read_entries
 local next_in_line, wake_up, add_to_counts = idle.next_in_line, idle.wake_up, idle.add_to_counts
+local digits, value_of = idle.digits, idle.value_of
 
 -- The state of an idle queue after a change.
 local function state_after(s, v, j, tag, plain_live, flows, due)
   return as_text.state(v, j, tag, plain_live, flows, false, true, due, s.specs)
+end
+
+do -- publish
+
+-- A lone task, as `enqueue()` sends it, needs no tables and one read less. Returns whether it was stored; if not, it is
+-- treated as a batch of one.
+local function stored_alone(name, handler, priority, id, text)
+  local keys, call = keys_of(name), redis.call
+  local key = keys.task .. id
+  local got = call('MGET', keys.conf, keys.state, keys.seq, key)
+  local settings, s = is_idle(got[1], got[2])
+  if not s or got[4] or settings.max_queued or (s.flows > 0 and not s.plain_live) then return false end
+  local spec = call('HGET', keys.specs, handler)
+  if not spec then return false end
+  local seq, aging, band, waiters = (got[3] or 0) + 1, settings.aging, value_of(priority), to_wake(name, 1)
+  local place = priority .. eight(seq) .. two(value_of(spec))
+  local score = aging > 0 and now - band * aging or (9 - band) * PB + seq
+
+  call('MSET', keys.seq, I(seq), key, 'W' .. place .. as_text.new_task() .. text)
+  call('ZADD', key_of_spec(keys, name, 'line', value_of(spec)), I(score), place .. id)
+  call('HINCRBY', keys.counts, 'h' .. spec, '1')
+  call('HINCRBY', keys.counts, 'r' .. priority, '1')
+  wake_up(keys, waiters)
+  return true
 end
 
 -- New tasks of one spec, all without a partition or all in partitions. ARGV: publish.lua
@@ -82,6 +108,7 @@ function fast_path.publish(ARGV)
   local words, step = #ARGV, #(ARGV[8] or '') == 3 and 3 or 8 -- arguments of each message
   if ARGV[3] ~= '1' or ARGV[5] ~= '1' or words > 7 + step * MOST then return nil end
   local name = ARGV[4]
+  if words == 10 and stored_alone(name, ARGV[7], sub(ARGV[8], 3), ARGV[9], ARGV[10]) then return NONE end
   local keys = keys_of(name)
   local got = redis.call('MGET', keys.conf, keys.state, keys.seq)
   local settings, state = is_idle(got[1], got[2])
@@ -90,9 +117,9 @@ function fast_path.publish(ARGV)
   if not spec then return nil end
 
   local seq, aging, n = tonumber(got[3] or '0'), settings.aging, (words - 7) / step
-  local spec_letters, as_new, counts, seen = two(tonumber(spec)), as_text.new_task(), {}, n > 1 and {}
+  local spec_letters, as_new, counts, seen = two(value_of(spec)), as_text.new_task(), {}, n > 1 and {}
   local ids, sets = {nil}, {'MSET', keys.seq, I(seq + n), nil, nil}
-  local line = {'ZADD', key_of_spec(keys, name, 'line', tonumber(spec)), nil, nil}
+  local line = {'ZADD', key_of_spec(keys, name, 'line', value_of(spec)), nil, nil}
   local lines = step == 8 and fast_partitions.new_lines(name)
   local last, priority, field, base
   for at = 8, words, step do
@@ -139,10 +166,12 @@ function fast_path.publish(ARGV)
 
   redis.call(unpack(sets))
   if lines then fast_partitions.write_publish(lines) else redis.call(unpack(line)) end
-  redis.call('HINCRBY', keys.counts, 'h' .. spec, I(n))
+  redis.call('HINCRBY', keys.counts, 'h' .. spec, digits(n))
   add_to_counts(keys, counts)
   wake_up(keys, waiters)
   return {}
+end
+
 end
 
 do -- reserve
@@ -218,13 +247,13 @@ local function givers_of(picks, default_lease)
     local c = picks[i].c or picks[i]
     if not c.changes then
       if c.views then fast_partitions.look_at_plain(c) end
-      local lease = c.settings.lease or tonumber(default_lease)
+      local lease = c.settings.lease or value_of(default_lease)
       c.changes = {
         due = now + lease, lease_until = I(now + lease), leases = {'ZADD', c.keys.leases, nil, nil}, lines = NONE,
         counts = NONE
       }
       givers[#givers + 1] = c
-      out[at], out[at + 1], out[at + 2] = c.name, I(lease), c.settings.aging > 0 and '1' or '0'
+      out[at], out[at + 1], out[at + 2] = c.name, digits(lease), c.settings.aging > 0 and '1' or '0'
       at = at + 3
     end
   end
@@ -258,8 +287,13 @@ end
 -- plain.
 local function start_tasks(picks, out, worker, batch)
   local n, wanted, sets = #picks / 2, {'MGET', nil}, {'MSET', nil, nil, nil, nil, nil, nil}
-  for i = 1, n do wanted[i + 1] = H .. 't:' .. id_in(picks[2 * i - 1]) end
-  local records, groups, at = redis.call(unpack(wanted)), 0, #out
+  local at = #out
+  for i = 1, n do
+    local id = id_in(picks[2 * i - 1])
+    out[at + 2 * i - 1] = '' -- its record, below
+    out[at + 2 * i], wanted[i + 1] = id, H .. 't:' .. id
+  end
+  local records, groups = redis.call(unpack(wanted)), 0
   worker = ',0,,' .. worker
   for i = 1, n do
     local m, v, record = picks[2 * i - 1], picks[2 * i], records[i]
@@ -269,14 +303,14 @@ local function start_tasks(picks, out, worker, batch)
     if v ~= c and v.taken > 1 then -- a run
       if not v.group then
         groups = groups + 1
-        v.group = format('%05d', groups)
+        v.group = idle.five_digits(groups)
       end
       group = v.group
     end
-    local claim = batch .. group .. format('%05d', i)
-    record = 'R' .. place .. ',' .. epoch + 1 .. ',' .. attempts .. ',' .. c.changes.lease_until .. ',' .. claim
-      .. worker .. sub(record, behind)
-    out[at + 1], out[at + 2] = record, id_in(m)
+    local claim = batch .. group .. idle.five_digits(i)
+    record = 'R' .. place .. ',' .. idle.one_more(epoch) .. ',' .. attempts .. ',' .. c.changes.lease_until
+      .. ',' .. claim .. worker .. sub(record, behind)
+    out[at + 1] = record
     sets[2 * i], sets[2 * i + 1] = wanted[i + 1], record
     at = at + 2
     note_start(c, m, claim, v ~= c)
@@ -308,7 +342,7 @@ function fast_path.reserve(ARGV)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or ARGV[9] ~= '0' or ARGV[10] == 'peek' then return nil end
   if #ARGV > 10 + MOST then return nil end
   local plan, names = plans.of(ARGV[10]), distinct(ARGV, 11)
-  local n = plan and plan.heads or tonumber(ARGV[3])
+  local n = plan and plan.heads or value_of(ARGV[3])
   if n < 1 or n + (plan and plan.followers or 0) > MOST or not names or not names[1] then return nil end
   local candidates = candidates_of(names, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
@@ -331,8 +365,9 @@ end
 
 do -- settle
 
--- When a task is deleted that ends at till_at with the retention till_of, as text. It is mostly the same.
-local till_at, till_of, till
+-- When a task is deleted that ends at till_at with the retention till_of, as text, and both times as its record has them.
+-- They are mostly the same.
+local till_at, till_of, till, end_times
 
 -- A running task's record after its success; nil if more depends on it than its lease, partition and limit. Returns
 -- also its lease member, its spec, when it will be deleted, and its texts.
@@ -342,9 +377,10 @@ local function succeeded(id, record, epoch, ago, result)
   if had ~= epoch or retention == '0' then return nil end
   if till_at ~= now or till_of ~= retention then
     till_at, till_of, till = now, retention, I(now + (tonumber(retention) or DAY))
+    end_times = 'f' .. I(now) .. 'z' .. till
   end
-  return 'S' .. priority .. seq .. spec .. ',' .. epoch .. ',' .. attempts + 1 .. ',,' .. claim .. ',' .. flags
-    .. (ago == '' and started_at or I(now - ago)) .. sub(record, behind, line_2_ends - 1) .. 'f' .. I(now) .. 'z' .. till
+  return 'S' .. priority .. seq .. spec .. ',' .. epoch .. ',' .. idle.one_more(attempts) .. ',,' .. claim .. ','
+    .. flags .. (ago == '' and started_at or I(now - ago)) .. sub(record, behind, line_2_ends - 1) .. end_times
     .. sub(record, line_2_ends, line_5 - 1) .. (result and '"result":' .. result or '') .. sub(record, body),
     claim .. ':' .. seq .. priority .. spec .. id, spec, till, texts_in(line_3)
 end
@@ -369,7 +405,7 @@ end
 
 -- Successes. ARGV: settle.lua
 function fast_path.settle(ARGV)
-  local words, queues = #ARGV, tonumber(ARGV[3])
+  local words, queues = #ARGV, value_of(ARGV[3])
   if words > 4 + 3 * MOST then return nil end
   local wanted, ats, seen = {'MGET', nil, nil, nil}, {nil}, words > 6 + queues and {}
   for i = 1, queues do
@@ -406,7 +442,7 @@ function fast_path.settle(ARGV)
     if not record then return nil end
     local text, lease, spec, deleted_at, texts = succeeded(id, record, epoch, ago, kind == 'a' and ARGV[first + 2])
     if lives and is_step(id) then lives[#lives + 1] = match(match(record, pattern.LINES_2_AND_3), 'y(%d+)') or '0' end
-    local e = ends[tonumber(queue_at)]
+    local e = ends[value_of(queue_at)]
     if not text or texts.queue ~= e.name then return nil end
     if texts.partition then
       if e.settings.aging > 0 then return nil end
@@ -443,7 +479,7 @@ function fast_path.settle(ARGV)
     local e = ends[i]
     redis.call(unpack(e.leases))
     redis.call(unpack(e.done))
-    for spec, by in pairs(e.counts) do redis.call('HINCRBY', e.keys.counts, 'h' .. number(spec), I(by)) end
+    for spec, by in pairs(e.counts) do redis.call('HINCRBY', e.keys.counts, 'h' .. digits(number(spec)), digits(by)) end
     if e.left then fast_partitions.write_settle(e.keys, e.name, e.left) end
     wake_up(e.keys, e.waiters)
   end

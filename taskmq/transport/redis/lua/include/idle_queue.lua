@@ -4,6 +4,27 @@
 local idle = {}
 do
 
+-- A function that works out each answer once, for the few arguments that come again and again: counts, epochs. To turn a
+-- number into text or back costs five times as much as to look it up.
+local function memoized(work_out)
+  local known, n = {}, 0
+  return function(argument)
+    local answer = known[argument]
+    if not answer then
+      answer, n = work_out(argument), n + 1
+      if n > 2000 then known, n = {}, 1 end
+      known[argument] = answer
+    end
+    return answer
+  end
+end
+
+local digits = memoized(I)
+idle.digits = digits
+idle.five_digits = memoized(function(n) return format('%05d', n) end)
+idle.value_of = memoized(function(text) return text + 0 end)
+idle.one_more = memoized(function(text) return I(text + 1) end)
+
 -- The names of a queue's keys, kept for many calls as long as these are about one prefix.
 local keys_by_name, remember_keys, prefix
 local function keys_of(name)
@@ -37,11 +58,11 @@ end
 -- a single line there are no scores.
 local function read_entries(keys, name, what, specs, from, n)
   if specs == 1 and what == 'line' then
-    return redis.call('ZRANGE', key_of_spec(keys, name, what, 1), I(from), I(from + n - 1))
+    return redis.call('ZRANGE', key_of_spec(keys, name, what, 1), digits(from), digits(from + n - 1))
   end
   local sets, at, members, scores = {}, {}, {}, {}
   for spec = 1, specs do
-    sets[spec] = redis.call('ZRANGE', key_of_spec(keys, name, what, spec), '0', I(from + n - 1), 'WITHSCORES')
+    sets[spec] = redis.call('ZRANGE', key_of_spec(keys, name, what, spec), '0', digits(from + n - 1), 'WITHSCORES')
     at[spec] = 1
   end
   for i = 1, from + n do
@@ -82,7 +103,7 @@ local function wake_up(keys, n)
 end
 
 local function add_to_counts(keys, counts)
-  for field, by in pairs(counts) do redis.call('HINCRBY', keys.counts, field, I(by)) end
+  for field, by in pairs(counts) do redis.call('HINCRBY', keys.counts, field, digits(by)) end
 end
 
 idle.keys_of, idle.key_of_spec, idle.is_idle, idle.read_entries = keys_of, key_of_spec, is_idle, read_entries
