@@ -153,7 +153,7 @@ def available_at(message: Message, now: int) -> int:
     return message.run_after.at(now) if message.origin is not None else max(now, message.run_after.at(now))
 
 
-class Delivery(msgspec.Struct, kw_only=True):
+class Delivery(msgspec.Struct):
     """A leased task in a worker's hands.
 
     ``attempt``      the number this execution has if it is started

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import trunc
 from typing import Protocol
 
 import msgspec
@@ -85,7 +86,7 @@ def job_of(delivery: Delivery, sent: float, received: float) -> Job:
 
 def settlement(job: Job, now: float) -> Settlement:
     """What the store is told of an ended job. Its start is told as an age: the store's clock is not ours."""
-    return Settlement(job.delivery, job.outcome or Yield(), round((now - job.started) * 1e6) if job.started else None)
+    return Settlement(job.delivery, job.outcome or Yield(), trunc((now - job.started) * 1e6) if job.started else None)
 
 
 __all__ = ["NEVER", "Job", "Wakeable", "job_of", "settlement"]

@@ -56,6 +56,9 @@ class LocalQueue:
         self.closed = False
         self._by_priority: tuple[deque[Job], ...] = tuple(deque() for _ in range(MAX_PRIORITY + 1))
         self._bands = self._by_priority[::-1]
+        self._used: tuple[deque[Job], ...] = ()
+        """The bands that have ever had a job, highest first: most programs use one or two of the ten."""
+        self._priorities: set[int] = set()
         self._parked: deque[Wakeable] = deque()
         self.stopped: dict[Flow, Job] = {}
         """Partitions that a handler has blocked, with the job that did, until the store knows."""
@@ -67,8 +70,11 @@ class LocalQueue:
 
     def put(self, jobs: list[Job], wake: int) -> None:
         """Offer jobs, in order, and wake ``wake`` threads."""
-        bands = self._by_priority
+        bands, priorities = self._by_priority, self._priorities
         for job in jobs:
+            if job.band not in priorities:
+                priorities.add(job.band)
+                self._used = tuple(bands[priority] for priority in sorted(priorities, reverse=True))
             bands[job.band].append(job)
         self._refuse_stopped()
         self._release(wake)
@@ -136,7 +142,7 @@ class LocalQueue:
         """The next job, if there is one."""
         if self.cleared:
             return self.cleared.popleft()
-        for band in self._bands:
+        for band in self._used:
             if band:
                 try:
                     return band.popleft()

@@ -1,14 +1,15 @@
 """How attempts ended, by queue and handler, since the worker started; its row in the table of workers takes that along,
 and ``taskmq.metrics`` shows it to Prometheus.
 
-Only the fetch loop counts, in plain numbers: 0.7 µs a task. Others read from their threads; a number may then be one
-ahead of another, and is right the next time.
+Only the fetch loop counts, in plain numbers. Others read from their threads; a number may then be ahead of
+another, and is right the next time.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Iterable
 
 from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.jobs import Job
@@ -49,25 +50,28 @@ class Meter:
         self.handlers: dict[tuple[str, str], Counts] = {}
         self.waits: dict[tuple[str, int], Waited] = {}
 
-    def ended(self, job: Job, how: int) -> None:
-        """An attempt has ended, and the store knows."""
-        delivery = job.delivery
-        pair = delivery.queue, delivery.handler
-        counts = self.handlers.get(pair) or self._begin(pair)
-        counts.ends[how] += 1
-        if not job.started:
-            return
-        ran = job.ended - job.started
-        counts.runs[bisect_left(BOUNDS, ran)] += 1
-        counts.seconds += ran
-        if delivery.attempt == 1 and how <= DEAD:
-            line = delivery.queue if pair in self.handlers else OTHERS, delivery.priority
-            waits = self.waits.get(line)
-            if waits is None:
-                waits = self.waits[line] = Waited()
-            waited = job.at - delivery.available_at + (job.started - job.claimed) * 1e6
-            waits.counts[bisect_left(WAITS, waited)] += 1
-            waits.microseconds += waited
+    def ended(self, jobs: Iterable[Job], how: int) -> None:
+        """Attempts have ended in this way, and the store knows. What neighbours have in common is looked up once."""
+        queue = handler = priority = None
+        for job in jobs:
+            delivery = job.delivery
+            if delivery.handler != handler or delivery.queue != queue:
+                pair = queue, handler = delivery.queue, delivery.handler
+                counts, priority = self.handlers.get(pair) or self._begin(pair), None
+            counts.ends[how] += 1
+            if not job.started:
+                continue
+            ran = job.ended - job.started
+            counts.runs[0 if ran <= BOUNDS[0] else bisect_left(BOUNDS, ran)] += 1
+            counts.seconds += ran
+            if delivery.attempt == 1 and how <= DEAD:
+                if delivery.priority != priority:
+                    priority = delivery.priority
+                    line = delivery.queue if pair in self.handlers else OTHERS, priority
+                    waits = self.waits.get(line) or self.waits.setdefault(line, Waited())
+                waited = (job.started - job.claimed) * 1e6 + (job.at - delivery.available_at)
+                waits.counts[bisect_left(BOUNDS, waited / 1e6)] += 1
+                waits.microseconds += waited
 
     def _begin(self, pair: tuple[str, str]) -> Counts:
         return self.handlers.setdefault(pair if len(self.handlers) < PAIRS else (OTHERS, OTHERS), Counts())

@@ -9,6 +9,8 @@ When a handler blocks its whole partition, what the worker holds of it goes back
 from __future__ import annotations
 
 import logging
+from itertools import groupby
+from operator import attrgetter
 
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry, Yield
 from taskmq.worker.jobs import Job
@@ -65,7 +67,7 @@ class Settling:
             if job.lost and not job.started:
                 self.ledger.discard(job)
                 self._stats.lost += 1
-                self.meter.ended(job, LOST)
+                self.meter.ended([job], LOST)
             else:
                 if type(job.outcome) is Leave:
                     self.left.add(job)
@@ -81,7 +83,7 @@ class Settling:
             return 0
         count = len(ran)
         self.run_time = smooth(self.run_time, sum(ran) / count, count)
-        self.brisk = smooth(self.brisk, sum(time < BRISK for time in ran) / count, count)
+        self.brisk = smooth(self.brisk, len([time for time in ran if time < BRISK]) / count, count)
         end = max(jobs[-1].ended, self._last_end)
         if self._last_end:
             self.gap = smooth(self.gap, min((end - self._last_end) / count, LONGEST_GAP), count)
@@ -124,25 +126,25 @@ class Settling:
 
     def _count(self, jobs: list[Job]) -> None:
         stats, ended = self._stats, self.meter.ended
-        for job in jobs:
-            kind = type(job.outcome)
+        for kind, neighbours in groupby(jobs, attrgetter("outcome.__class__")):
+            alike = list(neighbours)
             if kind is Ack:
-                stats.succeeded += 1
-                ended(job, SUCCEEDED)
+                stats.succeeded += len(alike)
+                ended(alike, SUCCEEDED)
             elif kind is Yield or kind is Leave:
-                stats.handed_back += 1
-                ended(job, HANDED_BACK)
+                stats.handed_back += len(alike)
+                ended(alike, HANDED_BACK)
             elif kind is Defer or kind is Await:
-                stats.deferred += 1
-                ended(job, DEFERRED)
+                stats.deferred += len(alike)
+                ended(alike, DEFERRED)
             elif kind is Retry:
-                stats.retried += 1
-                stats.failed += 1
-                ended(job, FAILED)
+                stats.retried += len(alike)
+                stats.failed += len(alike)
+                ended(alike, FAILED)
             elif kind is Dead:
-                stats.dead += 1
-                stats.failed += 1
-                ended(job, DEAD)
+                stats.dead += len(alike)
+                stats.failed += len(alike)
+                ended(alike, DEAD)
 
     def _refused(self, job: Job) -> None:
         """The store knew this delivery no more. Never sent again."""
@@ -150,7 +152,7 @@ class Settling:
             log.info("task %s: settled before, or its lease was lost (the first answer was lost)", job.delivery.id)
             return
         self._stats.lost += 1
-        self.meter.ended(job, LOST)
+        self.meter.ended([job], LOST)
         log.warning(
             "task %s (%s, epoch %d): LeaseLost: its outcome was refused, the task had moved on",
             job.delivery.id,

@@ -216,12 +216,12 @@ def test_the_meter_counts_ends_and_waits_by_queue() -> None:
         job.delivery.queue, job.delivery.available_at = queue, job.at - waited * 1_000_000
         job.delivery.lease_until += 60_000_000  # a heartbeat's: it runs long, and has not waited for that
         job.started = RECEIVED + 0.02
-        meter.ended(job, how)
+        meter.ended([job], how)
     assert meter.totals() == {"q": Totals(succeeded=1, failed=1, dead=1, waits={0: [0, 1, *[0] * 8, 1]})}
     for number in range(300):
         job = job_of(delivery(), SENT, RECEIVED)
         job.delivery.queue, job.started = f"q{number}", RECEIVED
-        meter.ended(job, SUCCEEDED)
+        meter.ended([job], SUCCEEDED)
     totals = meter.totals()
     assert (len(totals), totals["q198"].succeeded, totals[""].succeeded) == (201, 1, 101)
     assert (len(meter.waits), sum(totals[""].waits[0])) == (201, 101)

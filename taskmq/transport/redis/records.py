@@ -38,6 +38,8 @@ ENDED = {
 }
 LETTER_OF = {state: letter for letter, state in ENDED.items()}
 PARKED, RUNNING = "P", "R"
+_EPOCH = 13
+"""Where the numbers of a record's first line begin."""
 
 Args = list[bytes | str | int]
 
@@ -61,10 +63,16 @@ def batch(messages: Sequence[Message]) -> Args:
             known = specs[at] = (len(specs) + 1, texts)
         spec, texts = known
         if _is_plain(message):
-            args += (f"{spec},{message.priority}", message.id, _record(message, texts))
+            args += (_kind(spec, message.priority), message.id, _record(message, texts))
         else:
             args += _special(message, spec, texts)
     return [len(queues), *queues, len(specs), *spec_args, *args]
+
+
+@lru_cache(maxsize=1024)
+def _kind(spec: int, priority: int) -> str:
+    """The first argument of a plain message."""
+    return f"{spec},{priority}"
 
 
 def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | None:
@@ -76,7 +84,8 @@ def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | 
     if not _is_plain(message):
         return None
     words, texts = _same_words(function, prefix, now, message.queue, message.handler, message.version, message.priority)
-    return words + _word(message.id.encode()) + _word(_record(message, texts))
+    task_id, record = message.id.encode(), _record(message, texts)
+    return b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (words, len(task_id), task_id, len(record), record)
 
 
 @lru_cache(maxsize=1024)
@@ -85,7 +94,7 @@ def _same_words(
 ) -> tuple[bytes, bytes]:
     """The command as far as it is the same for other messages, and the texts in their records."""
     name, texts = _spec(queue, handler, version, False)
-    words = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, f"1,{priority}")
+    words = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _kind(1, priority))
     return b"*%d\r\n" % (len(words) + 2) + b"".join(_word(str(word).encode()) for word in words), texts
 
 
@@ -112,7 +121,7 @@ def _record(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
     if message.max_attempts != DEFAULT_MAX_ATTEMPTS:
         cold = b"m%d%b" % (message.max_attempts, cold)
     tags = b"\tg" + _json(message.tags) if message.tags else b""
-    return b"%b%b%b\n\n\n%b" % (cold, texts, tags, message.body)
+    return cold + texts + tags + b"\n\n\n" + message.body
 
 
 @lru_cache(maxsize=1024)
@@ -165,12 +174,15 @@ def settlements(items: Sequence[Settlement]) -> Args:
     """Arguments of ``lua/settle.lua``."""
     queues: dict[str, int] = {}
     args: Args = []
+    outcome = queue = epoch = None
     for item in items:
-        delivery, outcome = item.delivery, item.outcome
-        queue = queues.setdefault(delivery.queue, len(queues) + 1)
-        ago = "" if item.started_ago is None else item.started_ago
-        kind, rest = _outcome(outcome)
-        args += (f"{kind},{queue},{delivery.epoch},{ago}", delivery.id, *rest)
+        delivery, ago = item.delivery, item.started_ago
+        if item.outcome is not outcome or delivery.queue != queue or delivery.epoch != epoch:
+            outcome, queue, epoch = item.outcome, delivery.queue, delivery.epoch
+            kind, rest = _outcome(outcome)
+            first = f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch},"
+        args += (first if ago is None else first + repr(ago), delivery.id)
+        args += rest
     return [len(queues), *queues, *args]
 
 
@@ -379,38 +391,34 @@ def moves(record: bytes) -> bool:
     return b"\tm" in record.split(b"\n", 3)[2]
 
 
-_number = lru_cache(maxsize=1024)(int)
-"""The tasks of one claim have most of their numbers in common."""
+def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -> list[Delivery]:
+    """Claimed tasks: record, id, record, id … ``leases``: by queue the length of a lease, and whether the queue ages.
 
-
-def delivery(task_id: str, record: bytes, leases: Mapping[str, tuple[int, bool]]) -> Delivery:
-    """A claimed task. ``leases``: by queue the length of a lease, and whether the queue ages."""
-    head, cold, texts, _, _, body = record.split(b"\n", 5)
-    state, epoch, attempts, until, _ = head.split(b",", 4)
-    queue, handler, version, partition, limit_key = _names(texts)
-    letters, (lease, aging) = _letters(cold), leases[queue]
-    created_at = letters[b"c"]
-    found = Delivery(  # with 16 keyword arguments or more Python first makes a dict, which would double the time
-        id=task_id,
-        queue=queue,
-        handler=handler,
-        body=body,
-        priority=state[1] - 48,
-        attempt=_number(attempts) + 1,
-        max_attempts=letters.get(b"m", DEFAULT_MAX_ATTEMPTS),
-        epoch=_number(epoch),
-        lease_until=_number(until),
-        lease=lease,
-        partition=partition,
-        aging=aging,
-        created_at=created_at,
-        available_at=letters.get(b"a") or created_at,
-        version=version,
-    )
-    if len(letters) > 1:
-        found.expires_at, found.deadline_at = letters.get(b"e"), letters.get(b"d")
-    if limit_key is not None:
-        found.limit_key = limit_key
+    Neighbours have most in common, so a part of a record is read only where it differs from that of the last one.
+    """
+    found = []
+    last_numbers = last_cold = last_texts = b"\n"
+    for record, task_id in zip(words[::2], words[1::2], strict=True):
+        head, cold, texts, _, _, body = record.split(b"\n", 5)
+        if head[_EPOCH : _EPOCH + len(last_numbers)] != last_numbers:
+            *numbers, rest = head[_EPOCH:].split(b",", 3)
+            epoch, attempts, until = map(int, numbers)
+            last_numbers = head[_EPOCH : -len(rest)]
+        if cold != last_cold:
+            last_cold, letters = cold, _letters(cold)
+            created_at, max_attempts = letters[b"c"], letters.get(b"m", DEFAULT_MAX_ATTEMPTS)
+            available_at = letters.get(b"a") or created_at
+            expires_at, deadline_at = letters.get(b"e"), letters.get(b"d")
+        if texts != last_texts:
+            last_texts = texts
+            queue, handler, version, partition, limit_key = _names(texts)
+            lease, aging = leases[queue]
+        found.append(
+            Delivery(  # by keywords it would take three times as long
+                task_id.decode(), queue, handler, body, head[1] - 48, attempts + 1, max_attempts, epoch, until, lease,
+                partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key,
+            )
+        )  # fmt: skip
     return found
 
 

@@ -136,7 +136,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving):
         answer = None if command is None else runner.packed(command)
         if type(answer) is not list:
             return False
-        call.answer(receipts(call.wish, answer))
+        call.answer(receipts(call.wish, answer) if answer else [Receipt(message.id, False)])
         return True
 
     def _publish_as_one(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> bool:
@@ -356,8 +356,7 @@ def reserved(answer: Sequence[bytes]) -> Reserved:
     while answer[at]:
         leases[answer[at].decode()] = int(answer[at + 1]), answer[at + 2] == b"1"
         at += 3
-    deliveries = [records.delivery(answer[i + 1].decode(), answer[i], leases) for i in range(at + 1, len(answer), 2)]
-    return Reserved(deliveries=deliveries, more=more, next_due=due)
+    return Reserved(deliveries=records.deliveries(answer[at + 1 :], leases), more=more, next_due=due)
 
 
 def accepted(answer: bytes) -> list[bool]:

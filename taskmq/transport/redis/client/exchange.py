@@ -79,8 +79,9 @@ def _packed(connection: Any, commands: Sequence[Piece]) -> bytes:
         return b"".join(
             command if type(command) is bytes else b"".join(connection.pack_command(*command)) for command in commands
         )
-    if len(commands) == 1 and type(commands[0]) is not bytes:
-        return _pack(tuple(commands[0]))  # type: ignore[no-any-return]
+    if len(commands) == 1:
+        (command,) = commands
+        return command if type(command) is bytes else _pack(tuple(command))
     return b"".join([command if type(command) is bytes else _pack(tuple(command)) for command in commands])
 
 
