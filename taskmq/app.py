@@ -259,7 +259,10 @@ class App:
 
         Raises InvalidArgument for what is not a Message, IdempotencyConflict, QueueFull and TransportError.
         """
-        batch = [_checked(message) for message in messages]
+        batch = list(messages)
+        for message in batch:
+            if not isinstance(message, Message):
+                raise InvalidArgument(f"{short(message)} is not a message: give what task.message(…) returns")
         if self.hooks.before_enqueue:
             for message in batch:
                 self.hooks.fire("before_enqueue", message)
@@ -269,6 +272,8 @@ class App:
             return self._in_chunks([with_headers(message, headers) for message in batch], connection)
 
     def _in_chunks(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
+        if 0 < len(batch) <= PUBLISH_BATCH:
+            return self._publish(batch, connection)
         handles: list[Handle[Any]] = []
         for start in range(0, len(batch), PUBLISH_BATCH):
             handles += self._publish(batch[start : start + PUBLISH_BATCH], connection)
@@ -419,7 +424,7 @@ class App:
         return task
 
     def _handle(self, message: Message, receipt: Receipt) -> Handle[Any]:
-        return Handle(self.store, receipt.id, message.queue, duplicate=receipt.duplicate, typed=self._typed)
+        return Handle(self.store, receipt.id, message.queue, receipt.duplicate, self._typed)
 
     # ── for coroutines ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -453,12 +458,6 @@ def _tell_file(url: str) -> None:
         log.log(level, "no store is named, by TASKMQ_URL or otherwise: tasks are in %s", file)
     elif file is not None and str(file) not in url:
         log.info("tasks are in %s", file)
-
-
-def _checked(message: Any) -> Message:
-    if not isinstance(message, Message):
-        raise InvalidArgument(f"{short(message)} is not a message: give what task.message(…) returns")
-    return message
 
 
 def _place(function: Callable[..., Any]) -> str:

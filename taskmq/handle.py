@@ -43,11 +43,10 @@ class Handle(StoreUser, Generic[R]):
         store: Store | Callable[[], Store],
         task_id: str,
         queue: str | None,
-        *,
         duplicate: bool,
         typed: Callable[[TaskInfo], Any] | None = None,
     ) -> None:
-        super().__init__(store)
+        self._source = store
         self._typed = typed
         self._queue = queue
         self.id = task_id

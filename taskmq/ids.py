@@ -1,7 +1,7 @@
 """Task ids: UUIDv7 (RFC 9562), as 32 lower-case hex digits; of steps of workflows UUIDv8.
 
 Time-ordered, so an index on them grows at one end. Ids of one process are strictly increasing: within a
-millisecond the 74 random bits are counted upwards from a fresh random start (RFC 9562 §6.2, method 2).
+millisecond the last 32 of the 74 random bits are counted upwards from a fresh random start (RFC 9562 §6.2, method 2).
 
 The first 26 digits of a step's id are its workflow, the last six its number in it, 0 for the root. So whether a task
 belongs to a workflow costs one comparison, and a workflow's tasks are a range of ids.
@@ -13,28 +13,27 @@ import os
 import threading
 import time
 
-_VERSION_7 = 7 << 76
-_VARIANT = 2 << 62
-_RANDOM_BITS = 74
-_LOW_62 = (1 << 62) - 1
+_LAST_COUNT = (1 << 32) - 1
 
 _lock = threading.Lock()
 _last_ms = 0
+_stem = ""
+"""The first 24 digits, which the ids of one millisecond share."""
 _counter = 0
 
 
 def new_id() -> str:
     """A new task id, greater than every earlier one of this process."""
-    global _last_ms, _counter
+    global _last_ms, _stem, _counter
     with _lock:
         now_ms = time.time_ns() // 1_000_000
-        if now_ms > _last_ms:
-            _last_ms = now_ms
-            _counter = int.from_bytes(os.urandom(10), "big") >> (80 - _RANDOM_BITS + 1)  # top bit free: room to count
-        else:
-            _counter += 1
-        ms, counter = _last_ms, _counter
-    return f"{ms << 80 | _VERSION_7 | (counter >> 62) << 64 | _VARIANT | counter & _LOW_62:032x}"
+        if now_ms > _last_ms or _counter == _LAST_COUNT:
+            ms, chance = max(now_ms, _last_ms + 1), os.urandom(11)
+            digits = chance.hex()
+            stem = f"{ms.to_bytes(6).hex()}7{digits[:3]}{'89ab'[chance[6] & 3]}{digits[3:10]}"
+            _last_ms, _stem, _counter = ms, stem, int.from_bytes(chance[7:]) >> 1  # top bit free: room to count
+        _counter += 1
+        return _stem + _counter.to_bytes(4).hex()
 
 
 _NUMBER = 26

@@ -109,7 +109,7 @@ class BoundTask(Generic[P, R]):
         given = check_options(options, keyed="key" in base or "key" in derived)
         self._fields = given.over(base)
         self._derived = {name: option for name, option in derived.items() if name not in given.message}
-        self._is_bare = not self._derived and not self._fields.envelope
+        self._is_bare = not self._derived and not self._fields.envelope and "after" not in options
         self._blank = Message(id="", handler=name, body=b"", **self._fields.message)
         self.name = name
 
@@ -133,21 +133,25 @@ class BoundTask(Generic[P, R]):
 
         Raises InvalidArgument if the arguments do not fit the handler, PayloadTooLarge if they are too large.
         """
+        return self._message(args, kwargs)
+
+    def _message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Message:
+        signature = self._get_signature()
+        if self._is_bare and not kwargs and (body := signature.body(args)):
+            self._check_size(len(body))
+            return replace(self._blank, id=new_id(), body=body)
         if "after" in self._options:
             raise InvalidArgument(f"after is for steps: {self.name}.using(after=…).step(…), and app.start")
-        signature = self._get_signature()
-        body = signature.body(args) if self._is_bare and not kwargs else None
+        try:
+            wire_args, wire_kwargs = signature.encode(args, kwargs)
+        except InvalidArgument:
+            refuse_steps(self.name, args, kwargs)
+            raise
+        body = codec.encode(Envelope(args=wire_args, kwargs=wire_kwargs, **self._fields.envelope))
         derived: dict[str, Any] = {}
-        if body is None:
-            try:
-                wire_args, wire_kwargs = signature.encode(args, kwargs)
-            except InvalidArgument:
-                refuse_steps(self.name, args, kwargs)
-                raise
-            body = codec.encode(Envelope(args=wire_args, kwargs=wire_kwargs, **self._fields.envelope))
-            if self._derived:
-                arguments = signature.by_name(wire_args, wire_kwargs)
-                derived = {name: option.make(arguments) for name, option in self._derived.items()}
+        if self._derived:
+            arguments = signature.by_name(wire_args, wire_kwargs)
+            derived = {name: option.make(arguments) for name, option in self._derived.items()}
         self._check_size(len(body))
         return replace(self._blank, id=new_id(), body=body, **derived)
 
@@ -183,7 +187,7 @@ class BoundTask(Generic[P, R]):
 
         Raises what ``message`` raises, IdempotencyConflict, QueueFull and TransportError.
         """
-        return self._app.enqueue_many([self.message(*args, **kwargs)], connection=self._options.get("connection"))[0]
+        return self._app.enqueue_many([self._message(args, kwargs)], connection=self._options.get("connection"))[0]
 
     def step(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """A step of a workflow, which stands for what the handler will return: give it to others, and to ``app.start``.

@@ -80,13 +80,20 @@ class Group(Generic[T, R]):
                     self._leader = call
                 else:
                     call.wake = _held_lock()
-                self._waiting.append(call)
-            if call.wake is not None:
+                    self._waiting.append(call)
+            if call.wake is None:  # nobody was at work, so nobody waited
+                try:
+                    self._together((call,))
+                except TaskMQError:
+                    if _open(call):
+                        raise
+                self._leave(call)
+            else:
                 call.wake.acquire()  # until it is done, or this caller's turn to lead
-            if not call.done:
-                self._lead(call)
+                if not call.done:
+                    self._lead(call)
         except BaseException:
-            self._withdraw(call)
+            self._leave(call)
             raise
         if call.error is not None:
             raise call.error
@@ -141,14 +148,17 @@ class Group(Generic[T, R]):
         short = (call for call in self._waiting if last.long and not call.long)
         return next(short, self._waiting[0])
 
-    def _withdraw(self, call: Call[T, R]) -> None:
-        """An interrupted caller leaves the line; if it has the lead, the next one gets it."""
+    def _leave(self, call: Call[T, R]) -> None:
+        """A caller that was alone or is interrupted leaves; if it has the lead, the next one gets it.
+
+        It may be called again after an interrupt: a leader that is woken twice does not notice.
+        """
         with self._mutex:
             if call in self._waiting:
                 self._waiting.remove(call)
-            if self._leader is not call:
-                return
-            heir = self._leader = self._waiting[0] if self._waiting else None
+            if self._leader is call:
+                self._leader = self._next(call) if self._waiting else None
+            heir = self._leader
         if heir is not None:
             _wake(heir)
 

@@ -54,39 +54,52 @@ def check_writable(store: Store) -> None:
 
 def until_back(work: Callable[[], T], patience: float) -> T:
     """Do it again and again while the server is away, for so many seconds after it was first."""
-    end = None
-    pause = FIRST_PAUSE
+    pauses = None
     while True:
         try:
             return work()
         except ServerAway:
-            end = end or time.monotonic() + patience
-            if time.monotonic() + pause > end:
+            pauses = pauses or _Pauses(patience)
+            if not pauses.take():
                 raise
-        time.sleep(pause * random.uniform(0.5, 1.0))
-        pause = min(LAST_PAUSE, 2 * pause)
+
+
+class _Pauses:
+    """Growing pauses between tries, for so many seconds from now."""
+
+    def __init__(self, patience: float) -> None:
+        self._end = time.monotonic() + patience
+        self._pause = FIRST_PAUSE
+
+    def take(self) -> bool:
+        """Sleep until the next try; False: the time is over."""
+        if time.monotonic() + self._pause > self._end:
+            return False
+        time.sleep(self._pause * random.uniform(0.5, 1.0))
+        self._pause = min(LAST_PAUSE, 2 * self._pause)
+        return True
 
 
 def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message], patience: float) -> list[Receipt]:
     """Publish, again if need be: what is stored already is known by its id, unless nothing is kept of it."""
-    own: set[str] = set()
     doubt: OutcomeUnknown | None = None
-
-    def publish() -> list[Receipt]:
-        nonlocal doubt
+    pauses = None
+    while True:
         try:
             receipts = store()
-        except OutcomeUnknown as error:
-            if any(message.retention == 0 for message in messages):
+            break
+        except (OutcomeUnknown, TransportUnavailable) as error:
+            if isinstance(error, OutcomeUnknown):
+                if any(message.retention == 0 for message in messages):
+                    raise
+                doubt = doubt or error
+            pauses = pauses or _Pauses(patience)
+            if isinstance(error, OutcomeUnknown | ServerAway) and pauses.take():
+                continue
+            if doubt is None or doubt is error:
                 raise
-            doubt = doubt or error
-            own.update(message.id for message in messages)
-            raise ServerAway(str(error)) from error
-        return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts] if own else receipts
-
-    try:
-        return until_back(publish, patience)
-    except TransportUnavailable as error:
-        if doubt is None:
-            raise
-        raise doubt from error  # that nothing was stored is true of the last try only
+            raise doubt from error  # that nothing was stored is true of the last try only
+    if doubt is None:
+        return receipts
+    own = {message.id for message in messages}
+    return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts]

@@ -86,13 +86,14 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
     def _publish_together(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> None:
         """Several publishes as one; if one of them is refused, each for itself."""
+        if len(calls) == 1:
+            calls[0].answer(self._publish(calls[0].wish))
+            return
         try:
             receipts = iter(self._publish([message for call in calls for message in call.wish]))
             for call in calls:
                 call.answer([next(receipts) for _ in call.wish])
         except (IdempotencyConflict, QueueFull):
-            if len(calls) == 1:
-                raise
             for call in calls:
                 try:
                     call.answer(self._publish(call.wish))
@@ -101,7 +102,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
     def _publish(self, messages: Sequence[Message]) -> list[Receipt]:
         def store() -> list[Receipt]:
-            bounded = any(name in self._heeded for name in SUBMITS)
+            bounded = self._heeded and any(name in self._heeded for name in SUBMITS)
             if self._engine.plain and not bounded and self._fast_path.publish(self._engine.write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
             return self._engine.write(lambda session: publish(session, messages, of_submits(session, self._heeded)))

@@ -26,7 +26,6 @@ from taskmq.queue import Limit
 from taskmq.transport.sql.codes import BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
-    RARELY_SET,
     ClaimedTask,
     CountRow,
     DueTask,
@@ -209,13 +208,14 @@ class SqliteSession(Rare):
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         """New tasks: many rows a statement, and only the columns that are not at their defaults."""
-        usual, full = [], []
+        groups: dict[int, list[tuple[Any, ...]]] = {}
         for row in map(astuple, rows):
-            if row[RARELY_SET:] == statements.DEFAULTS:
-                usual.append(row[:RARELY_SET])
-            else:
-                full.append(row)
-        for group, (many, one) in ((usual, statements.USUAL), (full, statements.FULL)):
+            for width, defaults in statements.DEFAULTS.items():
+                if row[width:] == defaults:
+                    groups.setdefault(width, []).append(row[:width])
+                    break
+        for width, group in groups.items():
+            many, one = statements.INSERT_TASKS[width]
             whole = len(group) - len(group) % statements.ROWS
             for start in range(0, whole, statements.ROWS):
                 self._run(many, [*chain.from_iterable(group[start : start + statements.ROWS])])

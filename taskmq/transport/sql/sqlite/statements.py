@@ -112,9 +112,13 @@ def _insert_tasks(columns: Sequence[str], rows: int) -> str:
 
 
 _COLUMNS = NewTask.__struct_fields__
-DEFAULTS = NewTask.__struct_defaults__[RARELY_SET - len(_COLUMNS) :]
-USUAL = (_insert_tasks(_COLUMNS[:RARELY_SET], ROWS), _insert_tasks(_COLUMNS[:RARELY_SET], 1))
-FULL = (_insert_tasks(_COLUMNS, ROWS), _insert_tasks(_COLUMNS, 1))
+INSERT_TASKS = {
+    width: (_insert_tasks(_COLUMNS[:width], ROWS), _insert_tasks(_COLUMNS[:width], 1))
+    for width in (_COLUMNS.index("code"), RARELY_SET, len(_COLUMNS))
+}
+"""For many rows and for one, by the number of columns. To bind a None costs Python ten times as much as a number."""
+DEFAULTS = {width: NewTask.__struct_defaults__[width - _COLUMNS.index("code") :] for width in INSERT_TASKS}
+"""What a row has behind so many columns if it needs no more."""
 KNOWN_IDS = """
 SELECT value FROM json_each(?) WHERE EXISTS (SELECT 1 FROM taskmq_tasks WHERE id=value)
   OR EXISTS (SELECT 1 FROM taskmq_history WHERE id=value)

@@ -137,24 +137,24 @@ class Turnstile:
 
         Raises TransportUnavailable when its patience is over, sqlite3.Error for anything but a busy database.
         """
-        wait = _Wait(self._database, self._patience)
-        self._enter(wait)
+        wait = None
+        while not self._entered():
+            wait = wait or _Wait(self._database, self._patience)
+            wait.pause()
         try:
             while not _begun(connection):
+                wait = wait or _Wait(self._database, self._patience)
                 wait.pause()
         finally:
             self._leave()
 
-    def _enter(self, wait: _Wait) -> None:
-        if self._file is None:
-            return
-        while True:
+    def _entered(self) -> bool:
+        if self._file is not None:
             try:
                 fcntl.lockf(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                return
             except OSError:
-                pass
-            wait.pause()
+                return False
+        return True
 
     def _leave(self) -> None:
         if self._file is not None:

@@ -1,0 +1,37 @@
+"""Task ids."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from uuid import RFC_4122, UUID
+
+import pytest
+
+from taskmq import ids
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    held = SimpleNamespace(ms=1_800_000_000_000, time_ns=lambda: held.ms * 1_000_000)
+    for name, value in {"time": held, "_last_ms": 0, "_stem": "", "_counter": 0}.items():
+        monkeypatch.setattr(ids, name, value)
+    return held
+
+
+def test_an_id_is_a_uuid_7_of_its_millisecond(clock: SimpleNamespace) -> None:
+    """Time, version and variant stand where RFC 9562 has them."""
+    for _ in range(100):
+        clock.ms += 1
+        made = UUID(text := ids.new_id())
+        assert (made.hex, made.version, made.variant, made.int >> 80) == (text, 7, RFC_4122, clock.ms)
+
+
+def test_ids_grow_whatever_the_clock_does(clock: SimpleNamespace) -> None:
+    """They do while it stands still or is set back, and when the counter of a millisecond is used up."""
+    made = [ids.new_id(), ids.new_id()]
+    clock.ms -= 5000
+    made.append(ids.new_id())
+    ids._counter = 2**32 - 2
+    made += [ids.new_id() for _ in range(3)]
+    assert made == sorted(set(made))
+    assert {len(one) for one in made} == {32}
