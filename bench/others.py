@@ -2,7 +2,8 @@
 
 Arguments of 100 bytes; by a hundred, as the library's documentation says, or one by one where there is nothing of the
 kind. A worker is one process with a handler that does nothing; ours has its default settings, theirs what is quick for
-them: eight threads, or a hundred coroutines. On SQLite nobody waits for the disk, because most of the others never do.
+them: eight threads, or a hundred coroutines. On SQLite nobody waits for the disk, because most of the others never do,
+but in the last column.
 
 python -m bench.others [redis] [sqlite] [postgresql] [rabbitmq] [TASKS] [LIBRARY…]
 
@@ -22,11 +23,12 @@ from bench.peers import OURS, PEERS, Peer
 from bench.stores import NAMES, empty_rabbitmq, new_url, read_words, redis_of, server_of, settle_down
 from taskmq.transport.registry import open_schema
 
-ROUNDS = 3
+ROUNDS = 5
 WAYS = {"single": "publish one by one", "hundred": "by a hundred", "work": "one worker"}
+WAYS_OF_SQLITE = WAYS | {"flushed": "one by one, waiting for the disk"}
 
 
-def fresh_url(store: str, peer: Peer) -> str:
+def fresh_url(store: str, way: str, peer: Peer) -> str:
     """An empty store, in which a library may make its own tables."""
     if store == "redis":
         redis_of().empty()
@@ -34,7 +36,7 @@ def fresh_url(store: str, peer: Peer) -> str:
     if store == "rabbitmq":
         return empty_rabbitmq()
     if store == "sqlite":
-        return new_url(store) + ("?synchronous=normal" if peer is OURS else "")
+        return new_url(store) + ("?synchronous=normal" if peer is OURS and way != "flushed" else "")
     server = server_of(store)
     server.execute("DROP SCHEMA public CASCADE")
     server.execute("CREATE SCHEMA public")
@@ -45,10 +47,10 @@ def fresh_url(store: str, peer: Peer) -> str:
 
 def rate(store: str, way: str, tasks: int, peer: Peer) -> float:
     """Tasks a second of a library."""
-    url = fresh_url(store, peer)
+    url = fresh_url(store, way, peer)
     if way == "work":
         return peer.working(url, tasks // peer.pace, partial(settle_down, store))
-    return peer.publishing(way, url, tasks // (10 if way == "single" else peer.pace))
+    return peer.publishing(way, url, tasks // (peer.pace if way == "hundred" else 10))
 
 
 def measure(store: str, tasks: int, named: set[str]) -> None:
@@ -58,7 +60,7 @@ def measure(store: str, tasks: int, named: set[str]) -> None:
         if not named or peer.name in named:
             with left_out(peer.name):
                 versions[peer] = f"{peer.name} {peer.version()}"
-    for way, column in WAYS.items():
+    for way, column in (WAYS_OF_SQLITE if store == "sqlite" else WAYS).items():
         figures: dict[Peer, list[float]] = {peer: [] for peer in versions if way in peer.ways}
         for _ in range(ROUNDS):
             for peer, rounds in figures.items():

@@ -1,7 +1,7 @@
 """Asks the questions of ``docs/benchmarks.md`` and writes the page, from one run, so that nobody copies figures.
 
 Each question has commands that answer it: scripts of this folder with a store and a size, which are chosen so that all
-together take twenty minutes on two cores. What a script prints between ``|`` is a cell of the question's table; what
+together take about an hour on two cores. What a script prints between ``|`` is a cell of the question's table; what
 fails, or is left out (``!``), is named below it. What taskmq cannot do well stands at the end, in words.
 
 python -m bench.page [--try]    ``--try``: with next to no tasks, to see whether everything works; prints the page
@@ -30,7 +30,7 @@ from taskmq.testing.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/benchmarks.md"
-PATIENCE = 600
+PATIENCE = 900
 """Seconds of a command."""
 
 
@@ -61,13 +61,19 @@ QUESTIONS = (
     Question(
         "How long until a task starts?",
         "From before `enqueue()` to the handler's first line, in another process. The flood keeps eight threads busy.",
-        stores("start", 150, 150),
+        [*stores("start", 150, 150), "start rabbitmq 150"],
     ),
     Question(
         "Do a million tasks slow it down?",
         "Ten tasks are published, claimed and settled. The full store has a million tasks (MariaDB: 200,000): ready, "
         "in partitions of their own, due later. The empty one has a thousand.",
         stores("scale", 1_000_000, 200_000),
+    ),
+    Question(
+        "Do 10,000 queues slow it down?",
+        "The large store has a million tasks that wait and a million that have ended (MariaDB: 200,000 each) in 10,000 "
+        "queues. The small one has a thousand of each in ten, which stand in for the 2,000.",
+        stores("sizes", 1_000_000, 200_000),
     ),
     Question(
         "What does strict order cost?",
@@ -81,8 +87,8 @@ QUESTIONS = (
     ),
     Question(
         "What does the dashboard cost?",
-        "Each page after the first, among 100,000 tasks that wait and 100,000 that have ended.",
-        [f"dashboard {store} 100000" for store in ("sqlite", "postgresql", "redis")],
+        "Each page after the first, among a million tasks that wait and a million that have ended.",
+        [f"dashboard {store} 1000000" for store in ("sqlite", "postgresql", "redis")],
     ),
     Question(
         "What does Redis Cluster cost?",
@@ -108,8 +114,10 @@ QUESTIONS = (
     ),
     Question(
         "How does it compare with other libraries?",
-        "Tasks a second of each, and how many times as fast taskmq is. On SQLite nobody waits for the disk.",
-        ["others redis 10000", "others sqlite 5000", "others postgresql 20000"],
+        "Tasks a second of each, and how many times as fast taskmq is. On SQLite only the last column waits for the "
+        "disk; in the others `synchronous` is NORMAL, for huey OFF. On RabbitMQ both use quorum queues and confirmed "
+        "publishes.",
+        ["others redis 10000", "others sqlite 5000", "others postgresql 20000", "others rabbitmq 20000"],
     ),
 )
 LEGEND = """\
@@ -118,8 +126,8 @@ the 99th percentile. *0.97 ×* is the ratio to what the row names after "beside"
 In the corner of each table is its command, which also takes the names of stores, and a size."""
 LIMITS = """\
 * SQLite: a lone `enqueue()` waits for the disk, and one process writes at a time, so more workers on a file add little.
-* A claim asks which of its queues have work. Idle ones cost little; from thousands that are all busy it takes several
-  times as long as from ten (`python -m bench.sizes`).
+* A claim compares all of its queues that have work. Idle ones cost little, thousands of busy ones much: give
+  customers partitions of one queue instead.
 * MariaDB plans every statement anew, and has no notices: an idle worker asks every 40 ms whether there is work.
 * Redis Cluster: a claim runs a script for each queue that it takes from. Give a worker few queues.
 * Redis: when hundreds of thousands of tasks fall due in one moment, single scripts hold the server for up to 10 ms.

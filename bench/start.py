@@ -51,6 +51,8 @@ def measure(store: str, tasks: int) -> None:
                 told.append(seconds(app.store.now))
     report("a lone task", name, Median(started), duration)
     report("of it until `enqueue()` returns", name, Median(published), duration)
+    after = [start - publish for start, publish in zip(started, published, strict=True)]
+    report("of it from then on", name, Median(after), duration)
     if told:
         report("the store tells the time after as much rest", name, Median(told), duration)
     flood = _urgent(store, tasks, FLOOD, 8, tasks // 10 * 1000)  # eight threads need 0.3 s for a thousand of these

@@ -36,7 +36,7 @@ class Peer:
     packages: Sequence[str] = ()
     worker: Sequence[str] = ()
     pace: int = 10
-    ways: ClassVar[Sequence[str]] = ("single", "hundred", "work")
+    ways: ClassVar[Sequence[str]] = ("single", "flushed", "hundred", "work")
     """What is measured."""
 
     def python(self) -> str:

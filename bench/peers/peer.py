@@ -3,6 +3,7 @@
 ``publish()`` of each publishes in the way that the command line names and prints the tasks a second:
 
 single   one after the other
+flushed  the same on SQLite with synchronous=FULL
 hundred  by a hundred, as its documentation says; where there is nothing of the kind, one by one, or a hundred
          coroutines at once
 fill     the same with the numbers of the tasks as their arguments: what a worker is measured with
@@ -20,6 +21,7 @@ URL = os.environ["URL"]
 TASKS = int(os.environ["TASKS"])
 ARGUMENT = "x" * 96
 WARM = 50
+FLUSHED = sys.argv[1:] == ["flushed"]
 
 
 def mark(number):
@@ -44,7 +46,7 @@ def threads(send, hundred=None):
 
     if sys.argv[1] == "fill":
         return parts(range(TASKS))
-    way = one_by_one if sys.argv[1] == "single" else parts
+    way = parts if sys.argv[1] == "hundred" else one_by_one
     way([ARGUMENT] * WARM)
     begun = time.perf_counter()
     way([ARGUMENT] * TASKS)

@@ -1,12 +1,15 @@
-"""Huey, on Redis or SQLite; there it does not wait for the disk, which is its default."""
+"""Huey, on Redis or SQLite."""
 
 # mypy: ignore-errors
 from __future__ import annotations
 
 from huey import RedisHuey, SqliteHuey
-from peer import URL, mark, threads
+from peer import FLUSHED, URL, mark, threads
 
-huey = SqliteHuey("peer", filename=URL.removeprefix("sqlite:///")) if "sqlite" in URL else RedisHuey("peer", url=URL)
+if "sqlite" in URL:
+    huey = SqliteHuey("peer", filename=URL.removeprefix("sqlite:///"), fsync=FLUSHED)
+else:
+    huey = RedisHuey("peer", url=URL)
 
 
 @huey.task()

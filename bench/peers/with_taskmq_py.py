@@ -3,7 +3,7 @@
 # mypy: ignore-errors
 from __future__ import annotations
 
-from peer import URL, mark, threads
+from peer import FLUSHED, URL, mark, threads
 
 from taskmq import App, Config
 
@@ -16,4 +16,6 @@ def noop(value):
 
 
 def publish():
+    if FLUSHED:  # it has no setting for that
+        app.transport._conn.execute("PRAGMA synchronous=FULL")
     threads(noop.delay)
