@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from taskmq.state import TaskState
 from taskmq.testing.sql_fill import Server, SqliteFile
-from taskmq.transport.base import MOST_COUNTED, MOST_LOOKED_AT, Find, Line, Store
+from taskmq.transport.base import MOST_COUNTED, MOST_LOOKED_AT, Find, Line, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.codes import DUE, FAILED, READY, SUCCEEDED
 from tests.sql.help import message, publish_all
@@ -48,6 +48,14 @@ FILL = (
     SELECT md5(concat('ended', n)), q.queue_id, CASE WHEN n%2=0 THEN {SUCCEEDED} ELSE {FAILED} END, n, 0, 0, 1, 1, 1,
     3, 0, 1, n%1000, 9000000000000000, h.name, h.handler_id, '{{{{}}}}' {_WHERE} AND h.name='h'""",
 )
+TABLES = ("taskmq_tasks", "taskmq_flows", "taskmq_history")
+STATISTICS = {
+    "none": FILL,
+    "small": ("ANALYZE taskmq_tasks", *FILL),
+    "drained": (*FILL, "ANALYZE taskmq_tasks", "UPDATE pg_class SET reltuples=0 WHERE oid='taskmq_tasks'::regclass"),
+    "fresh": (*FILL, f"ANALYZE {', '.join(TABLES)}"),
+}
+"""What PostgreSQL may believe of its tables. Of one that was drained when it looked: many pages without a row."""
 
 
 class Side(NamedTuple):
@@ -76,29 +84,34 @@ def _sqlite(folder: Path) -> Iterator[Side]:
         yield Side(work, 60)
 
 
-def _server(kind: str) -> Iterator[Side]:
+def _server(kind: str, statistics: str = "none") -> Iterator[Side]:
     server: Server = shared(kind).server
     place = server.place(f"listings-{uuid.uuid4().hex}")
     with closing(open_store(server.url(place))) as store:
         _begin(store)
-    for statement in FILL:
+    if kind == "postgresql":  # else it is chance which statistics a test meets
+        for table in TABLES:
+            server.execute(f"ALTER TABLE {table} SET (autovacuum_enabled=off)", place)
+    for statement in STATISTICS[statistics]:
         server.execute(statement.format(numbers=server.numbers(MANY)), place)
     yield Side(lambda ask: sum(rows_read(server, place, ask).values()), 1)
 
 
 def _begin(store: Store) -> None:
-    """The queue and its handlers; the one that is rare has the last task."""
+    """The queue and its handlers; the one that is rare has the last task. Beside it a queue that has none."""
     for handler in ("h", "rare"):
         publish_all(store, replace(message(), handler=handler))
+    publish_all(store, idle := replace(message(), queue="idle"))
+    store.cancel([idle.id])
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql", "mariadb"])
+@pytest.fixture(scope="module", params=["sqlite", *(f"postgresql-{name}" for name in STATISTICS), "mariadb"])
 def side(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Side]:
     """A queue with 20,000 tasks in line, as many overdue, as many ended, half of them dead, and 5,000 partitions."""
     if request.param == "sqlite":
         yield from _sqlite(tmp_path_factory.mktemp("listings"))
     else:
-        yield from _server(request.param)
+        yield from _server(*request.param.split("-"))
 
 
 def _twice(**conditions: object) -> Callable[[Store], object]:
@@ -159,3 +172,8 @@ def _stats(store: Store) -> None:
 def test_a_look_reads_a_range_of_an_index(side: Side, ask: Callable[[Store], object], rows: int) -> None:
     """Each listing reads a few rows for each that it shows, and never more than it may look at."""
     assert 0 < side.work(ask) < rows * side.each
+
+
+def test_an_idle_worker_reads_no_tasks_of_other_queues(side: Side) -> None:
+    """Whatever the planner believes, its look for work ends at the empty ranges of its own queue."""
+    assert side.work(lambda store: store.wait(Wait(queues=["idle"], timeout=0))) < 100 * side.each

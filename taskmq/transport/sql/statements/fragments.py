@@ -39,10 +39,19 @@ def first(kind: Kind) -> str:
     return f"(SELECT {column} FROM {table} d WHERE d.queue_id=q.queue_id AND {condition} ORDER BY {column} LIMIT 1)"
 
 
+def exists(rows: str) -> str:
+    """Whether there is one of these rows. For an EXISTS under an OR, PostgreSQL may read those of all queues."""
+    return f"(SELECT 1 FROM {rows} LIMIT 1) IS NOT NULL"
+
+
+IN_LINE = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}")
+"""Whether a handler ``h`` has a task without a partition that may start."""
+
+
 def any_due(*kinds: Kind) -> str:
     """Whether something of these kinds is due."""
     return " OR ".join(
-        f"EXISTS (SELECT 1 FROM {table} d WHERE d.queue_id=q.queue_id AND {condition} AND {column}<=:now)"
+        exists(f"{table} d WHERE d.queue_id=q.queue_id AND {condition} AND {column}<=:now")
         for column, table, condition in kinds
     )
 
@@ -68,9 +77,8 @@ def claimable(counts: tuple[str, ...], *, without: bool = False) -> str:
 SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
   AND paused=0 AND (max_running IS NULL OR {counted(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
-      EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t ON t.lane=-h.handler_id AND t.state={READY}
-        WHERE h.queue_id=q.queue_id {line})
-      OR EXISTS (SELECT 1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {flow})
+      {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {line} AND {IN_LINE}")}
+      OR {exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {flow}")}
       OR EXISTS (SELECT 1 FROM taskmq_handlers h CROSS JOIN taskmq_parked p
         WHERE p.handler_id=h.handler_id AND owed>0 AND h.queue_id=q.queue_id))
     OR {any_due(TASK, LEASE, BLOCK)})

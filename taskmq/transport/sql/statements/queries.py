@@ -20,7 +20,7 @@ from taskmq.transport.sql.rows import Due, QuotaRow, Row
 from taskmq.transport.sql.statements import due, emptying, moving, schedules
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.finding import BY_ID, HISTORY, TASKS, as_rows, find
-from taskmq.transport.sql.statements.fragments import TASK, any_due
+from taskmq.transport.sql.statements.fragments import IN_LINE, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.quotas import APPLICATION, QUOTAS, allowance_of, count_tasks
@@ -63,7 +63,7 @@ WHERE t.retry_at IS NOT NULL AND t.state={READY} AND t.retry_at>:now"""
 
 def _misplaced(wanted: str) -> str:
     """The queues that have such tasks."""
-    has = "EXISTS (SELECT 1 FROM {} AND t.queue_id=q.queue_id)"
+    has = exists("{} AND t.queue_id=q.queue_id")
     where = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
     return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{wanted} AND {where}"
 
@@ -86,6 +86,7 @@ COUNT_MISPLACED = " UNION ALL ".join(
 
 
 # The first of each priority's line and turn, found by stepping from one to the next; an aging queue has one of each.
+# Their rows are not joined: PostgreSQL would begin with all tasks if it last saw their table drained.
 def _next_in_turn(wanted: str) -> str:
     return f"""
 WITH RECURSIVE
@@ -104,8 +105,9 @@ heads(queue_id, seq) AS (
   UNION ALL
   SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1
     ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w WHERE w.aging_us>0)
-SELECT heads.queue_id, t.priority, min(coalesce(t.retry_at, t.available_at)) FROM heads JOIN taskmq_tasks t USING (seq)
-GROUP BY heads.queue_id, t.priority
+SELECT queue_id, (SELECT t.priority FROM taskmq_tasks t WHERE t.seq=heads.seq),
+  (SELECT coalesce(t.retry_at, t.available_at) FROM taskmq_tasks t WHERE t.seq=heads.seq)
+FROM heads WHERE seq IS NOT NULL
 """
 
 
@@ -119,8 +121,7 @@ FROM taskmq_queues q WHERE q.namespace=:namespace{wanted} ORDER BY name
 QUEUE_NAMES = "SELECT name FROM taskmq_queues WHERE namespace=:namespace ORDER BY name"
 QUEUES_WITH = f"""
 SELECT q.name FROM taskmq_queues q JOIN taskmq_handlers h USING (queue_id)
-WHERE q.namespace=:namespace AND h.name=:handler
-  AND (EXISTS (SELECT 1 FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}) OR {any_due(TASK)})
+WHERE q.namespace=:namespace AND h.name=:handler AND ({IN_LINE} OR {any_due(TASK)})
 """
 LIMITS = """
 SELECT limit_key, running, (SELECT coalesce(sum(parked), 0) FROM taskmq_parked p
@@ -227,7 +228,9 @@ class Queries:
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
         oldest: dict[int, dict[int, int]] = {}
         for queue_id, priority, since in self._ask(_next_in_turn(wanted), **names):
-            oldest.setdefault(queue_id, {})[priority] = now - since
+            if since is not None:
+                ages = oldest.setdefault(queue_id, {})
+                ages[priority] = max(now - since, ages.get(priority, now - since))
         return [
             queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
             for row in self._ask(_queues(wanted), now=now, **names)
