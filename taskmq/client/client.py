@@ -64,7 +64,10 @@ class Client(Configured):
         while True:
             try:
                 with self._http.stream(**attempts.request()) as response:
-                    return attempts.answer(response, b"".join(map(attempts.in_time, response.iter_bytes())))
+                    body = b"".join(map(attempts.in_time, response.iter_bytes()))
+                if self._http.is_closed:  # by another thread: the pool forgets a connection that was being opened
+                    response.extensions["network_stream"].close()
+                return attempts.answer(response, body)
             except FAILURES as failure:
                 time.sleep(attempts.pause_after(failure))
 

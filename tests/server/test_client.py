@@ -47,6 +47,22 @@ def client(own: Running, **options: Any) -> Client:
     return Client(own.url, own.credentials(), **options)
 
 
+def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
+    own: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A call that another thread has just begun gets its answer, and its connection ends with it."""
+    api, connect, made = client(own), socket.create_connection, []
+
+    def closed_meanwhile(*args: Any, **options: Any) -> socket.socket:
+        api.close()
+        made.append(connect(*args, **options))
+        return made[-1]
+
+    monkeypatch.setattr(socket, "create_connection", closed_meanwhile)
+    assert api.submit_task("k", queue="initial", handler="h").state == "QUEUED"
+    assert [connection.fileno() for connection in made] == [-1]
+
+
 def test_a_task_is_submitted_found_and_cancelled(own: Running) -> None:
     """Each call returns the task as it is then, and a conflict or a missing task raises its own exception."""
     with client(own) as api:
