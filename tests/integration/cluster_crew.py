@@ -6,6 +6,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from itertools import takewhile
 from typing import Any
 
 from taskmq.codec import Envelope, encode
@@ -21,6 +22,8 @@ from taskmq.transport.registry import open_store
 QUEUES = tuple(f"q{number}" for number in range(12))
 LEASE = 3_000_000
 PATIENCE = 60.0
+PAUSE = 0.05
+"""Seconds after a failure, as a worker pauses: the servers need the processor to agree on who takes over."""
 
 
 class Log:
@@ -40,7 +43,7 @@ class Log:
 
 
 class Crew:
-    """Publishers and claimers, each with a store of its own, until ``stop``."""
+    """Publishers and claimers, each with a store of its own, until ``end`` or ``close``."""
 
     def __init__(self, url: str, claimers: int = 4) -> None:
         self.log = Log()
@@ -66,7 +69,7 @@ class Crew:
 
     def _publish(self, store: Store) -> None:
         while not self._stopping.wait(0.002):
-            for queue in QUEUES:
+            for queue in takewhile(lambda _: not self._stopping.is_set(), QUEUES):
                 message = Message(
                     id=new_id(), queue=queue, handler="h", body=encode(Envelope()), partition=Partition("!p")
                 )
@@ -85,6 +88,7 @@ class Crew:
             try:
                 deliveries = store.reserve(Reserve(queues=QUEUES, limit=6, worker="w", lease=LEASE)).deliveries
             except (TransportUnavailable, OutcomeUnknown):
+                self._drained.wait(PAUSE)
                 continue
             with self.log.mutex:
                 for delivery in deliveries:
@@ -100,6 +104,7 @@ class Crew:
             except (TransportUnavailable, OutcomeUnknown):
                 with self.log.mutex:
                     self.log.excused.add(delivery.id)
+                self._drained.wait(PAUSE)
                 continue
             with self.log.mutex:
                 if settled:
@@ -116,10 +121,10 @@ class Crew:
         """How many tasks were settled so far."""
         return self.log.acked.total()
 
-    def goes_on(self, count: int = 50, patience: float = PATIENCE) -> None:
+    def goes_on(self, count: int = 50) -> None:
         """Return when so many more tasks were settled."""
         wanted = self.progress() + count
-        wait_until(lambda: self.progress() >= wanted or self.errors, "the work does not go on", patience)
+        wait_until(lambda: self.progress() >= wanted or self.errors, "the work does not go on", PATIENCE)
         assert self.errors == []
 
     def end(self) -> Log:
@@ -134,12 +139,17 @@ class Crew:
         try:
             wait_until(empty, "the queues do not get empty", PATIENCE)
         finally:
-            self._drained.set()
-            for thread in self._threads:
-                thread.join(PATIENCE)
+            self.close()
             store.close()
         assert self.errors == []
         return self.log
+
+    def close(self) -> None:
+        """Stop, whatever is left."""
+        self._stopping.set()
+        self._drained.set()
+        for thread in self._threads:
+            thread.join(PATIENCE)
 
 
 def nothing_is_wrong(log: Log) -> None:

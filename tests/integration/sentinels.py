@@ -51,8 +51,15 @@ class Watched:
             all_ = [word for line in tls for word in f"--{line}".split()]
             self.servers[port] = RedisServer(*own, *all_, *options)
             self._stack.callback(self.servers[port].stop)
+        wait_until(lambda: not replicas or self._follow(first) == replicas, "the replicas do not follow", PATIENCE)
         self.sentinels = [self._watch(first, sentinels // 2 + 1, (*tls, *lines)) for _ in range(sentinels)]
         wait_until(lambda: self._know_all(replicas, sentinels), "the sentinels do not meet", PATIENCE)
+
+    def _follow(self, port: int) -> int:
+        """How many replicas have all that a server has: only such a one can take over, or confirm for who does."""
+        with Redis("127.0.0.1", port, **self._client) as client:
+            told: dict[str, Any] = client.info("replication")
+        return sum(told[f"slave{number}"]["state"] == "online" for number in range(told["connected_slaves"]))
 
     def _watch(self, first: int, quorum: int, lines: Sequence[str]) -> int:
         folder, port = Path(tempfile.mkdtemp(prefix="taskmq-sentinel-")), free_port()

@@ -68,8 +68,9 @@ def test_a_handler_s_own_processes_end_when_told_and_so_does_the_worker(tmp_path
     environment = {**os.environ, "PYTHONWARNINGS": "ignore"}  # a fork beside threads is what this is about
     with App(url) as app, subprocess.Popen([sys.executable, str(program), url, pool], env=environment) as worker:
         try:
-            handles = [app.ref(name).enqueue() for name in ("plain", "cooperative", "squares")]
-            ended = [handle.result(timeout=3 * PATIENCE) for handle in handles]
+            # One after the other: a thread that starts a Process reaps those of others, which then have no exit code.
+            names = ("plain", "cooperative", "squares")
+            ended = [app.ref(name).enqueue().result(timeout=3 * PATIENCE) for name in names]
             assert ended == [[-signal.SIGTERM] * 2, [-signal.SIGTERM] * 2, 6]
             worker.terminate()
             assert worker.wait(PATIENCE) == 0

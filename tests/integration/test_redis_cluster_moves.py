@@ -7,7 +7,8 @@ acknowledged is lost, nothing starts twice without a reason, every partition sta
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,13 @@ def six() -> Iterator[RedisCluster]:
     cluster = RedisCluster(3, 1)
     yield cluster
     cluster.stop()
+
+
+@pytest.fixture
+def start_crew() -> Iterator[Callable[[str], Crew]]:
+    """Crews end with their test, also if it fails."""
+    with ExitStack() as stack:
+        yield lambda url: stack.enter_context(closing(Crew(url)))
 
 
 class Move:
@@ -79,9 +87,9 @@ def _until_told(crew: Crew, words: Sequence[str]) -> None:
 
 
 @pytest.mark.parametrize("lua", ["on", "off"])
-def test_slots_move_under_load(six: RedisCluster, tmp_path: Path, lua: str) -> None:
+def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path, lua: str) -> None:
     """While four claimers work, the slots of all queues move: nothing is lost, doubled or out of order."""
-    crew = Crew(six.url(f"{tmp_path.name}:", lua=lua))
+    crew = start_crew(six.url(f"{tmp_path.name}:", lua=lua))
     crew.goes_on()
     state = f"{tmp_path.name}:{{%s}}:state"
     for number, queue in enumerate(QUEUES[:6]):
@@ -145,9 +153,9 @@ def promote(replica: Node) -> None:
     wait_until(asked, "the replica is not promoted", PATIENCE)
 
 
-def test_a_planned_failover_loses_nothing(six: RedisCluster, tmp_path: Path) -> None:
+def test_a_planned_failover_loses_nothing(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path) -> None:
     """CLUSTER FAILOVER under load: the replica has everything, and the work goes on there."""
-    crew = Crew(six.url(f"{tmp_path.name}:"))
+    crew = start_crew(six.url(f"{tmp_path.name}:"))
     crew.goes_on()
     for queue in QUEUES[:3]:
         replica = replica_of(six, six.node_of(key_slot(queue.encode())))
@@ -157,9 +165,11 @@ def test_a_planned_failover_loses_nothing(six: RedisCluster, tmp_path: Path) -> 
     nothing_is_wrong(crew.end())
 
 
-def test_a_killed_master_is_replaced_and_confirmed_publishes_survive(six: RedisCluster, tmp_path: Path) -> None:
+def test_a_killed_master_is_replaced_and_confirmed_publishes_survive(
+    start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path
+) -> None:
     """Kill -9 of a master: work resumes by itself, and with min_replicas=1 no acknowledged publish is lost."""
-    crew = Crew(six.url(f"{tmp_path.name}:", min_replicas=1))
+    crew = start_crew(six.url(f"{tmp_path.name}:", min_replicas=1))
     crew.goes_on()
     victim = six.node_of(key_slot(b"q0"))
     replica = replica_of(six, victim)
@@ -174,9 +184,11 @@ def test_a_killed_master_is_replaced_and_confirmed_publishes_survive(six: RedisC
     assert [task_id for task_id, times in log.acked.items() if times > 1] == []
 
 
-def test_a_killed_masters_work_resumes_without_confirmation(six: RedisCluster, tmp_path: Path) -> None:
+def test_a_killed_masters_work_resumes_without_confirmation(
+    start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path
+) -> None:
     """Kill -9 of a master whose replica lags at most a moment: work resumes; only what the replica had not is lost."""
-    crew = Crew(six.url(f"{tmp_path.name}:"))
+    crew = start_crew(six.url(f"{tmp_path.name}:"))
     crew.goes_on()
     victim = six.node_of(key_slot(b"q1"))
     replica = replica_of(six, victim)
@@ -192,12 +204,14 @@ def test_a_killed_masters_work_resumes_without_confirmation(six: RedisCluster, t
     assert len(lost) <= 100
 
 
-def test_a_frozen_master_settles_nothing_twice(six: RedisCluster, tmp_path: Path) -> None:
+def test_a_frozen_master_settles_nothing_twice(
+    start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path
+) -> None:
     """A master that stands still for longer than a lease, and is replaced meanwhile, ends no task a second time.
 
     With min_replicas=1: else an outcome that it had acknowledged and not passed on is void, and the task runs again.
     """
-    crew = Crew(six.url(f"{tmp_path.name}:", min_replicas=1))
+    crew = start_crew(six.url(f"{tmp_path.name}:", min_replicas=1))
     crew.goes_on()
     frozen = six.node_of(key_slot(b"q2"))
     replica = replica_of(six, frozen)

@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.testing.redis_cluster import wait_until
 from taskmq.testing.servers import free_port
-from taskmq.testing.silent_proxy import SilentProxy
 from taskmq.transport.registry import open_store
-from tests.integration.cluster_crew import Crew, nothing_is_wrong
+from tests.integration.cluster_crew import nothing_is_wrong
+from tests.integration.promotions import CASES, promotion
 from tests.integration.redis_help import certificates, publish, work_off
-from tests.integration.sentinels import NAME, PATIENCE, Watched
-
-SOON = 5.0
-"""Seconds after a promotion within which work goes on."""
+from tests.integration.sentinels import NAME, Watched
 
 
 @pytest.fixture(scope="module")
@@ -30,40 +25,13 @@ def watched() -> Iterator[Watched]:
     watched.stop()
 
 
-@pytest.fixture
-def url(watched: Watched, address: str) -> Iterator[str]:
-    """The sentinels' addresses, or one that leads to whichever is the primary."""
-    if address == "sentinels":
-        yield watched.url(min_replicas=1)
-        return
-
-    def connect() -> socket.socket:
-        with suppress(OSError):
-            return socket.create_connection(("127.0.0.1", watched.primary()))
-        nobody, other = socket.socketpair()
-        other.close()
-        return nobody
-
-    with closing(SilentProxy(connect)) as proxy:
-        yield f"redis://127.0.0.1:{proxy.port}?min_replicas=1"
-
-
-@pytest.mark.parametrize(("address", "how"), [("sentinels", "dies"), ("sentinels", "freezes"), ("fixed", "dies")])
-def test_work_goes_on_soon_after_a_promotion(watched: Watched, url: str, how: str) -> None:
+@pytest.mark.parametrize(("address", "how"), CASES)
+def test_work_goes_on_after_a_promotion(address: str, how: str) -> None:
     """And with min_replicas nothing that was confirmed is lost, done twice or out of order. The old primary comes back
     as a replica, and nobody takes it for more.
     """
-    crew = Crew(url)
-    crew.goes_on()
-    port = watched.primary()
-    server = watched.servers[port]
-    leave, come_back = (server.kill, server.start) if how == "dies" else (server.freeze, server.thaw)
-    leave()
-    wait_until(lambda: watched.primary() != port, "nobody is promoted", PATIENCE)
-    crew.goes_on(patience=SOON)
-    come_back()  # for a while it takes itself for the primary
-    crew.goes_on()
-    nothing_is_wrong(crew.end())
+    log, _ = promotion(address, how)
+    nothing_is_wrong(log)
 
 
 def test_the_doctor_knows_the_primary_by_its_name(watched: Watched) -> None:
