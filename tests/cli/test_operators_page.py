@@ -1,4 +1,4 @@
-"""docs/operators.md is true."""
+"""docs/operators.md and docs/doctor.md are true."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from taskmq.cli import exits, main
 from taskmq.doctor import checks
 from tests.cli.test_doctor import FAULTS
 
-PAGE = (Path(__file__).parents[2] / "docs" / "operators.md").read_text()
+PAGE = "".join((Path(__file__).parents[2] / "docs" / name).read_text() for name in ("operators.md", "doctor.md"))
 
 
 def section(title: str) -> str:

@@ -237,7 +237,7 @@ IMPOSSIBLE: dict[str, tuple[str, ...]] = {
     "rabbitmq": ("failover",),
 }
 """What a store cannot suffer: a file has no server, and its clock is the machine's (docs/reliability.md). Behind a
-server several others may stand; which of them is asked is not the store's doing (docs/operators.md)."""
+server several others may stand; which of them is asked is not the store's doing (docs/server-operation.md)."""
 ONLY = {"stall": ("server", "websocket", "rabbitmq"), "memory": ("rabbitmq",), "disk": ("rabbitmq",)}
 """Faults that some stores alone are made to suffer."""
 
