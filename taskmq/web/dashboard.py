@@ -150,7 +150,7 @@ class Dashboard:
 
     def _answer(self, request: Request) -> Response:
         access = self._access(request)
-        if access is None:
+        if not isinstance(access, Access):  # also False, of ``is_staff and Access(…)``
             raise Refused(403, "you may not see this dashboard; who runs it decides about that")
         acts = request.method == "POST"
         if acts:

@@ -260,3 +260,12 @@ def test_an_error_of_one_huge_word_is_grouped(app: App) -> None:
     task = next(iter(app.tasks(queue="imports")))
     assert kind_of(replace(task, error=f"E: {'x' * 4_000_000} x1y 2")).message == "x" * 200
     assert kind_of(replace(task, error="E: no x1y\t22 a.1, b")).message == "no … … … b"
+
+
+@pytest.mark.parametrize("decision", [False, "", True])
+def test_nothing_but_an_access_lets_in(app: App, decision: object) -> None:
+    """A rule that returns something else than an Access opens neither pages nor downloads."""
+    task = next(iter(app.tasks(queue="mail")))
+    visitor = Visitor(Dashboard(app, access=lambda request: decision).answer)  # type: ignore[arg-type, return-value]
+    assert visitor.get(f"/tasks/{task.id}/arguments").status == 403
+    assert visitor.get("/").status == 403
