@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
 import re
+from collections.abc import Callable
 from re import Pattern
 from typing import Any
 
 import msgspec
 
-HIDE = re.compile(r"passw|secret|token|api_?key|authorization|credential|private_?key", re.IGNORECASE)
+HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
 COVER = "•••"
 
 
@@ -19,6 +21,17 @@ def covered(value: Any, hide: Pattern[str]) -> Any:
     if isinstance(value, list):
         return [covered(one, hide) for one in value]
     return value
+
+
+def covered_by_position(args: list[Any], function: Callable[..., Any], hide: Pattern[str]) -> list[Any]:
+    """Positional arguments are stored without names; those of the function's parameters say which are secret."""
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):  # some callables in C tell nothing about themselves
+        return args
+    names = [one.name for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
+    names += [next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")] * len(args)
+    return [COVER if hide.search(name) else value for name, value in zip(names, args, strict=False)]
 
 
 def as_call(args: list[Any], kwargs: dict[str, Any], hide: Pattern[str], between: str = ", ") -> str:

@@ -13,9 +13,11 @@ from zoneinfo import ZoneInfo
 
 from taskmq.app import App
 from taskmq.names import check_name
+from taskmq.state import TaskInfo
 from taskmq.transport.base import Finding, QueueStats, Store
 from taskmq.web.access import Access
 from taskmq.web.failures import Groups
+from taskmq.web.hidden import covered_by_position
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request
 from taskmq.web.snapshot import Shared, Snapshot
@@ -84,6 +86,11 @@ class Look:
         if found is None:
             raise Refused(404, f"there is no queue {name}: nothing was ever published to it, or it was deleted")
         return found
+
+    def args(self, task: TaskInfo) -> list[Any]:
+        """A task's positional arguments; secret ones are covered if the app knows its handler."""
+        handler = self.app.handlers.get(task.handler)
+        return task.args if handler is None else covered_by_position(task.args, handler.function, self.hide)
 
     def url(self, path: str, **query: object) -> str:
         """A link inside the dashboard, in the same time zone."""

@@ -269,3 +269,16 @@ def test_nothing_but_an_access_lets_in(app: App, decision: object) -> None:
     visitor = Visitor(Dashboard(app, access=lambda request: decision).answer)  # type: ignore[arg-type, return-value]
     assert visitor.get(f"/tasks/{task.id}/arguments").status == 403
     assert visitor.get("/").status == 403
+
+
+def test_secrets_given_by_position_are_covered(app: App) -> None:
+    """A parameter that is named like a secret is covered however it was passed, and so is a header's key."""
+
+    @app.task(queue="logins")
+    def login(user: str, password: str, headers: dict[str, str], *tokens: str) -> None: ...
+
+    task = login.enqueue("Ada", "hunter2", {"X-Api-Key": "hunter3"}, "hunter4", "hunter5")
+    with opened(app) as visitor:
+        for link in (f"/tasks/{task.id}", f"/tasks/{task.id}/arguments", "/bulk/cancel?queue=logins"):
+            said = text(visitor.get(link))
+            assert ("Ada" in said, "hunter" in said) == (True, False), link

@@ -70,7 +70,7 @@ def preview(look: Look, what: str) -> Page:
         "tasks": tasks,
         "told": told,
         "examples": examples,
-        "arguments": {task.id: as_call(task.args, task.kwargs, look.hide) for task in examples},
+        "arguments": {task.id: as_call(look.args(task), task.kwargs, look.hide) for task in examples},
         "pace": PACE,
         "first": FIRST,
         "happens": list(_happens(look, queue, examples, tasks)) if what == "retry" else [],

@@ -45,7 +45,7 @@ def task(look: Look, task_id: str) -> Page:
             "stretches": parts,
             "kinds": {part.kind for part in parts},
             "end": found.finished_at or look.now,
-            "arguments": as_call(found.args, found.kwargs, look.hide, "\n"),
+            "arguments": as_call(look.args(found), found.kwargs, look.hide, "\n"),
             "result": None if found.result is None else as_json(found.result, look.hide),
             "workflow": _workflow(found),
             "trace": trace[1] if len(trace) == 4 else None,
@@ -81,7 +81,7 @@ def find(look: Look, task_id: str) -> TaskInfo:
 def part(look: Look, task_id: str, name: str) -> Response:
     """All of a task's arguments or result, as text."""
     found = find(look, task_id)
-    value = {"args": found.args, "kwargs": found.kwargs} if name == "arguments" else found.result
+    value = {"args": look.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result
     headers = {"content-disposition": f'attachment; filename="{found.id}-{name}.txt"'}
     return Response(body=as_json(value, look.hide).encode(), kind="text/plain; charset=utf-8", headers=headers)
 
