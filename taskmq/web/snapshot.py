@@ -70,7 +70,9 @@ class Shared(Generic[T]):
         except TaskMQError as error:
             self.error = error
         now = time.monotonic()
-        self._next = now + max(self._often, SHARE * (now - began))
+        # Waiting for a timeout is no work of the store's: 20 times that would hide its return for minutes.
+        share = SHARE if self.error is None else 1
+        self._next = now + max(self._often, share * (now - began))
 
     def forget(self) -> None:
         """Read anew when it is next asked for: something has been changed."""

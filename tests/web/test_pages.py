@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from types import SimpleNamespace
 from urllib.parse import urljoin
 
 import pytest
@@ -16,7 +17,7 @@ from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
 from taskmq.web.pages.workflows import COUNTED
 from taskmq.web.rendering import HERE
-from taskmq.web.snapshot import Snapshot
+from taskmq.web.snapshot import Shared, Snapshot
 from tests.web.shop import EVIL, Visitor, end, fill, links, make_app, opened, text
 
 
@@ -282,3 +283,20 @@ def test_secrets_given_by_position_are_covered(app: App) -> None:
         for link in (f"/tasks/{task.id}", f"/tasks/{task.id}/arguments", "/bulk/cancel?queue=logins"):
             said = text(visitor.get(link))
             assert ("Ada" in said, "hunter" in said) == (True, False), link
+
+
+def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a look that failed in ten seconds the next one comes in ten more, not in minutes."""
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("taskmq.web.snapshot.time", clock)
+
+    def read() -> str:
+        if clock.now:
+            return "back"
+        clock.now = 10
+        raise TransportUnavailable("no answer")
+
+    shared = Shared(read)
+    assert shared.get() is None
+    clock.now = 20
+    assert shared.get() == "back"
