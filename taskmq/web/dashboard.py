@@ -159,6 +159,9 @@ class Dashboard:
                 raise Refused(403, "you may look at this dashboard, and change nothing")
         elif request.method not in ("GET", "HEAD"):
             raise Refused(405, f"{request.method} does nothing here")
+        for name, value in (*request.query.items(), *request.form.items()):
+            if "\0" in value:  # PostgreSQL's refusal would look like an outage
+                raise Refused(400, f"{name} contains a NUL character")
         look = self._look(request, access)
         made = self._acted(look) if acts else _page(look)
         return made if isinstance(made, Response) else self.renderer.page(look, made, self._snapshots.error)

@@ -110,7 +110,7 @@ def queue_in(part: str) -> str:
     return part.replace("!", ".").replace("~", "/")
 
 
-def link(request: Request, path: str, **query: object) -> str:
+def link(request: Request, path: str, /, **query: object) -> str:
     """The address of a page of this dashboard."""
     given = {name: str(value) for name, value in query.items() if value not in (None, "")}
     if zone := request.query.get("tz"):

@@ -97,6 +97,7 @@ def test_secrets_are_covered(app: App) -> None:
         ("/?tz=Nowhere/City", 400, "Tz=Nowhere/City is no time zone"),
         ("/?tz=../../etc/passwd", 400, "is no time zone"),
         ("/failures?since=yesterday", 400, "Since is not a whole number"),
+        ("/partitions?queue=orders&code=%00", 400, "Code contains a NUL character"),
         ("/bulk/retry", 400, "Which queue?"),
         ("/bulk/burn?queue=mail", 404, "There is no action burn"),
     ],
@@ -300,3 +301,10 @@ def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyP
     assert shared.get() is None
     clock.now = 20
     assert shared.get() == "back"
+
+
+def test_a_wrong_way_back_is_a_wrong_link(app: App) -> None:
+    """Whatever parameters a form's way back has, the page there says what it makes of them."""
+    with opened(app) as visitor:
+        page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/?path=1"))
+    assert "This page knows no path" in text(page)
