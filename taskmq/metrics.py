@@ -110,7 +110,7 @@ def _worker(worker: Worker) -> Iterator[Metric]:
     waited = HistogramMetricFamily("taskmq_wait_seconds", "from due until started", labels=("queue", "priority"))
     counted = meter.handlers.copy()
     # From the start, as 0: else the first death would be no increase, and no alert.
-    for task in worker.app.handlers.values():
+    for task in dict.fromkeys(worker.app.handlers.values()):  # one with aliases is there several times
         for end in ENDS if (task.queue, task.name) not in counted else ():
             attempts.add_metric((task.queue, task.name, end), 0)
     for names, counts in counted.items():

@@ -135,3 +135,15 @@ def test_a_worker_serves_its_metrics(tmp_path: Path) -> None:
             assert f"cannot serve metrics on {address}" in other.stdout.read()
         worker.terminate()
     assert 'taskmq_attempts_total{handler="shop.f",outcome="dead",queue="default"} 0.0' in text
+
+
+def test_a_handler_with_aliases_is_exported_once() -> None:
+    """No series is in a scrape twice."""
+    with App("memory://") as app:
+
+        @app.task(aliases=["old.send"])
+        def send() -> None: ...
+
+        with app.worker(pool="solo") as worker:
+            lines = as_text(of_worker(worker).collect())[1].splitlines()
+    assert len(lines) == len(set(lines))
