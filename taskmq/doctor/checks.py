@@ -17,6 +17,7 @@ SECOND = 1_000_000
 SKEW = 5 * SECOND
 """Two clocks that differ by less are taken for equal."""
 LONG_BLOCK = 600 * SECOND
+LONG_WAIT = 600 * SECOND
 LAG = 10 * SECOND
 """How much later than it should housekeeping may be done, while a worker lives that does it once a second."""
 DEAD_LETTERS = 100
@@ -130,7 +131,21 @@ def paused_queues(facts: Facts) -> Iterator[Finding]:
         waiting = queue.ready + queue.scheduled + queue.retrying
         if queue.config.paused and waiting:
             text = f"queue {queue.name} is paused, and {waiting:,} tasks wait in it"
-            yield _warning("paused", text, f"when the reason is gone: taskmq queue resume {queue.name}")
+            yield _warning("paused", text, f"when the reason is gone: taskmq queue resume {queue.name}", queue.name)
+
+
+def backlog(facts: Facts) -> Iterator[Finding]:
+    """Queues in which a task has been ready for long although workers serve them."""
+    for queue in facts.queues:
+        age, priority = max(((age, priority) for priority, age in queue.oldest.items()), default=(0, 0))
+        if age > LONG_WAIT and not queue.config.paused and facts.serving(queue.name):
+            yield _warning(
+                "backlog",
+                f"a task of priority {priority} has waited {age // SECOND // 60:,} min in queue {queue.name}, "
+                "although workers serve it",
+                f"check the queue's limits, or give it a worker: taskmq worker module:app --queues {queue.name}",
+                queue.name,
+            )
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:
@@ -140,17 +155,19 @@ def partitions(facts: Facts) -> Iterator[Finding]:
         if held:
             what = f"{_named(held, queue)} stopped at a dead task, with {_waiting(held)} tasks behind"
             fix = f"mend the cause, then taskmq partition release, or skip: taskmq partition list {queue} --stopped"
-            yield _finding("error" if _waiting(held) else "warning", "partitions", what, fix)
+            yield _finding("error" if _waiting(held) else "warning", "partitions", what, fix, queue)
         paused = [one for one in stopped if one.paused and one.waiting and one.held_by is None]
         if paused:
             what = f"{_named(paused, queue)} paused, with {_waiting(paused)} tasks waiting"
-            yield _warning("partitions", what, f"taskmq partition resume {queue} CODE")
+            yield _warning("partitions", what, f"taskmq partition resume {queue} CODE", queue)
         blocked = [one for one in stopped if LONG_BLOCK < (one.blocked_until or 0) - facts.now < UNKNOWN - facts.now]
         blocked = [one for one in blocked if one.waiting]
         if blocked:
             longest = max(one.blocked_until or 0 for one in blocked) - facts.now
             what = f"{_named(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
-            yield _warning("partitions", what, "if that is too long: taskmq partition skip, or a shorter retry cap")
+            yield _warning(
+                "partitions", what, "if that is too long: taskmq partition skip, or a shorter retry cap", queue
+            )
 
 
 def rates(facts: Facts) -> Iterator[Finding]:
@@ -211,7 +228,9 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues:
         if queue.dead >= DEAD_LETTERS:
             text = f"{queue.dead:,} dead letters lie in queue {queue.name}"
-            yield _warning("dead-letters", text, f"look, then replay or purge: taskmq dead list --queue {queue.name}")
+            yield _warning(
+                "dead-letters", text, f"look, then replay or purge: taskmq dead list --queue {queue.name}", queue.name
+            )
 
 
 # ── checks of settings and workers ───────────────────────────────────────────────────────────────────────────────────
@@ -305,6 +324,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     handlers,
     misfits,
     paused_queues,
+    backlog,
     partitions,
     rates,
     housekeeping,
@@ -322,16 +342,16 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
 # ── words ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _finding(level: Literal["error", "warning"], check: str, text: str, fix: str) -> Finding:
-    return Finding(check=check, level=level, text=text, fix=fix)
+def _finding(level: Literal["error", "warning"], check: str, text: str, fix: str, queue: str | None = None) -> Finding:
+    return Finding(check=check, level=level, text=text, fix=fix, queue=queue)
 
 
 def _error(check: str, text: str, fix: str) -> Finding:
     return _finding("error", check, text, fix)
 
 
-def _warning(check: str, text: str, fix: str) -> Finding:
-    return _finding("warning", check, text, fix)
+def _warning(check: str, text: str, fix: str, queue: str | None = None) -> Finding:
+    return _finding("warning", check, text, fix, queue)
 
 
 def _off(us: int) -> str:

@@ -463,12 +463,14 @@ class Finding:
     ``check``  the name of the check that found it, ``durability``
     ``level``  ``error``: tasks are lost or do not run; ``warning``: they may be, or it is not what was meant
     ``text``   what is wrong, ``fix`` what to do about it
+    ``queue``  the queue to look at, where the check names one
     """
 
     check: str
     level: Literal["error", "warning"]
     text: str
     fix: str
+    queue: str | None = None
 
 
 @runtime_checkable

@@ -283,6 +283,11 @@ def due_and_not_in_line(place: Place) -> None:
     place.work(place.store())
 
 
+def long_wait(place: Place) -> None:
+    place.publish(place.store(ago=HOUR))
+    place.work(place.store())
+
+
 def dead_letters(place: Place) -> None:
     store = place.store()
     place.work(store)
@@ -404,6 +409,7 @@ FAULTS = [
     Fault(handler_of_another_app, "warning", "handlers", "shop.gone, which this app does not know", "--handler", None),
     Fault(no_worker, "error", "workers", "3 tasks wait in queue mail, and no live worker", "--queues mail"),
     Fault(no_worker_later, "warning", "workers", "1 tasks of queue mail are due later", "--queues mail"),
+    Fault(long_wait, "warning", "backlog", "priority 0 has waited 6. min in queue mail", "--queues mail"),
     Fault(paused_queue, "warning", "paused", "queue mail is paused, and 3 tasks wait", "taskmq queue resume mail"),
     Fault(
         held_partitions,
@@ -479,7 +485,7 @@ def test_a_made_fault_is_found(taskmq: Taskmq, place: Place, fault: Fault) -> No
     hits = [one for one in found if one.check == fault.check and re.search(fault.text, one.text)]
     assert [one.level for one in hits] == [fault.level], found
     assert re.search(fault.fix, hits[0].fix)
-    follows = {"damaged_pages": {"store"}}.get(fault.make.__name__, set())
+    follows = {"damaged_pages": {"store"}, "broken_start": {"backlog"}}.get(fault.make.__name__, set())
     assert [one for one in found if one.check not in {fault.check, "workers", *follows}] == [], "and nothing else"
     ran = taskmq("doctor", *words, "--json")
     told = [one for one in ran.json if one["check"] == fault.check and re.search(fault.text, one["text"])]

@@ -308,3 +308,13 @@ def test_a_wrong_way_back_is_a_wrong_link(app: App) -> None:
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/?path=1"))
     assert "This page knows no path" in text(page)
+
+
+def test_a_finding_leads_to_its_queue(app: App) -> None:
+    """The link of a stopped partition shows it, although another queue with partitions comes first."""
+    app.ref("shop.bill", queue="bills").using(partition="customer-7").enqueue()
+    with opened(app) as visitor:
+        found = re.findall(r'class="do" href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
+        places = {label: link for link, label in found}
+        assert "Dead head" in text(visitor.get(places["See the heads"]))
+    assert places["See the queue"] == "/queues/imports"

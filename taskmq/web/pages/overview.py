@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from taskmq.transport.base import QueueStats
+from taskmq.transport.base import Finding, QueueStats
 from taskmq.web.charts import Chart, chart
 from taskmq.web.history import HOURS, Point, Ring, Sample, series
 from taskmq.web.http import Refused
-from taskmq.web.look import Look, Page
+from taskmq.web.look import Look, Page, queue_path
 from taskmq.web.served import Served, order
 from taskmq.web.words import HOUR, MINUTE, number
 
@@ -23,7 +23,7 @@ WHERE = {
     "partitions": ("See the heads", "/partitions"),
     "schedules": ("See schedules", "/schedules"),
     "workflows": ("See workflows", "/workflows"),
-    **dict.fromkeys(("workers", "handlers", "misfits", "versions", "heartbeats", "waits"), ("See workers", "/workers")),
+    **dict.fromkeys(("workers", "handlers", "misfits", "versions", "heartbeat", "waits"), ("See workers", "/workers")),
 }
 """Doctor's checks that have a page of their own, which shows more."""
 
@@ -59,11 +59,19 @@ def overview(look: Look) -> Page:
             "sparks": _sparks([one for one in samples if one.at > look.now - HOUR], look.now, served[:SHOWN]),
             "sort": sort,
             "sorts": SORTS,
-            "where": WHERE,
+            "where": lambda finding: _where(look, finding),
             "change": _change(samples, look),
             "long": LONG,
         },
     )
+
+
+def _where(look: Look, finding: Finding) -> tuple[str, str] | None:
+    """The text and address of a link that shows more."""
+    if finding.check in WHERE:
+        text, path = WHERE[finding.check]
+        return text, look.url(path, queue=finding.queue)
+    return None if finding.queue is None else ("See the queue", look.url(queue_path(finding.queue)))
 
 
 def _title(findings: int | None) -> str:
