@@ -115,6 +115,7 @@ class Renderer:
             "time": lambda us: words.clock(us, zone, now),
             "iso": lambda us: words.iso(us, zone),
             "ago": lambda us: f"{words.span(now - us)} ago",
+            "zoned": lambda text: words.zoned(text, zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
             "dead": sum(queue.dead for queue in look.snapshot.queues),

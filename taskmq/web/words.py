@@ -10,6 +10,7 @@ from taskmq.state import UNKNOWN
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
 SHOWN = 4096
 """Characters of a text that a page shows."""
+_MOMENT = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
 _UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
 _SIGNS = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\ud800-\udfff]"
@@ -59,6 +60,19 @@ def clock(us: int | None, zone: tzinfo, now: int) -> str:
 def iso(us: int, zone: tzinfo) -> str:
     """A moment for machines."""
     return datetime.fromtimestamp(us / 1e6, zone).isoformat(timespec="seconds")
+
+
+def zoned(text: str, zone: tzinfo, now: int) -> str:
+    """A sentence of ``why`` with its times as the rest of the page shows them."""
+
+    def local(found: re.Match[str]) -> str:
+        try:
+            us = round(datetime.fromisoformat(found[1]).timestamp() * SECOND)
+        except ValueError:  # users' text that only looks like a time
+            return found[0]
+        return found[0].replace(found[1], clock(us, zone, now))
+
+    return _MOMENT.sub(local, text)
 
 
 def plain(text: object, most: int = SHOWN) -> str:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from types import SimpleNamespace
 from urllib.parse import urljoin
 
 import pytest
 from msgspec.structs import replace
 
-from taskmq import App, ConfigError, Retry, TransportUnavailable
+from taskmq import App, ConfigError, QueueConfig, Retry, TransportUnavailable
 from taskmq.outcome import Dead
 from taskmq.web import Access, Dashboard
 from taskmq.web.failures import Groups, kind_of
@@ -318,3 +319,19 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
         places = {label: link for link, label in found}
         assert "Dead head" in text(visitor.get(places["See the heads"]))
     assert places["See the queue"] == "/queues/imports"
+
+
+def test_the_head_start_of_a_priority_is_no_wait() -> None:
+    """In an aging queue an urgent task that has just come has not waited for minutes."""
+    with App("memory://", queues={"mail": QueueConfig(order="aging")}) as app, opened(app) as visitor:
+        app.ref("shop.send", queue="mail", priority=9).enqueue()
+        assert "4 min" not in text(visitor.get("/queues/mail"))
+
+
+def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
+    """The sentences that say why a task waits have their times in the zone of the page."""
+    due = datetime(datetime.now(UTC).year + 1, 1, 3, 12, tzinfo=UTC)
+    task = app.ref("shop.send", queue="mail").using(run_after=due).enqueue()
+    with opened(app) as visitor:
+        said = text(visitor.get(f"/tasks/{task.id}?tz=Asia/Tokyo"))
+    assert (f"3 Jan {due.year}, 21:00" in said, "T12:00" in said) == (True, False)
