@@ -17,7 +17,8 @@ from taskmq.outcome import Dead
 from taskmq.testing.guarded import GuardedProcess
 from taskmq.testing.servers import missing
 from taskmq.web.signin import add_user
-from tests.web.shop import end, fill, make_app
+from taskmq.workflow import ROOT
+from tests.web.shop import end, fill, make_app, worker
 
 DEAD = 30
 FLAGS = [f"--disable-{what}" for what in ("gpu", "background-networking", "component-update", "sync")]
@@ -154,10 +155,15 @@ def test_everybody_can_use_every_page(browser: Browser, shop: tuple[App, str], w
     app.ref("shop.send", queue="mail", priority=9).enqueue("x" * 300)
     end(app, "mail", Dead("failed", "ValueError: " + "x" * 300), 1)
     task = next(iter(app.tasks(queue="mail", state="FAILED")))
+    app.store.heartbeat(worker(handlers=[ROOT]), 600_000_000)  # one that can advance workflows
+    step = app.ref("shop.step", queue="flows").step
+    flow = app.start(step(step(step())))
     size = {"width": width, "height": 900}
     with signed_in(browser, address, viewport=size, color_scheme=scheme, bypass_csp=True) as page:
-        for link in (*PAGES, f"/tasks/{task.id}", "/schedules", "/workflows", "/search?q=x"):
+        for link in (*PAGES, f"/tasks/{task.id}", "/schedules", "/workflows", "/search?q=x", f"/workflows/{flow.id}"):
             page.goto(link)
             found = Axe().run(page)
             assert found.violations_count == 0, f"{link}: {found.generate_report()}"
             assert page.evaluate("document.documentElement.scrollWidth") <= width, link
+        assert "it waits for step 1" in page.inner_text("main")
+        assert page.evaluate("document.querySelector('nav li:last-child').getBoundingClientRect().right") <= width
