@@ -167,3 +167,14 @@ def test_everybody_can_use_every_page(browser: Browser, shop: tuple[App, str], w
             assert page.evaluate("document.documentElement.scrollWidth") <= width, link
         assert "it waits for step 1" in page.inner_text("main")
         assert page.evaluate("document.querySelector('nav li:last-child').getBoundingClientRect().right") <= width
+
+
+def test_a_page_says_when_it_is_not_live(browser: Browser, shop: tuple[App, str]) -> None:
+    """A page whose session has ended says so, until it gets a good answer again."""
+    with signed_in(browser, shop[1]) as page:
+        renew = "document.dispatchEvent(new Event('visibilitychange'))"
+        page.wait_for_load_state()
+        page.evaluate(f"window.real = fetch; fetch = async () => new Response('', {{status: 401}}); {renew}")
+        page.wait_for_selector("text=not being updated: sign in again")
+        page.evaluate(f"fetch = real; {renew}")
+        page.wait_for_selector("text=not being updated", state="detached")

@@ -61,9 +61,25 @@ async function refresh() {
       const text = await answer.text();
       if (held || leaving || !new URL(answer.url).pathname.endsWith(location.pathname)) return;
       tag = answer.headers.get("etag");
+      document.querySelector("main > [data-key=stale]")?.remove();
       show(text);
-    }
-  } catch { /* the server is away; the next time may be better */ }
+    } else stale([401, 403].includes(answer.status) ? "sign in again" : `the answer is HTTP ${answer.status}`);
+  } catch {
+    stale("the dashboard does not answer");
+  }
+}
+
+// Say that the page is no longer live. The next good answer is a whole page, which takes the notice away.
+function stale(reason) {
+  if (leaving) return;
+  tag = null;
+  const text = `This page is not being updated: ${reason}.`;
+  const old = document.querySelector("main > [data-key=stale]");
+  if (old?.textContent === text) return;
+  old?.remove();
+  const notice = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert", textContent: text });
+  notice.dataset.key = "stale";
+  document.querySelector("main").prepend(notice);
 }
 
 // A bulk action: its page has a form that is sent again and again, until somebody stops it or nothing is left.
