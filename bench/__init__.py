@@ -7,6 +7,7 @@
 By hand:
 
 ``instructions``        does a change make plain tasks dearer, on any store? Counts, so other work does not disturb it
+``metrics``             what part of a plain task is the counting for metrics?
 ``workflow_kills``      does the callback of a large batch run once, although its workers are killed?
 ``redis_instructions``  the same for each verb of the scripts on Redis
 ``redis_hold``          how long may one of these scripts hold the server?
