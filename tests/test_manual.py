@@ -157,6 +157,7 @@ def test_the_server_of_the_page_serves(tmp_path: Path) -> None:
     """The commands of the page on the server, pasted in their order, print what it shows."""
     start, *others = blocks("server", "sh")
     ready = "until curl -sf http://127.0.0.1:8080/readyz; do sleep 0.1; done >/dev/null"
+    others.insert(0, "unset TASKMQ_DATABASE_URL")  # "in another terminal"
     script = "\n".join(["set -e", f"{start.rstrip()} &", "trap 'kill $!; wait $!' EXIT", ready, *others])
     kept = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
     path = f"{Path(sys.executable).parent}{os.pathsep}{kept['PATH']}"

@@ -34,13 +34,15 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     ran = run(shop, "shop.py")
     lines = ran.stdout.splitlines()
     assert ran.returncode == 0, ran.stderr
+    assert [said for said in ran.stderr.splitlines() if "no store is named" not in said] == []
     assert "Hello Ada! Hello Ada! True" in lines
     assert [line for line in lines if line.startswith("order")] == [f"order 7: {s}" for s in ("pack", "label", "send")]
 
 
 def test_the_shell_lines_work(shop: Path) -> None:
     """The README's commands that publish and look work in the folder of its Python."""
-    (shop / "orders.csv").write_text("order,step\n7,pack\n7,label\n")
+    (writes,) = re.findall(r"^    (printf .*)$", README, re.MULTILINE)
+    subprocess.run(writes, shell=True, cwd=shop, check=True)
     lines = re.findall(r"^    \.venv/bin/taskmq ((?!worker).*)$", README, re.MULTILINE)
     assert len(lines) == 4
     for line in lines:
