@@ -141,7 +141,7 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert coffee in say(commands[0])
     assert "KeyError" in say(commands[1], coffee)
 
-    (mended,) = re.findall(r"Add it, `(.+?)`", page_text("tutorial"))
+    (mended,) = re.findall(r"Add the price, `(.+?)`", page_text("tutorial"))
     shop = load(re.sub("^PRICES = .+$", mended, first + second, flags=re.MULTILINE))
     with shop.tasks as app, app.worker():
         say(commands[2])
