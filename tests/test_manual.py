@@ -10,6 +10,7 @@ import shlex
 import subprocess
 import sys
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import click
@@ -89,6 +90,96 @@ def test_the_examples_print_what_they_say(
     page["app"].close()
     assert says
     assert capsys.readouterr().out.splitlines() == says
+
+
+SHOP = """
+from contextlib import contextmanager
+from types import SimpleNamespace
+from taskmq import *
+app = App("memory://")
+"""
+AROUND = {
+    "monitoring": (
+        """
+        import sentry_sdk
+        sentry_sdk.init = lambda dsn: None  # nothing is sent anywhere
+        session = SimpleNamespace(user="kim")
+        user = app.task(name="user")(lambda: current().headers["user"])
+        worker = app.worker()
+        """,
+        """
+        with worker:
+            assert user.enqueue().result(timeout=30) == "kim"
+        assert REGISTRY.get_sample_value("taskmq_published_total", {"queue": "default", "handler": "user"}) == 1
+        """,
+    ),
+    "dashboard": (
+        """
+        import django.conf
+        django.conf.settings.configure()
+        from django.contrib.admin.views.decorators import staff_member_required
+        from django.test import RequestFactory
+        from django.urls import re_path
+        from fastapi import FastAPI
+        from fastapi.testclient import TestClient
+        api, STAFF, urlpatterns = FastAPI(), {"kim"}, []
+        """,
+        """
+        for user, status in (("kim", 200), ("lee", 403)):
+            async def signed_in(scope, receive, send):
+                await api({**scope, "session": {"user": user}}, receive, send)
+            assert TestClient(signed_in).get("/tasks/workers").status_code == status
+        request, route = RequestFactory().get("/tasks/workers"), urlpatterns[0].resolve("tasks/workers")
+        request.user = SimpleNamespace(username="kim", is_active=True, is_staff=True)
+        assert route.func(request, **route.kwargs).status_code == 200
+        """,
+    ),
+    "model": (
+        """
+        from datetime import UTC, datetime, timedelta
+        names = "open_shop fetch ship charge pack add_up resize refund report".split()
+        globals().update({name: app.ref(name) for name in names})
+        moment, photos, sent, pages = datetime.now(UTC) + timedelta(1), ["sea"], ship.step(), [fetch.step()]
+        """,
+        """
+        assert len(job.next(3)) == 3
+        assert handle.info().state == "WAITING"
+        """,
+    ),
+}
+"""Of pages that show only parts of a program: what comes before them, and what must hold after."""
+
+
+def run_as_shop(folder: Path, *parts: str) -> None:
+    """Run code as the module shop, in a process of its own: it sets up Django, Prometheus and the like."""
+    (folder / "shop.py").write_text("\n".join(map(dedent, parts)))
+    words, env = [sys.executable, "-c", "import shop"], {"PYTHONPATH": str(ROOT)}
+    ran = subprocess.run(words, cwd=folder, env=env, capture_output=True, text=True, timeout=100, check=False)
+    assert ran.returncode == 0, ran.stderr
+
+
+@pytest.mark.parametrize("name", AROUND)
+def test_the_fragments_of_a_page_work(name: str, tmp_path: Path) -> None:
+    """Code that a page shows without its surroundings works in a program that has them."""
+    before, after = AROUND[name]
+    run_as_shop(tmp_path, SHOP, before, *blocks(name, "python"), after)
+
+
+def test_the_django_settings_of_the_page_work(tmp_path: Path) -> None:
+    """With the settings of the page on frameworks its task is published, once for each order."""
+    settings, tasks = blocks("frameworks", "python")
+    setup = """
+        import django.conf
+        databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}}
+        django.conf.settings.configure(INSTALLED_APPS=INSTALLED_APPS[1:], TASKS=TASKS, DATABASES=databases)
+        django.setup()
+        from taskmq import Retry
+        if django.VERSION >= (6,):
+            from django.tasks import default_task_backend, task
+        else:
+            from django_tasks import default_task_backend, task
+        """
+    run_as_shop(tmp_path, settings, setup, tasks, "assert send_receipt.enqueue(7).id == send_receipt.enqueue(7).id")
 
 
 def test_orders_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
