@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime
+from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urljoin
 
@@ -335,3 +338,12 @@ def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
     with opened(app) as visitor:
         said = text(visitor.get(f"/tasks/{task.id}?tz=Asia/Tokyo"))
     assert (f"3 Jan {due.year}, 21:00" in said, "T12:00" in said) == (True, False)
+
+
+def test_a_damaged_task_says_so(tmp_path: Path) -> None:
+    """A waiting task whose arguments cannot be read does not pass for one that has none."""
+    with App(f"sqlite:///{tmp_path}/shop.db") as app, opened(app) as visitor:
+        task = app.ref("shop.send").enqueue("Ada")
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
+            database.execute("UPDATE taskmq_tasks SET body = '{garbage'")
+        assert "Its stored arguments are damaged" in text(visitor.get(f"/tasks/{task.id}"))
