@@ -1,8 +1,8 @@
-"""What metrics cost a worker for each task that does nothing, in counted instructions. The budget is 5 %.
+"""What metrics cost a worker for each task that does nothing, in counted instructions.
 
 A worker always counts how its attempts end (``taskmq/worker/meter.py``); ``--metrics`` only reads these counts when
 Prometheus asks. So this compares the worker of ``bench.instructions`` with one of a copy of taskmq that does not count.
-The ratio in the row ``work client`` is the figure; that of ``enqueue``, where nothing differs, shows the noise.
+The ratio in the row ``work client`` is the worker's. The other rows are the rest of a task; their ratios are noise.
 
     python -m bench.metrics [STORE …]
 """
