@@ -4,7 +4,7 @@ import os
 
 from taskmq.client.limitations import LIMITATIONS
 from taskmq.testing.conformance import FAMILIES, conformance
-from tests.server.suite import SteeredStore
+from tests.server.suite import SteeredStore, stop_server
 
 BEHIND = {
     *("fairness", "turns", "partitions", "runs", "gates", "rates", "limits", "partition_limits", "parking", "missed"),
@@ -15,3 +15,7 @@ than half of the suite's time; with TASKMQ_WHOLE=1 they are asked here, too."""
 
 asked = set(FAMILIES) if os.environ.get("TASKMQ_WHOLE") else set(FAMILIES) - BEHIND
 globals().update(conformance(SteeredStore, supports=asked, limited=LIMITATIONS))
+
+
+def teardown_module() -> None:
+    stop_server()

@@ -60,6 +60,14 @@ _places: OrderedDict[Path, tuple[str, str]] = OrderedDict()
 """Token and environment of each."""
 
 
+def stop_server() -> None:
+    """End it, if it runs. A process that is forked while one of its threads is inside SQLite cannot open a file."""
+    if _server.cache_info().currsize:
+        _server().stop()
+    _server.cache_clear()
+    _places.clear()
+
+
 def _enter(clock: FakeClock, place: Path) -> tuple[str, str]:
     if place not in _places:
         server = _server()
