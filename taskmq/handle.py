@@ -46,7 +46,7 @@ class Handle(StoreUser, Generic[R]):
         duplicate: bool,
         typed: Callable[[TaskInfo], Any] | None = None,
     ) -> None:
-        self._source = store
+        StoreUser.__init__(self, store)  # super() would take as long as all the rest
         self._typed = typed
         self._queue = queue
         self.id = task_id

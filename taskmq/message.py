@@ -161,6 +161,8 @@ class Delivery(msgspec.Struct):
     ``lease_until``  store time, microseconds; the worker renews by its own monotonic clock
     ``aging``        the task's queue is an aging one: it keeps claim order whatever its priority
     ``token``        the store's own handle; opaque
+
+    Some stores make it by position: a new field goes to the end.
     """
 
     id: str

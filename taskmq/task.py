@@ -133,9 +133,6 @@ class BoundTask(Generic[P, R]):
 
         Raises InvalidArgument if the arguments do not fit the handler, PayloadTooLarge if they are too large.
         """
-        return self._message(args, kwargs)
-
-    def _message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Message:
         signature = self._get_signature()
         if self._is_bare and not kwargs and (body := signature.body(args)):
             self._check_size(len(body))
@@ -187,7 +184,7 @@ class BoundTask(Generic[P, R]):
 
         Raises what ``message`` raises, IdempotencyConflict, QueueFull and TransportError.
         """
-        return self._app.enqueue_many([self._message(args, kwargs)], connection=self._options.get("connection"))[0]
+        return self._app.enqueue_many([self.message(*args, **kwargs)], connection=self._options.get("connection"))[0]
 
     def step(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """A step of a workflow, which stands for what the handler will return: give it to others, and to ``app.start``.

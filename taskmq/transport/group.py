@@ -84,9 +84,9 @@ class Group(Generic[T, R]):
             if call.wake is None:  # nobody was at work, so nobody waited
                 try:
                     self._together((call,))
-                except TaskMQError:
+                except TaskMQError as error:
                     if _open(call):
-                        raise
+                        call.error = error
                 self._leave(call)
             else:
                 call.wake.acquire()  # until it is done, or this caller's turn to lead

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import sys
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
 
 import pytest
 
+from taskmq.errors import TaskMQError
 from taskmq.transport.group import Call, Group
 
 WAIT = 10
@@ -133,6 +138,33 @@ def test_who_is_interrupted_while_waiting_leaves_the_line() -> None:
     second.join(WAIT)
     assert answers == {"first": "first", "second": "second"}
     assert desk.groups == [["first"], ["second"]]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("at", range(6))
+def test_a_lone_caller_may_be_interrupted_in_any_function(at: int, fails: bool) -> None:
+    """Whether its call succeeds or fails, it does not keep the lead."""
+    entered = count()
+
+    def together(calls: Sequence[Call[str, str]]) -> None:
+        if fails:
+            raise TaskMQError("refused")
+        calls[0].answer("done")
+
+    def interrupt(*_: object) -> None:
+        if next(entered) == at:
+            raise Interrupted
+
+    group, before = Group(together), sys.gettrace()
+    gc.disable()  # or a finalizer might get the interrupt
+    with suppress(Interrupted, TaskMQError):
+        try:
+            sys.settrace(interrupt)
+            group.call("a")
+        finally:
+            sys.settrace(before)
+            gc.enable()
+    assert group._leader is None
 
 
 def test_a_forked_child_starts_with_an_empty_line() -> None:

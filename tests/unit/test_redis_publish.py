@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -13,9 +14,10 @@ from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.testing.servers import redis_server
-from taskmq.transport.base import Reserve
+from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.group import Call
 from taskmq.transport.redis import records
+from taskmq.transport.redis.client import inprocess
 from taskmq.transport.redis.client.exchange import packed_ahead
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import PUBLISH, RedisTransport
@@ -69,6 +71,16 @@ def test_a_packed_publish_is_what_the_driver_would_send(fields: dict[str, Any]) 
     one = Message(**{"id": new_id(), "queue": "q", "handler": "h", "body": '{"args":["ä"]}'.encode(), **fields})
     usual = packed_ahead([("FCALL", PUBLISH.function, 0, "p:", 0, *records.batch([one]))])
     assert records.packed(one, PUBLISH.function, "p:", 0) == usual
+
+
+@pytest.mark.parametrize("store", ["off"], indirect=True)
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> None:
+    """Once the queue is known, one exchange reads and one writes."""
+    for _ in range(4):
+        with mock.patch.object(inprocess, "exchange", wraps=inprocess.exchange) as exchange:
+            store.publish(Publish(messages=[message() for _ in range(count)]))
+    assert exchange.call_count == 2
 
 
 def test_only_plain_messages_are_packed_ahead() -> None:

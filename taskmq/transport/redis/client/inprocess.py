@@ -357,7 +357,11 @@ def _given(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
             at += 8 if args[at].endswith(b"x") else 3
         else:
             at += 2 + {b"a": 1, b"r": 3, b"d": 1, b"x": 3}.get(args[at][:1], 0)
-    return [*clock, (b"EXISTS" if name == "publish" else b"MGET", *(start + b"t:" + task_id for task_id in ids))]
+    keys = [start + b"t:" + task_id for task_id in ids]
+    if name == "settle":
+        return [*clock, (b"MGET", *keys)]
+    alone: list[Read] = [(b"MGET", *keys)] if len(args) == 10 else []  # stored_alone of lua/include/fast_path.lua
+    return [*clock, *alone, (b"EXISTS", *keys)]
 
 
 def _bytes(value: Any) -> bytes:
