@@ -196,13 +196,16 @@ def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
     pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MOST_PACE)
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
     batch = verb.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
+    # The preview names its ten: if the form is sent again, the oldest ten are other tasks.
+    named = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
+    ids = [task_id for task_id in batch.ids if task_id in named]
     try:
-        done = verb.act(look.store, batch.ids) if batch.ids else 0
+        done = verb.act(look.store, ids) if ids else 0
     except QueueFull as error:
         raise Refused(409, f"{error}. Nothing of this batch was queued; {number(sofar)} were before") from None
     _tell(look, what, selection.words(), done)
     if first:
-        more = {"ids": ",".join(batch.ids), "pace": pace, "at": look.store.now()}
+        more = {"ids": ",".join(named), "pace": pace, "at": look.store.now()}
         return redirect(link(look.request, "/failures/first", **selection.words(), **more))
     if batch.cursor is None:
         back = queue_path(selection.queue) if what == "cancel" else "/failures"

@@ -229,3 +229,16 @@ def test_unknown_actions(app: App) -> None:
         assert visitor.post("/do/burn").status == 404
         assert visitor.post("/queues/mail").status == 405
         assert visitor.post("/do/retry_task", task="x").status == 400
+
+
+def test_ten_first_sent_again_retries_nothing(app: App) -> None:
+    """Sent again, "Retry 10" shows the same ten and retries no task, not even one that has failed again."""
+    app.queue("mail").purge()
+    with opened(app) as visitor:
+        ((action, fields),) = forms(visitor.get("/bulk/retry?queue=mail"))
+        fields["n"] = "first"
+        visitor.post(action, **fields)
+        end(app, "mail", Dead("failed", "TimeoutError: again"), 1)
+        page = visitor.follow(visitor.post(action, **fields))
+    assert dead(app) == DEAD - 9
+    assert "0 of 10 succeeded, 1 failed again" in text(page)

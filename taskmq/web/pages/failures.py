@@ -73,6 +73,7 @@ def preview(look: Look, what: str) -> Page:
         "arguments": {task.id: as_call(look.args(task), task.kwargs, look.hide) for task in examples},
         "pace": PACE,
         "first": FIRST,
+        "ids": verb.batch(look.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
         "happens": list(_happens(look, queue, examples, tasks)) if what == "retry" else [],
     }
     return Page("preview.html", f"{verb.does} {told} of {selection.handler or selection.queue}", words, "/failures")
