@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any
 
@@ -32,6 +32,7 @@ from taskmq.web.pages.search import search
 from taskmq.web.pages.task import part, task
 from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
+from taskmq.web.patience import Patience
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.snapshot import Shared, Snapshot
 
@@ -85,17 +86,19 @@ class Dashboard:
         self._access = access
         self._hide = re.compile(hide)
         self._trace_url = trace_url
-        self._snapshots = Shared(lambda: Snapshot.read(app.store))
-        self._findings = Shared(lambda: app.doctor(write=False), FINDINGS_OFTEN)
+        self._patience = Patience()
+        call = self._patience.call
+        self._snapshots = Shared(lambda: Snapshot.read(app.store), within=partial(call, "queues and workers"))
+        self._findings = Shared(lambda: app.doctor(write=False), FINDINGS_OFTEN, partial(call, "findings"))
         self.renderer = Renderer(title or app.config.namespace, app.config.url)
 
     @cached_property
     def _history(self) -> History:
-        return History(self._app.store, self._snapshots)
+        return History(self._patience.store(self._app.store), self._snapshots)
 
     @cached_property
     def _groups(self) -> Groups:
-        return Groups(self._app.store)
+        return Groups(self._patience.store(self._app.store))
 
     @cached_property
     def asgi(self) -> Callable[..., Any]:
@@ -184,6 +187,8 @@ class Dashboard:
             request=request,
             access=access,
             app=self._app,
+            # An action is waited for: one that was given up could still happen, unseen and unlogged.
+            store=self._app.store if request.method == "POST" else self._patience.store(self._app.store),
             snapshot=snapshot,
             history=self._history,
             findings=self._findings,

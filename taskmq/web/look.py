@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
 from re import Pattern
 from typing import Any, NamedTuple
@@ -12,6 +13,7 @@ from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
 from taskmq.app import App
+from taskmq.errors import ConfigError, TransportError
 from taskmq.names import check_name
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Finding, QueueStats, Store
@@ -44,17 +46,22 @@ class Look:
     request: Request
     access: Access
     app: App
+    store: Store
     snapshot: Snapshot
     history: History
     findings: Shared[list[Finding]]
     groups: Groups
     hide: Pattern[str]
     trace_url: str | None = None
+    missing: list[str] = field(default_factory=list)
 
-    @property
-    def store(self) -> Store:
-        """The store."""
-        return self.app.store
+    @contextmanager
+    def part(self, name: str) -> Iterator[None]:
+        """A part that the page can do without: if it cannot be read, the page says so and shows the others."""
+        try:
+            yield
+        except (ConfigError, TransportError) as error:
+            self.missing.append(f"{name} could not be read: {error}")
 
     @property
     def now(self) -> int:

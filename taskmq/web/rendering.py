@@ -112,6 +112,7 @@ class Renderer:
             "now": now,
             "notice": notice(look.request.query),
             "away": None if error is None else str(error).rstrip("."),
+            "unread": look.missing,
             "time": lambda us: words.clock(us, zone, now),
             "iso": lambda us: words.iso(us, zone),
             "ago": lambda us: f"{words.span(now - us)} ago",

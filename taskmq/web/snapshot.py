@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from operator import call
 from typing import Generic, TypeVar
 
 from taskmq.errors import TaskMQError
@@ -42,10 +43,13 @@ class Shared(Generic[T]):
     """A value that is read anew at most every ``often`` seconds, by one thread at a time.
 
     Who comes while another one reads gets the value before. When reading fails, ``error`` says why and the last value
-    stays.
+    stays. ``within`` runs the reading and may give up on it; a value that comes late is still kept.
     """
 
-    def __init__(self, read: Callable[[], T], often: float = OFTEN) -> None:
+    def __init__(
+        self, read: Callable[[], T], often: float = OFTEN, within: Callable[[Callable[[], None]], None] = call
+    ) -> None:
+        self._within = within
         self._read = read
         self._often = often
         self._reading = threading.Lock()
@@ -55,13 +59,20 @@ class Shared(Generic[T]):
 
     def get(self) -> T | None:
         """The value; None if it could never be read."""
-        if time.monotonic() >= self._next and self._reading.acquire(blocking=self._value is None):
+        if time.monotonic() >= self._next:
+            try:
+                self._within(self._renew_once)
+            except TaskMQError as error:
+                self.error = error
+        return self._value
+
+    def _renew_once(self) -> None:
+        if self._reading.acquire(blocking=self._value is None):
             try:
                 if time.monotonic() >= self._next:
                     self._renew()
             finally:
                 self._reading.release()
-        return self._value
 
     def _renew(self) -> None:
         began = time.monotonic()

@@ -38,6 +38,8 @@ def overview(look: Look) -> Page:
     samples = look.history.samples(HOURS)
     rates = samples[-1].queues if samples else {}
     findings = look.findings.get()
+    if look.findings.error is not None:
+        look.missing.append(f"the latest findings could not be read: {look.findings.error}")
     total = sum(rates.values(), Point()) if rates else None
     return Page(
         "overview.html",

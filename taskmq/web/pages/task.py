@@ -30,7 +30,10 @@ def task(look: Look, task_id: str) -> Page:
     """A task's page."""
     look.asked()
     found = find(look, task_id)
-    rules = [] if found.state.terminal else reasons(look.store, found)
+    rules = []
+    if not found.state.terminal:
+        with look.part("what it waits for"):
+            rules = reasons(look.store, found)
     holding = next((rule for rule in rules if rule.rule is not None), None)
     parts = list(stretches(found, look.now))
     trace = found.headers.get("traceparent", "").split("-")
@@ -64,6 +67,8 @@ _ENDS = {
 
 
 def _ended(found: TaskInfo, look: Look) -> str:
+    if not found.state.terminal:  # its rules could not be read
+        return f"It is {found.state.lower()}."
     tries = f", after {count(found.attempt, 'attempt')}" if found.state is TaskState.FAILED else ""
     error = "" if found.error is None else f": {found.error}"
     at = clock(found.finished_at, look.zone, look.now)

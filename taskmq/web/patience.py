@@ -1,0 +1,61 @@
+"""How long a page waits for the store. A driver's call cannot be interrupted, so it runs in a thread of its own."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from taskmq.errors import TransportUnavailable
+from taskmq.transport.base import Store
+
+T = TypeVar("T")
+LIMIT = 5.0
+"""Seconds that a call has."""
+SHORT = 1.0
+"""The same while another call is overdue, so that a page does not wait in full for each of its parts."""
+
+
+class Patience:
+    """Gives up on slow calls, and repeats none that is still overdue: threads do not pile up at a frozen store."""
+
+    def __init__(self) -> None:
+        self._late: dict[str, threading.Thread] = {}
+
+    def call(self, name: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+        """What the function returns; raises TransportUnavailable if it takes too long."""
+        late = {other for other, thread in self._late.copy().items() if thread.is_alive()}
+        if name in late:
+            raise TransportUnavailable(f"an earlier call ({name}) is still unanswered")
+        answer: Future[T] = Future()
+
+        def run() -> None:
+            try:
+                answer.set_result(function(*args, **kwargs))
+            except BaseException as error:  # raised again in the caller's thread
+                answer.set_exception(error)
+
+        limit = min(SHORT, LIMIT) if late else LIMIT
+        thread = threading.Thread(target=run, name="taskmq-web-call", daemon=True)
+        thread.start()
+        thread.join(limit)
+        if not answer.done():
+            self._late[name] = thread
+            raise TransportUnavailable(f"a call ({name}) took more than {limit:g} s")
+        return answer.result()
+
+    def store(self, store: Store) -> Store:
+        """The store, with the limit on each of its verbs."""
+        return cast("Store", _Limited(store, self))
+
+
+class _Limited:
+    def __init__(self, store: Store, patience: Patience) -> None:
+        self._store = store
+        self._patience = patience
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._store, name)
+        return partial(self._patience.call, name, found) if callable(found) else found

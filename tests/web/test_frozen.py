@@ -1,0 +1,54 @@
+"""Pages over a store that neither answers nor fails."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+import pytest
+
+from taskmq import Limit
+from taskmq.web import Access, Dashboard
+from tests.web.shop import Visitor, fill, make_app, text
+
+
+@pytest.mark.parametrize(
+    ("verb", "path", "status", "shown"),
+    [
+        ("stats", "/workers", 503, "This is how it stood"),
+        ("line", "/queues/mail", 200, "Pause queue"),
+        ("line", "/failures", 503, "The store does not answer"),
+        ("limits", "/tasks/{}", 200, "What it waits for could not be read"),
+    ],
+)
+def test_a_page_does_not_wait_for_ever(
+    verb: str, path: str, status: int, shown: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A page gives up on a frozen call and shows what it has, does not repeat the call, and recovers with the store."""
+    thawed, callers = threading.Event(), []
+    with make_app() as app:
+        fill(app)
+        path = path.format(app.ref("shop.send", queue="mail").using(limit=Limit("smtp", 1)).enqueue().id)
+        dashboard = Dashboard(app, access=lambda request: Access("kim", act=True))
+        visitor, real = Visitor(dashboard.answer), getattr(app.store, verb)
+        visitor.get("/")
+        dashboard.close()  # only pages call the store from here on
+
+        def frozen(*args: Any) -> Any:
+            callers.append(threading.current_thread())
+            thawed.wait(30)
+            return real(*args)
+
+        with monkeypatch.context() as patch:
+            patch.setattr("taskmq.web.patience.LIMIT", 0.5)
+            patch.setattr(app.store, verb, frozen)
+            dashboard._snapshots.forget()
+            page, again = visitor.get(path), visitor.get(path)
+        thawed.set()
+        (caller,) = callers
+        caller.join(30)
+        assert (page.status, again.status) == (status, status)
+        assert shown in text(page)
+        assert "took more than 0.5 s" in text(page)
+        dashboard._groups.forget()
+        assert "call (" not in text(visitor.get(path))
