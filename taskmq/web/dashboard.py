@@ -34,7 +34,7 @@ from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
 from taskmq.web.patience import Patience
 from taskmq.web.rendering import Renderer, static
-from taskmq.web.snapshot import Shared, Snapshot
+from taskmq.web.snapshot import Shared, Snapshot, stopped
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -90,6 +90,9 @@ class Dashboard:
         call = self._patience.call
         self._snapshots = Shared(lambda: Snapshot.read(app.store), within=partial(call, "queues and workers"))
         self._findings = Shared(lambda: app.doctor(write=False), FINDINGS_OFTEN, partial(call, "findings"))
+        self._stopped = Shared(
+            lambda: stopped(app.store, self._snapshots.get()), FINDINGS_OFTEN, partial(call, "badge")
+        )
         self.renderer = Renderer(title or app.config.namespace, app.config.url)
 
     @cached_property
@@ -177,6 +180,8 @@ class Dashboard:
         finally:  # what the next page shows has changed
             for shared in (self._snapshots, self._findings, self._groups):
                 shared.forget()
+            if "sofar" not in look.request.form:  # not for every batch of a bulk action
+                self._stopped.forget()
 
     def _look(self, request: Request, access: Access) -> Look:
         snapshot = self._snapshots.get()
@@ -192,6 +197,7 @@ class Dashboard:
             snapshot=snapshot,
             history=self._history,
             findings=self._findings,
+            stopped=self._stopped,
             groups=self._groups,
             hide=self._hide,
             trace_url=self._trace_url,

@@ -94,6 +94,18 @@ def ended(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str
     return counts
 
 
+def paces(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, float]:
+    """Attempts that succeeded a minute, of each worker that has reported between two looks."""
+    known = {worker.id: worker for worker in before}
+    found = {}
+    for worker in after:
+        old = known.get(worker.id)
+        if old is not None and old.started_at == worker.started_at and old.seen_at < worker.seen_at:
+            done = sum(succeeded for succeeded, _ in ended([old], [worker]).values())
+            found[worker.id] = done * 60e6 / (worker.seen_at - old.seen_at)
+    return found
+
+
 def sample(before: Snapshot | None, now: Snapshot) -> Sample:
     """What there is to keep of a snapshot."""
     minutes = 0.0 if before is None else (now.at - before.at) / 60e6
@@ -121,6 +133,8 @@ class History:
         self._samples: dict[Ring, dict[int, Sample]] = {HOURS: {}, WEEK: {}}
         self._read_until = {HOURS: 0, WEEK: 0}
         self._before: Snapshot | None = None
+        self.paces: Mapping[str, float] = {}
+        """What each worker has done a minute between the last two samples."""
         self._alone = not {"listings", "samples_replace_one_another"}.isdisjoint(store.limitations)
         """The store keeps no samples: what is known is what this process has seen while somebody looked."""
         self._lock = threading.Lock()
@@ -158,6 +172,7 @@ class History:
         if snapshot is None or snapshot.at // HOURS.every <= before // HOURS.every:
             return
         kept = sample(self._before, snapshot)
+        self.paces = paces(self._before.workers if self._before else (), snapshot.workers)
         self._before = snapshot
         if not self._alone and not self._store.lock("web-samples", self._owner, LEASE):
             return

@@ -40,6 +40,7 @@ class Look:
     """One request of a page.
 
     ``findings``  doctor's, renewed now and then · ``groups`` dead letters in groups
+    ``stopped``   the badge of Partitions · ``missing`` parts of this page that could not be read
     ``hide``      which names of arguments have values that nobody sees
     """
 
@@ -50,6 +51,7 @@ class Look:
     snapshot: Snapshot
     history: History
     findings: Shared[list[Finding]]
+    stopped: Shared[str]
     groups: Groups
     hide: Pattern[str]
     trace_url: str | None = None

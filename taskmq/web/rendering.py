@@ -119,6 +119,7 @@ class Renderer:
             "zoned": lambda text: words.zoned(text, zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
+            "stopped_badge": look.stopped.get(),
             "dead": sum(queue.dead for queue in look.snapshot.queues),
         }
         html = _templates().get_template(page.template).render({**context, **page.words})

@@ -11,10 +11,12 @@ from typing import Generic, TypeVar
 
 from taskmq.errors import TaskMQError
 from taskmq.names import covers
-from taskmq.transport.base import QueueStats, Store, WorkerInfo
+from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
 
 T = TypeVar("T")
 OFTEN = 2.0
+BADGE, BADGE_QUEUES = 50, 20
+"""Most partitions, and queues, that are read for the badge."""
 SHARE = 20
 """A look may cost one of so many parts of the time."""
 
@@ -88,3 +90,15 @@ class Shared(Generic[T]):
     def forget(self) -> None:
         """Read anew when it is next asked for: something has been changed."""
         self._next = 0.0
+
+
+def stopped(store: Store, snapshot: Snapshot | None) -> str:
+    """How many partitions wait for a person, as a badge: ``3``, ``50+`` if not all were read, empty for none."""
+    names = [queue.name for queue in (snapshot.queues if snapshot else ()) if queue.partitions]
+    found: list[PartitionInfo] = []
+    for name in names[:BADGE_QUEUES]:
+        if len(found) < BADGE:
+            found += store.partitions(name, stopped=True, limit=BADGE - len(found))
+    stuck = sum(one.paused or one.held_by is not None for one in found)
+    more = len(found) >= BADGE or len(names) > BADGE_QUEUES
+    return f"{stuck}{'+' if more else ''}" if stuck else ""

@@ -16,13 +16,14 @@ from msgspec.structs import replace
 
 from taskmq import App, ConfigError, QueueConfig, Retry, TransportUnavailable
 from taskmq.outcome import Dead
+from taskmq.transport.base import Totals
 from taskmq.web import Access, Dashboard
 from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
 from taskmq.web.pages.workflows import COUNTED
 from taskmq.web.rendering import HERE
 from taskmq.web.snapshot import Shared, Snapshot
-from tests.web.shop import EVIL, Visitor, end, fill, links, make_app, opened, text
+from tests.web.shop import EVIL, Visitor, end, fill, links, make_app, opened, text, worker
 
 
 @pytest.fixture
@@ -347,3 +348,40 @@ def test_a_damaged_task_says_so(tmp_path: Path) -> None:
         with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
             database.execute("UPDATE taskmq_tasks SET body = '{garbage'")
         assert "Its stored arguments are damaged" in text(visitor.get(f"/tasks/{task.id}"))
+
+
+def test_the_badge_counts_stopped_partitions(app: App) -> None:
+    """The navigation says how many partitions wait for a person, until they go on."""
+    (held,) = app.store.partitions("orders", stopped=True)
+    with opened(app) as visitor:
+        assert "Partitions 1 Failures" in text(visitor.get("/workers"))
+        visitor.post("/do/release_head", queue="orders", code=held.code)
+        assert "Partitions Failures" in text(visitor.get("/workers"))
+
+
+@pytest.mark.parametrize(
+    ("queue", "state", "said"),
+    [
+        ("imports", "QUEUED", "What would let it run Resuming queue imports"),
+        ("orders", "QUEUED", "What would let it run Retrying or skipping the dead head"),
+        ("mail", "QUEUED", "What would let it run A worker for mail alone"),
+        ("mail", "FAILED", "2 other tasks failed the same way since"),
+        ("orders", "FAILED", "Others of orders that failed"),
+    ],
+)
+def test_a_task_says_where_to_go_next(app: App, queue: str, state: str, said: str) -> None:
+    """A waiting task says what would let it run, and a dead one how many others failed the same way."""
+    task = next(iter(app.tasks(queue=queue, state=state)))
+    with opened(app) as visitor:
+        assert said in text(visitor.get(f"/tasks/{task.id}"))
+
+
+def test_workers_show_what_they_do_a_minute(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker that has done 700 tasks between reports 20 seconds apart does 2,100 a minute."""
+    dashboard = Dashboard(app, access=lambda request: Access("kim"))
+    dashboard._history.stop()
+    for at, done in ((20_000_000, 50), (40_000_000, 750)):
+        snapshot = Snapshot(at, [], [worker(seen_at=at, totals={"mail": Totals(succeeded=done)})])
+        monkeypatch.setattr(dashboard._snapshots, "get", lambda snapshot=snapshot: snapshot)
+        dashboard._history.tick()
+    assert " 2,100 750 " in text(Visitor(dashboard.answer).get("/workers"))

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 from taskmq.ids import is_step, workflow_of
 from taskmq.names import check_id
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.web.failures import Group, kind_of
 from taskmq.web.hidden import as_call, as_json
 from taskmq.web.http import Refused, Response
 from taskmq.web.look import Look, Page
+from taskmq.web.pages.remedies import remedies
 from taskmq.web.words import clock, count, sentence
 from taskmq.why import reasons
 
@@ -43,6 +46,8 @@ def task(look: Look, task_id: str) -> Page:
         {
             "task": found,
             "rules": rules,
+            "remedies": remedies(look, found, rules),
+            "alike": _alike(look, found) if found.state is TaskState.FAILED else None,
             "holding": holding,
             "sentence": _ended(found, look) if holding is None else sentence(holding.text),
             "stretches": parts,
@@ -56,6 +61,17 @@ def task(look: Look, task_id: str) -> Page:
         },
         "/failures" if found.state is TaskState.FAILED else "/",
     )
+
+
+def _alike(look: Look, found: TaskInfo) -> Group | None:
+    """The other tasks that failed the same way, from the groups that all viewers share."""
+    kind = kind_of(found)
+    with look.part("similar failures"):
+        for group in look.groups.get(look.snapshot, found.queue).groups:
+            if group.kind in (kind, kind._replace(message=None)):
+                counted = (found.finished_at or 0) <= group.last
+                return replace(group, tasks=group.tasks - counted)
+    return None
 
 
 _ENDS = {

@@ -17,6 +17,7 @@ def workers(look: Look) -> Page:
         "workers": sorted(snapshot.workers, key=lambda worker: (worker.host, worker.id)),
         "slots": sum(worker.concurrency for worker in snapshot.workers),
         "running": sum(worker.running for worker in snapshot.workers),
+        "paces": look.history.paces,
         "late": LATE,
         "queues": [one for one in order(snapshot) if one.queue.running or one.queue.ready],
     }
