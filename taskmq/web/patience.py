@@ -55,7 +55,14 @@ class _Limited:
     def __init__(self, store: Store, patience: Patience) -> None:
         self._store = store
         self._patience = patience
+        # From Python 3.12 on, isinstance() with a protocol does not ask __getattr__.
+        for name in dir(store):
+            if not name.startswith("_") and callable(getattr(type(store), name, None)):
+                setattr(self, name, partial(self._call, name))
+
+    def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        return self._patience.call(name, getattr(self._store, name), *args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._store, name)
-        return partial(self._patience.call, name, found) if callable(found) else found
+        return partial(self._call, name) if callable(found) else found

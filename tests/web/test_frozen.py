@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import threading
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 
 from taskmq import Limit
 from taskmq.web import Access, Dashboard
+from taskmq.web.patience import Patience
 from tests.web.shop import Visitor, fill, make_app, text
 
 
@@ -52,3 +54,9 @@ def test_a_page_does_not_wait_for_ever(
         assert "took more than 0.5 s" in text(page)
         dashboard._groups.forget()
         assert "call (" not in text(visitor.get(path))
+
+
+def test_a_limited_store_keeps_its_protocols() -> None:
+    """The verbs of workflows are found the way isinstance() looks for them from Python 3.12 on."""
+    with make_app() as app:
+        assert callable(inspect.getattr_static(Patience().store(app.store), "stages"))
