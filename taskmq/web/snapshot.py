@@ -93,12 +93,12 @@ class Shared(Generic[T]):
 
 
 def stopped(store: Store, snapshot: Snapshot | None) -> str:
-    """How many partitions wait for a person, as a badge: ``3``, ``50+`` if not all were read, empty for none."""
+    """How many partitions have a dead head, as a badge: ``3``, ``50+`` if not all were read, empty for none."""
     names = [queue.name for queue in (snapshot.queues if snapshot else ()) if queue.partitions]
     found: list[PartitionInfo] = []
     for name in names[:BADGE_QUEUES]:
         if len(found) < BADGE:
             found += store.partitions(name, stopped=True, limit=BADGE - len(found))
-    stuck = sum(one.paused or one.held_by is not None for one in found)
+    stuck = sum(one.held_by is not None for one in found)
     more = len(found) >= BADGE or len(names) > BADGE_QUEUES
     return f"{stuck}{'+' if more else ''}" if stuck else ""

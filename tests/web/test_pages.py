@@ -351,7 +351,7 @@ def test_a_damaged_task_says_so(tmp_path: Path) -> None:
 
 
 def test_the_badge_counts_stopped_partitions(app: App) -> None:
-    """The navigation says how many partitions wait for a person, until they go on."""
+    """The navigation says how many partitions have a dead head, until they go on."""
     (held,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
         assert "Partitions 1 Failures" in text(visitor.get("/workers"))
