@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from taskmq.errors import ConfigError
 from taskmq.names import covers
+from taskmq.plural import counted
 from taskmq.policy import pace
 from taskmq.policy.allowance import Allowance
 from taskmq.policy.order import Key, sort_key
@@ -128,10 +129,12 @@ def _room(queue: QueueStats) -> Iterator[Reason]:
     """Whether as many tasks of the queue as may run at once, or start in a while, do so."""
     most, rate = queue.config.max_running, queue.config.rate
     if most is not None and queue.running >= most:
-        text = f"its queue {queue.name} runs {queue.running} tasks, as many as it may (max_running={most})"
+        text = f"its queue {queue.name} runs {counted(queue.running, 'task')}, as many as it may (max_running={most})"
         yield Reason("queue", text, "max_running", running=queue.running)
     elif most is not None:
-        yield Reason("queue", f"its queue {queue.name} runs {queue.running} of {most} tasks", running=queue.running)
+        yield Reason(
+            "queue", f"its queue {queue.name} runs {queue.running} of {counted(most, 'task')}", running=queue.running
+        )
     if isinstance(rate, Rate) and queue.next_start_at is not None:
         text = (
             f"its queue {queue.name} has started as many tasks as its rate allows, {rate}; "
@@ -153,10 +156,13 @@ def _quota(store: Store) -> Iterator[Reason]:
         return
     running, opens_at = starts.current, starts.opens_at(store.now())
     if starts.most is not None and running >= starts.most:
-        text = f"its application runs {running} tasks, as many as it may: its quota is max_running={starts.most}"
+        text = f"its application runs {counted(running, 'task')}, as many as it may: "
+        text += f"its quota is max_running={starts.most}"
         yield Reason("application", text, "application_max_running", running=running)
     elif starts.most is not None:
-        yield Reason("application", f"its application runs {running} of {starts.most} tasks", running=running)
+        yield Reason(
+            "application", f"its application runs {running} of {counted(starts.most, 'task')}", running=running
+        )
     if opens_at is not None:
         text = (
             f"its application has started as many tasks as its quota allows, {starts.rate}; the next one may start at "
@@ -217,15 +223,15 @@ def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
     full = most is not None and running >= most
     if full:
         text = (
-            f"its limit {key} is reached: {running} tasks with this key run and it lets {most} run at once; "
-            f"{parked} are parked until one of them ends"
+            f"its limit {key} is reached: {counted(running, 'task with this key runs', 'tasks with this key run')} "
+            f"and it lets {most} run at once; {counted(parked, 'is parked', 'are parked')} until one of them ends"
         )
         yield Reason("limit", text, "resource_key", running=running)
     opens_at = None if info is None or rate is None else pace.opens_at(rate, info.booked_until or 0, store.now())
     if opens_at is not None:
         text = (
             f"its limit {key} has let as many tasks start as its rate allows, {rate}; the next one may start at "
-            f"{_time(opens_at)}, and {parked} are parked until then"
+            f"{_time(opens_at)}, and {counted(parked, 'is parked', 'are parked')} until then"
         )
         yield Reason("limit", text, "resource_rate", opens_at)
     elif task.parked and not full:
@@ -233,15 +239,16 @@ def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
         text = f"it was parked because its limit {key} ({terms}) was reached; a slot is free, it returns in its turn"
         yield Reason("limit", text, "parked")
     elif not full:
-        yield Reason("limit", f"its limit {key} has room: {running} tasks with this key run", running=running)
+        text = f"its limit {key} has room: {counted(running, 'task with this key runs', 'tasks with this key run')}"
+        yield Reason("limit", text, running=running)
 
 
 def _full_partition(partition: PartitionInfo) -> Reason:
-    what, most = f"its partition {partition.code} runs {partition.running}", partition.max_running
+    what, most = f"its partition {partition.code} runs", partition.max_running
     if most is not None and partition.running >= most:
-        text = f"{what} tasks, as many as it may (max_running={most})"
+        text = f"{what} {counted(partition.running, 'task')}, as many as it may (max_running={most})"
         return Reason("partition", text, "partition_full", running=partition.running)
-    return Reason("partition", f"{what} of {most} tasks", running=partition.running)
+    return Reason("partition", f"{what} {partition.running} of {counted(most or 0, 'task')}", running=partition.running)
 
 
 def _misfit(task: TaskInfo) -> str:
@@ -275,11 +282,12 @@ def _turn(task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None, wo
     busy, slots = sum(worker.running for worker in workers), sum(worker.concurrency for worker in workers)
     beside = ""
     if partition is not None and partition.waiting > 1:
-        beside = f"; {partition.waiting - 1} others of its partition {partition.code} wait, too"
+        beside = f"; {counted(partition.waiting - 1, 'other waits', 'others wait')} in its partition {partition.code}"
     return (
-        f"it waits for its turn: {above} ready tasks of queue {task.queue} are more urgent, {max(0, same - 1)} others "
-        f"have its priority, and {len(workers)} workers subscribe, with {busy} of their {slots} slots busy "
-        f"when they last reported{beside}"
+        f"it waits for its turn: queue {task.queue} has {counted(above, 'ready task')} of higher priority "
+        f"and {counted(max(0, same - 1), 'other')} of the same; "
+        f"{counted(len(workers), 'worker subscribes', 'workers subscribe')}, "
+        f"with {busy:,} of {counted(slots, 'slot')} busy at the last report{beside}"
     )
 
 

@@ -10,6 +10,7 @@ import msgspec
 from taskmq.codec import Place, Returned
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.ids import is_step, number_of, step_id, workflow_of
+from taskmq.plural import counted
 from taskmq.policy.steps import Stage, fulfils
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, Inspect, Store, Workflows
@@ -214,7 +215,7 @@ def waits_for(store: Inspect, task: TaskInfo) -> str:
     if task.returned is not None:
         stages = workflows.stages(task.returned.workflow)
         running = stages[0].waits if stages else 0
-        return f"it ends with its workflow, of which {running:,} steps run or may run"
+        return f"it ends with its workflow, of which {counted(running, 'step runs', 'steps run')} or may run"
     workflow = workflow_of(task.id)
     stages = workflows.stages(workflow)
     before = blocker(store, workflow, number_of(task.id), stages) if stages else None
@@ -225,5 +226,5 @@ def waits_for(store: Inspect, task: TaskInfo) -> str:
         ended = "succeeded" if before.state is TaskState.SUCCEEDED else before.state.lower()
         return f"it waits for {name}, which {ended}: taskmq workflow retry {stages[0].root}"
     left = next(stage.waits for stage in reversed(stages) if stage.first <= number_of(task.id))
-    others = f" and {left - 1:,} others" if left > 1 else ""
+    others = f" and {counted(left - 1, 'other')}" if left > 1 else ""
     return f"it waits for {name}{others}; that one is {before.state}"

@@ -17,6 +17,7 @@ from taskmq.cli.recipe import Recipe, Source
 from taskmq.cli.rows import RowFault
 from taskmq.cli.spool import Item, Spool
 from taskmq.errors import IdempotencyConflict, TaskMQError
+from taskmq.plural import counted
 from taskmq.transport.base import PUBLISH_BATCH
 
 if TYPE_CHECKING:
@@ -80,7 +81,8 @@ class Publication:
             faults.append(fault)
         if faults:
             told = "; ".join(str(fault) for fault in faults[:_TOLD])
-            others = f"; {len(faults) - _TOLD:,} more rows are wrong" if len(faults) > _TOLD else ""
+            more = len(faults) - _TOLD
+            others = f"; {counted(more, 'more row is', 'more rows are')} wrong" if more > 0 else ""
             raise CliError(f"{self.source.name}, {told}{others}; nothing was published", USAGE) from faults[0]
         return count
 
@@ -117,7 +119,8 @@ class Publication:
 
     def _so_far(self) -> str:
         before = f" (and {self.duplicates:,} were duplicates)" if self.duplicates else ""
-        return f"{self.published:,} rows before were published{before}; running it again continues from there"
+        rows = counted(self.published, "row before was", "rows before were")
+        return f"{rows} published{before}; running it again continues from there"
 
     def _describe(self, conflict: IdempotencyConflict, batch: Iterable[Item]) -> str:
         lines = [f"{line:,}" for line, message in batch if message.key == conflict.key]

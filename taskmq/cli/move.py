@@ -11,6 +11,7 @@ from taskmq.cli.exits import FAILED, INTERRUPTED, OK, CliError, explain
 from taskmq.cli.moving import Left, Move, waiting
 from taskmq.cli.output import echo_json, echo_table, json_option, progress
 from taskmq.errors import ConfigError, TaskMQError
+from taskmq.plural import counted
 from taskmq.transport.base import QueueStats
 from taskmq.transport.moving import MovingStore, moving
 from taskmq.transport.registry import open_store
@@ -74,7 +75,8 @@ def _opened(url: str, namespace: str) -> MovingStore:
 
 def _so_far(move: Move) -> str:
     return (
-        f"{move.moved:,} tasks have moved, and the same command goes on from there; leave the queues paused till then"
+        f"{counted(move.moved, 'task has', 'tasks have')} moved, and the same command goes on from there; "
+        "leave the queues paused till then"
     )
 
 

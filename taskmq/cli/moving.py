@@ -35,6 +35,7 @@ from taskmq.cli.exits import FAILED, CliError
 from taskmq.errors import ConfigError, QueueFull
 from taskmq.ids import is_step, new_id
 from taskmq.message import DAY, Message
+from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import keyed
@@ -96,7 +97,8 @@ class Move:
                 queued = waiting(there[stats.name])
                 if queued + waiting(stats) > most:
                     raise QueueFull(
-                        f"queue {stats.name!r} has {queued:,} tasks waiting at the new store and takes {most:,} "
+                        f"queue {stats.name!r} has {counted(queued, 'task')} waiting at the new store "
+                        f"and takes {most:,} "
                         f"(max_queued): {waiting(stats):,} more do not fit, nothing was moved",
                         queue=stats.name,
                         max_queued=most,

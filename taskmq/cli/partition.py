@@ -15,6 +15,7 @@ from taskmq.cli.output import echo_json, echo_table, iso, json_option, short_tim
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.control import PartitionControl
 from taskmq.names import check_code, check_name
+from taskmq.plural import counted
 from taskmq.transport.base import MOST_SHOWN, PartitionInfo
 
 _queue = click.argument("queue", metavar="QUEUE", shell_complete=complete_queues)
@@ -116,7 +117,7 @@ def purge(target: Target, queue: str, code: str) -> None:
     """Cancel everything that waits in a partition, and lift a hold; running tasks go on."""
     with _opened(target, queue, code) as partition:
         count = partition.purge()
-    click.echo(f"cancelled {count} tasks of partition {code}")
+    click.echo(f"cancelled {counted(count, 'task')} of partition {code}")
 
 
 def _echo(partitions: list[PartitionInfo], as_json: bool) -> None:

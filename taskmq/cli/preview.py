@@ -9,6 +9,7 @@ import msgspec
 
 from taskmq import codec
 from taskmq.cli.output import echo_json, echo_table
+from taskmq.plural import counted
 
 if TYPE_CHECKING:
     from taskmq.cli.recipe import Recipe
@@ -27,9 +28,7 @@ def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool
         ("argument", "type", *lines),
         [(name, kind, *(_shown(row, name) for _, row in rows)) for name, kind in types.items()],
     )
-    click.echo(
-        f"taskmq: {name} has {count:,} row{'s' * (count != 1)} for {recipe.task.name}; nothing was published", err=True
-    )
+    click.echo(f"taskmq: {name} has {counted(count, 'row')} for {recipe.task.name}; nothing was published", err=True)
 
 
 def _row(message: Any, recipe: Recipe) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from taskmq.cli.completion import complete_queues
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.control import QueueControl
 from taskmq.names import check_name
+from taskmq.plural import counted
 from taskmq.transport.settings import queue_names
 
 _name = click.argument("name", metavar="NAME", shell_complete=complete_queues)
@@ -88,7 +89,7 @@ def purge(target: Target, name: str) -> None:
     """Cancel everything that waits in a queue; running tasks go on."""
     with _opened(target, name) as queue:
         count = queue.purge()
-    click.echo(f"cancelled {count} tasks of queue {name}")
+    click.echo(f"cancelled {counted(count, 'task')} of queue {name}")
 
 
 @command.command("delete")

@@ -179,7 +179,7 @@ def _pass_over(row: Row, name: str, totals: Totals | None) -> None:
 
 
 def _uneven(cells: list[str], header: list[str]) -> str:
-    told = f"{len(cells)} cell{'s' * (len(cells) > 1)}, but the header has {len(header)}"
+    told = f"{counted(len(cells), 'cell')}, but the header has {len(header)}"
     if len(header) == 1:
         return f"{told} ({header[0]!r}); if another line names the columns, say --header-line"
     if len(cells) > len(header):

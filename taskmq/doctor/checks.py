@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Literal
 
 from taskmq.doctor.facts import Facts
+from taskmq.plural import counted
 from taskmq.policy import pace
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.transport.base import Finding, PartitionInfo
@@ -86,10 +87,10 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
         if _OF_SERVER.fullmatch(facts.config.namespace):
             fix = "connect one to the server (docs/protocol.md): one on the database would not know these tasks"
         if queue.ready or queue.retrying:
-            what = f"{queue.ready + queue.retrying:,} tasks wait in queue {queue.name}"
+            what = f"{counted(queue.ready + queue.retrying, 'task waits', 'tasks wait')} in queue {queue.name}"
             yield _error("workers", f"{what}, and no live worker subscribes to it", fix)
         elif queue.scheduled:
-            what = f"{queue.scheduled:,} tasks of queue {queue.name} are due later"
+            what = f"{counted(queue.scheduled, 'task is', 'tasks are')} due later in queue {queue.name}"
             yield _warning("workers", f"{what}, and no live worker subscribes to it", fix)
 
 
@@ -130,7 +131,7 @@ def paused_queues(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues:
         waiting = queue.ready + queue.scheduled + queue.retrying
         if queue.config.paused and waiting:
-            text = f"queue {queue.name} is paused, and {waiting:,} tasks wait in it"
+            text = f"queue {queue.name} is paused, and {counted(waiting, 'task waits', 'tasks wait')} in it"
             yield _warning("paused", text, f"when the reason is gone: taskmq queue resume {queue.name}", queue.name)
 
 
@@ -153,12 +154,12 @@ def partitions(facts: Facts) -> Iterator[Finding]:
     for queue, stopped in facts.stopped.items():
         held = [one for one in stopped if one.held_by is not None]
         if held:
-            what = f"{_named(held, queue)} stopped at a dead task, with {_waiting(held)} tasks behind"
+            what = f"{_named(held, queue)} stopped at a dead task, with {counted(_waiting(held), 'task')} behind"
             fix = f"mend the cause, then taskmq partition release, or skip: taskmq partition list {queue} --stopped"
             yield _finding("error" if _waiting(held) else "warning", "partitions", what, fix, queue)
         paused = [one for one in stopped if one.paused and one.waiting and one.held_by is None]
         if paused:
-            what = f"{_named(paused, queue)} paused, with {_waiting(paused)} tasks waiting"
+            what = f"{_named(paused, queue)} paused, with {counted(_waiting(paused), 'task')} waiting"
             yield _warning("partitions", what, f"taskmq partition resume {queue} CODE", queue)
         blocked = [one for one in stopped if LONG_BLOCK < (one.blocked_until or 0) - facts.now < UNKNOWN - facts.now]
         blocked = [one for one in blocked if one.waiting]
@@ -176,7 +177,7 @@ def rates(facts: Facts) -> Iterator[Finding]:
         rate = limit.pace
         opens_at = None if rate is None else pace.opens_at(rate, info.booked_until or 0, facts.now)
         if rate is not None and opens_at is not None and opens_at - facts.now > LONG_BLOCK:
-            what = f"{info.parked:,} tasks with the limit {info.key} wait for its rate, {rate}"
+            what = f"{counted(info.parked, 'task')} with the limit {info.key} must wait for its rate, {rate}"
             more = f"the next one may start in {_seconds(opens_at - facts.now)}"
             yield _warning(
                 "rates", f"{what}; {more}", "if that is too long: publish with a higher rate, or another key"
@@ -188,7 +189,8 @@ def housekeeping(facts: Facts) -> Iterator[Finding]:
     late = [task for task in facts.running if task.lease_until is not None and task.lease_until < facts.now - LAG]
     if late:
         oldest = facts.now - min(task.lease_until or 0 for task in late)
-        what = f"{len(late)} tasks count as running, e.g. {late[0].id}, {_seconds(oldest)} after their lease ended"
+        what = f"{counted(len(late), 'task counts', 'tasks count')} as running, e.g. {late[0].id}, "
+        what += f"{_seconds(oldest)} after the lease ended"
         yield _error("housekeeping", what, _upkeep(facts, late[0].queue))
     for queue, stopped in facts.stopped.items():
         over = [one for one in stopped if one.blocked_until is not None and one.blocked_until < facts.now - LAG]
@@ -227,7 +229,7 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
     """Dead letters that pile up."""
     for queue in facts.queues:
         if queue.dead >= DEAD_LETTERS:
-            text = f"{queue.dead:,} dead letters lie in queue {queue.name}"
+            text = f"{counted(queue.dead, 'dead letter lies', 'dead letters lie')} in queue {queue.name}"
             yield _warning(
                 "dead-letters", text, f"look, then replay or purge: taskmq dead list --queue {queue.name}", queue.name
             )
@@ -288,8 +290,8 @@ def waits(facts: Facts) -> Iterator[Finding]:
             names = ", ".join(sorted({task.handler for task in stuck})[:NAMED])
             yield _error(
                 "waits",
-                f"{queue.ready:,} tasks wait in queue {queue.name}, and every place of its workers is taken by a "
-                f"handler that publishes tasks and waits for their results ({names})",
+                f"{counted(queue.ready, 'task waits', 'tasks wait')} in queue {queue.name}, and every place of its "
+                f"workers is taken by a handler that publishes tasks and waits for their results ({names})",
                 f"if they wait for these, nothing goes on: start one more worker, taskmq worker module:app --queues "
                 f"{queue.name}, and keep it for such tasks",
             )

@@ -11,6 +11,7 @@ from dataclasses import fields, replace
 from typing import Any, NamedTuple, Protocol, cast
 
 from taskmq.errors import QueueFull
+from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
 
@@ -102,7 +103,8 @@ def check_room(queue: str, max_queued: int | None, queued: int, more: int) -> No
     """Raise QueueFull when ``more`` tasks do not fit into a queue where ``queued`` wait or are due later."""
     if more and max_queued is not None and queued + more > max_queued:
         raise QueueFull(
-            f"queue {queue!r} has {queued:,} tasks waiting and takes {max_queued:,} (max_queued): {more:,} more do not "
+            f"queue {queue!r} has {counted(queued, 'task')} waiting and takes {max_queued:,} (max_queued): "
+            f"{counted(more, 'more does', 'more do')} not "
             "fit, nothing was stored; try again later",
             queue=queue,
             max_queued=max_queued,

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.names import check_code, check_id, check_name
+from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.web.bulk import VERBS
 from taskmq.web.http import Refused, Response, redirect
@@ -103,9 +104,9 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "cancel_task": ("It is cancelled, or asked to stop.", None),
     "delete_task": ("Its record is deleted.", None),
     "settings": ("The settings of {queue} are changed.", None),
-    "retry": ("Retried {n} tasks; these were all.", None),
-    "delete": ("Deleted the records of {n} tasks; these were all.", None),
-    "cancel": ("Cancelled {n} tasks; these were all.", None),
+    "retry": ("Retried {n}; these were all.", None),
+    "delete": ("Deleted the records of {n}; these were all.", None),
+    "cancel": ("Cancelled {n}; these were all.", None),
 }
 """What the page says after an action, and the one that takes it back."""
 ON = ("queue", "code", "schedule", "task")
@@ -149,7 +150,8 @@ def notice(query: Mapping[str, str]) -> Notice | None:
     text, undo = NOTICES[query["done"]]
     on = {field: query.get(f"done_{field}", "") for field in ON}
     count = query.get("done_n", "0")
-    told = text.format(**on, n=number(int(count)) if count.isascii() and count.isdigit() and len(count) < 16 else "–")
+    tasks = counted(int(count), "task") if count.isascii() and count.isdigit() and len(count) < 16 else "– tasks"
+    told = text.format(**on, n=tasks)
     return Notice(told, undo, {field: value for field, value in on.items() if value})
 
 

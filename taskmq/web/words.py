@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from datetime import datetime, tzinfo
 
+from taskmq.plural import counted
 from taskmq.state import UNKNOWN
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
@@ -23,9 +24,7 @@ def number(value: float | None) -> str:
     return "–" if value is None else f"{value:,.0f}"
 
 
-def count(value: int, one: str, many: str | None = None) -> str:
-    """``1 task``, ``1,204 tasks``."""
-    return f"{value:,} {one if value == 1 else many or one + 's'}"
+count = counted
 
 
 def span(us: float | None) -> str:

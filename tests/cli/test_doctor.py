@@ -408,7 +408,7 @@ FAULTS = [
     ),
     Fault(handler_of_another_app, "warning", "handlers", "shop.gone, which this app does not know", "--handler", None),
     Fault(no_worker, "error", "workers", "3 tasks wait in queue mail, and no live worker", "--queues mail"),
-    Fault(no_worker_later, "warning", "workers", "1 tasks of queue mail are due later", "--queues mail"),
+    Fault(no_worker_later, "warning", "workers", "1 task is due later in queue mail", "--queues mail"),
     Fault(long_wait, "warning", "backlog", "priority 0 has waited 6. min in queue mail", "--queues mail"),
     Fault(paused_queue, "warning", "paused", "queue mail is paused, and 3 tasks wait", "taskmq queue resume mail"),
     Fault(
@@ -446,8 +446,8 @@ FAULTS = [
         "!x of queue mail is still .* although the time is over",
         "the workers' logs",
     ),
-    Fault(lease_that_is_over, "error", "housekeeping", "1 tasks count as running", "start a worker"),
-    Fault(due_and_not_in_line, "warning", "housekeeping", "1 tasks fell due up to 3,[0-9]+ s ago", "workers' logs"),
+    Fault(lease_that_is_over, "error", "housekeeping", "1 task counts as running", "start a worker"),
+    Fault(due_and_not_in_line, "warning", "housekeeping", "1 task fell due up to 3,[0-9]+ s ago", "workers' logs"),
     Fault(dead_letters, "warning", "dead-letters", "100 dead letters lie in queue mail", "dead list --queue mail"),
     Fault(
         resting_schedule, "warning", "schedules", "schedule nightly rests: no live worker", "schedule delete nightly"

@@ -156,7 +156,7 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
         (("--from", OLD, "--to", "sqlit:///new.db"), 2, "no store for the URL 'sqlit:///new.db'"),
         (("--from", "sqlite:///none.db", "--to", NEW), 2, "there is no store to move from: no file"),
         (("--from", OLD, "--to", NEW, "--queue", "nosuch"), 2, "has no queue 'nosuch'"),
-        (("--from", OLD, "--to", NEW, "--queue", "full"), 1, "queue 'full' has 1 tasks waiting at the new store and"),
+        (("--from", OLD, "--to", NEW, "--queue", "full"), 1, "queue 'full' has 1 task waiting at the new store and"),
         (("--from", OLD, "--to", NEW, "--queue", "keyed"), 1, "key 'k' of queue 'keyed' is taken by task"),
     ],
 )

@@ -97,7 +97,7 @@ def test_queue_purge_and_delete(shell: Shell) -> None:
     """A queue with tasks is not deleted; purged, it is."""
     shell.put()
     assert shell("queue", "delete", "q", "--yes").exit_code == 2
-    assert "cancelled 1 tasks" in shell("queue", "purge", "q", "--yes").output
+    assert "cancelled 1 task" in shell("queue", "purge", "q", "--yes").output
     assert shell("queue", "delete", "q", "--yes").exit_code == 0
     assert shell.app.store.stats(["q"]) == []
 
@@ -113,7 +113,7 @@ def test_partition_is_held_shown_and_released(shell: Shell) -> None:
     assert json.loads(shell("partition", "info", "q", "!x", "--json").output)["waiting"] == 2
     assert shell("partition", "release", "q", "!x").exit_code == 1
     assert shell("partition", "skip", "q", "!x").exit_code == 0
-    assert "cancelled 1 tasks" in shell("partition", "purge", "q", "!x", "--yes").output
+    assert "cancelled 1 task" in shell("partition", "purge", "q", "!x", "--yes").output
     assert shell("partition", "info", "q", "!x").exit_code == 3
 
 

@@ -48,7 +48,7 @@ def test_queues_come_and_go_while_a_worker_takes_them_by_pattern(app: App) -> No
         work.using(queue="own").enqueue().result(timeout=30)
         assert "no worker subscribes" in app.why(other.id)
         lonely = [finding.text for finding in app.doctor() if finding.check == "workers"]
-        assert lonely == ["1 tasks wait in queue mail.api.a, and no live worker subscribes to it"]
+        assert lonely == ["1 task waits in queue mail.api.a, and no live worker subscribes to it"]
     assert ran == ["api.a", "api.b", "api.c", "own"]
     assert other.info().state is TaskState.QUEUED
     assert sorted(queue_names(app.store)) == ["api.b", "api.c", "mail.api.a", "own"]

@@ -85,7 +85,7 @@ def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
         (4, "ship", "WAITING"),
     ]
     (hold,) = data(own.http.get(f"/v1/tasks/{steps_of(own, run)[3]['task_id']}/why"))["holds"]
-    assert (hold["rule"], hold["text"]) == ("steps", "it waits for step 2, echo and 1 others; that one is WAITING")
+    assert (hold["rule"], hold["text"]) == ("steps", "it waits for step 2, echo and 1 other; that one is WAITING")
     with worker(own) as payloads:
         found = ended(own, run)
     whole = {"parts": [[{"n": 9007199254740993}, 1], {"order": {"n": 9007199254740993}, "gift": True}]}

@@ -164,14 +164,14 @@ def behind_others(app: App) -> str:
         (partition_blocked, "partition !x is blocked until"),
         (partition_busy, "ordered and held by worker w1"),
         (retrying, "attempt 1 failed; it is tried again at"),
-        (queue_full, r"queue q runs 1 tasks, as many as it may \(max_running=1\)"),
+        (queue_full, r"queue q runs 1 task, as many as it may \(max_running=1\)"),
         (no_worker, "no worker subscribes to its queue q"),
         (handler_unknown, "knows the handler h: w9; known is shop.h"),
         (handler_unknown_once_claimed, "knows the handler h: w9"),
         (misfit, r"w7 cannot call h with its arguments; .* until 2100-01-01T12:00:00.000Z, .*: h\(n\) cannot"),
         (
             behind_others,
-            "1 ready tasks .* 1 others have .* 1 workers .* 0 of their 1 slots busy when they last reported",
+            "1 ready task of higher .* 1 other of the same; 1 worker subscribes, with 0 of 1 slot busy",
         ),
     ],
 )

@@ -10,6 +10,7 @@ import time
 from typing import Any
 
 from taskmq.names import covers
+from taskmq.plural import counted
 from taskmq.server.database.sessions import active
 from taskmq.server.http.views import reserved
 from taskmq.server.permissions import Identity
@@ -24,17 +25,17 @@ Holds = list[dict[str, Any]]
 WORDS = {
     "not_due": ("not_due", "it is not due yet"),
     "paused": ("paused", "its queue is paused"),
-    "max_running": ("max_running", "{} tasks of its queue run, as many as may"),
+    "max_running": ("max_running", "its queue runs {}, as many as it may"),
     "start_rate": ("start_rate", "its queue has started as many tasks as its rate allows"),
     "partition_paused": ("partition_held", "its partition is paused"),
     "partition_held": ("partition_held", "its partition is held by a dead task"),
     "partition_busy": ("partition_held", "a worker holds its ordered partition"),
-    "partition_full": ("partition_held", "{} tasks of its partition run, as many as may"),
+    "partition_full": ("partition_held", "its partition runs {}, as many as it may"),
     "partition_blocked": ("partition_blocked", "a retry or defer blocks its partition"),
     "behind": ("behind", "others of its ordered partition are before it"),
-    "resource_key": ("resource_key", "{} tasks of its resource key run"),
+    "resource_key": ("resource_key", "its resource key runs {}"),
     "resource_rate": ("resource_rate", "its resource key has no start left by its rate"),
-    "application_max_running": ("application_max_running", "{} tasks of its application run, as many as may"),
+    "application_max_running": ("application_max_running", "its application runs {}, as many as it may"),
     "application_start_rate": ("application_start_rate", "its application has no start left by its rate"),
 }
 """Of each rule its name here and what is said of it, in the order of the answer."""
@@ -49,7 +50,7 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
         return [_hold("steps", waits_for(store, info))]
     found = {reason.rule: reason for reason in reasons(store, info)}
     told = [
-        _hold(name, words.format(found[rule].running), found[rule].until)
+        _hold(name, words.format(counted(found[rule].running, "task")), found[rule].until)
         for rule, (name, words) in WORDS.items()
         if rule in found
     ]

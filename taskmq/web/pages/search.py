@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from taskmq.plural import counted
 from taskmq.web.http import Response, redirect
 from taskmq.web.look import Look, Page, queue_path
 from taskmq.web.words import plain
@@ -21,5 +22,6 @@ def search(look: Look) -> Page | Response:
     found = [text] if text in names else [name for name in names if name.lower().startswith(text.lower())]
     if len(found) == 1:
         return redirect(look.url(queue_path(found[0])))
-    title = f"{len(found):,} queues begin with {plain(text, 60)}" if found else f"Nothing is called {plain(text, 60)}"
+    queues = counted(len(found), "queue begins", "queues begin")
+    title = f"{queues} with {plain(text, 60)}" if found else f"Nothing is called {plain(text, 60)}"
     return Page("search.html", title, {"found": found[:SHOWN], "more": max(0, len(found) - SHOWN)}, "")

@@ -7,6 +7,7 @@ from typing import Any
 
 import psycopg
 
+from taskmq.plural import counted
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.codes import DUE
 from taskmq.transport.sql.postgresql.exchange import is_pooled
@@ -171,6 +172,6 @@ def promotion(connection: Connection, namespace: str) -> Iterator[Finding]:
         yield Finding(
             check="housekeeping",
             level="warning",
-            text=f"{row[0]:,} tasks fell due up to {row[1]:,.0f} s ago and are not in their line yet",
+            text=f"{counted(row[0], 'task')} fell due up to {row[1]:,.0f} s ago without getting in line",
             fix="look at the workers' logs for errors of maintenance, and whether a queue has a worker at all",
         )

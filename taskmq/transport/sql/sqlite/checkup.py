@@ -15,6 +15,7 @@ from pathlib import Path
 from shutil import disk_usage
 from typing import Any
 
+from taskmq.plural import counted
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.codes import DUE
 
@@ -216,6 +217,6 @@ def promotion(connection: sqlite3.Connection, namespace: str) -> Iterator[Findin
         yield Finding(
             check="housekeeping",
             level="warning",
-            text=f"{count:,} tasks fell due up to {(now - first) / 1e6:,.0f} s ago and are not in their line yet",
+            text=f"{counted(count, 'task')} fell due up to {(now - first) / 1e6:,.0f} s ago without getting in line",
             fix="look at the workers' logs for errors of maintenance, and whether a queue has a worker at all",
         )

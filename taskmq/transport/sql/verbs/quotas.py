@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from taskmq.plural import counted
 from taskmq.policy import pace
 from taskmq.policy.allowance import STARTS, SUBMITS, Allowance
 from taskmq.transport.serving import QuotaReached
@@ -79,7 +80,7 @@ def _locked(session: Session, heeded: Collection[str], names: Sequence[str], kin
 def _refusal(allowance: Allowance, count: int, now: int) -> QuotaReached:
     most, rate = allowance.most, allowance.rate
     if most is not None and allowance.current + count > most:
-        told = f"the application has {allowance.current:,} tasks waiting and may have {most:,}"
+        told = f"the application has {counted(allowance.current, 'task')} waiting and may have {most:,}"
         return QuotaReached(f"{told}: no room for {count:,} more", "max_queued", most, count, current=allowance.current)
     assert rate is not None
     burst, wait = pace.burst(rate), pace.room_at(rate, allowance.booked, count) - now
