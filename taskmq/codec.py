@@ -101,6 +101,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     misfit: Misfit | None = None
 
 
+DAMAGED = "its stored arguments are damaged"
 _encoder = msgspec.json.Encoder()
 _decoder = msgspec.json.Decoder(Envelope)
 

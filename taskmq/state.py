@@ -186,6 +186,8 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     returned: Returned | None = None
     misfit: Misfit | None = None
     """Why the last worker that could not call its handler with these arguments has left it to others."""
+    damaged: bool = False
+    """Its stored body cannot be read in full, so ``args`` and ``kwargs`` may be missing."""
 
     @staticmethod
     def when(us: int | None) -> datetime | None:

@@ -385,3 +385,15 @@ def test_workers_show_what_they_do_a_minute(app: App, monkeypatch: pytest.Monkey
         monkeypatch.setattr(dashboard._snapshots, "get", lambda snapshot=snapshot: snapshot)
         dashboard._history.tick()
     assert " 2,100 750 " in text(Visitor(dashboard.answer).get("/workers"))
+
+
+def test_a_dead_task_with_a_damaged_body_is_flagged(tmp_path: Path) -> None:
+    """The page of a dead task says that its arguments are damaged, beside the error that it died of."""
+    with make_app(f"sqlite:///{tmp_path / 'shop.db'}") as app, opened(app) as visitor:
+        task = app.ref("shop.send", queue="mail").enqueue("kim")
+        end(app, "mail", Dead("failed", "TimeoutError"), 1)
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+            connection.execute("UPDATE taskmq_history SET body = '{'")
+        said = text(visitor.get(f"/tasks/{task.id}"))
+    assert "Its stored arguments are damaged" in said
+    assert "TimeoutError" in said

@@ -14,6 +14,7 @@ import msgspec
 
 from taskmq import codec
 from taskmq.durations import Moment
+from taskmq.errors import InvalidArgument
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Retry
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
@@ -324,7 +325,10 @@ class Record:
 
     def info(self, task_id: str, log: bytes | None, aging_us: int, now: int, *, brief: bool = False) -> TaskInfo:
         """The task as users see it; ``brief``: without what may be large (base.py, Line)."""
-        envelope = codec.Envelope() if brief else codec.decode(self.body)
+        try:
+            envelope, damaged = codec.Envelope() if brief else codec.decode(self.body), False
+        except InvalidArgument:  # one bad record must not hide all others
+            envelope, damaged = codec.Envelope(), True
         cold, texts = self.cold, self.texts
         started, worker = self.worker.split(",", 1)
         flags = int(self.head[5])
@@ -357,7 +361,7 @@ class Record:
             timeout=envelope.timeout,
             result=None if brief else end.get("result"),
             reason=end.get("reason"),
-            error=end.get("error") or (last.error if last else None),
+            error=end.get("error") or (last.error if last else None) or (codec.DAMAGED if damaged else None),
             traceback=None if brief else end.get("traceback") or (last.traceback if last else None),
             attempts=[] if brief else attempts,
             created_at=cold[b"c"],
@@ -375,6 +379,7 @@ class Record:
             places=envelope.places,
             returned=envelope.returned,
             misfit=envelope.misfit,
+            damaged=damaged,
         )
 
 

@@ -36,7 +36,6 @@ from taskmq.transport.sql.statements import moving
 from taskmq.transport.sql.verbs import control
 from taskmq.transport.terms import part
 
-DAMAGED = "its stored arguments are damaged"
 T = TypeVar("T")
 _decode_kwargs = msgspec.json.Decoder(dict[str, Any]).decode
 _decode_tags = msgspec.json.Decoder(list[str]).decode
@@ -252,7 +251,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         tick=None if envelope is None else envelope.tick,
         result=_or_none(codec.decode_value, row["result"]),
         reason=row["reason"],
-        error=row["error"] or (last.error if last else None) or (DAMAGED if damaged else None),
+        error=row["error"] or (last.error if last else None) or (codec.DAMAGED if damaged else None),
         traceback=row["traceback"] or (last.traceback if last and not brief else None),
         attempts=[] if brief else log,
         created_at=row["created_at"],
@@ -270,6 +269,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         places=[] if envelope is None or damaged else envelope.places,
         returned=None if envelope is None else envelope.returned,
         misfit=None if envelope is None else envelope.misfit,
+        damaged=damaged,
     )
 
 
