@@ -229,6 +229,7 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         with pytest.raises(TaskFailed):
             app.handle(coffee).result(timeout=20)
         assert client.get(f"/tasks/{tea}").json()["result"] == "order 7: 4 EUR"
+        assert [client.get(f"/tasks/{bad}").status_code for bad in ("ID", "0" * 32)] == [404, 404]
     assert coffee in say(commands[0])
     assert "KeyError" in say(commands[1], coffee)
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import httpx2
@@ -21,6 +24,7 @@ from taskmq.worker.workflows import publish
 from tests.server.kit import Running
 from tests.server.test_http import error
 from tests.server.test_schedules import data
+from tests.test_manual import blocks
 
 Steps = list[dict[str, Any]]
 
@@ -235,3 +239,22 @@ def own_name(own: Running) -> str:
     wanted = select(environments.c.name).where(environments.c.environment_id == own.environment)
     with own.database.read() as connection:
         return str(connection.execute(wanted).scalar_one())
+
+
+def test_the_examples_of_the_page_on_apps_work(own: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The workflow of docs/server-app.md pays for its order, and the page's App reads the result."""
+    (code,), (body,) = blocks("server-app", "python"), blocks("server-app", "json")
+    monkeypatch.chdir(tmp_path)
+    Path("shop.json").touch(0o600)
+    Path("shop.json").write_text(json.dumps({"format": 1, "token": own.token}))
+    page: dict[str, Any] = {"App": App}
+    exec(re.sub(r'https://[^"]+', own.url, code), page)
+    run = start(own, **json.loads(body.replace('"shop"', '"initial"'))).json()["data"]
+    handlers = dict.fromkeys(("fetch", "charge", "refund"), lambda execution: execution.task.payload)
+    with page["app"] as app, Client(own.url, own.credentials()) as api:
+        made = Worker(api, ["initial"], handlers=handlers)
+        made.start()
+        try:
+            assert app.handle(run["task_id"]).result(timeout=20) == {"order": 7}
+        finally:
+            made.stop()
