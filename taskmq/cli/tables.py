@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Literal, NamedTuple
 
+from taskmq.plural import counted
+
 SEPARATORS = {",": "comma", ";": "semicolon", "\t": "tab", "|": "bar"}
 
 _MAX_CELL = 1 << 20  # above every limit on arguments: what is too large is refused by the app, which names its limit

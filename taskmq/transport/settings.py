@@ -104,8 +104,7 @@ def check_room(queue: str, max_queued: int | None, queued: int, more: int) -> No
     if more and max_queued is not None and queued + more > max_queued:
         raise QueueFull(
             f"queue {queue!r} has {counted(queued, 'task')} waiting and takes {max_queued:,} (max_queued): "
-            f"{counted(more, 'more does', 'more do')} not "
-            "fit, nothing was stored; try again later",
+            f"{counted(more, 'more does', 'more do')} not fit, nothing was stored; try again later",
             queue=queue,
             max_queued=max_queued,
             queued=queued,

@@ -436,7 +436,7 @@ FAULTS = [
         spent_rate,
         "warning",
         "rates",
-        "2 tasks with the limit stripe wait for its rate, 1 in 3600 s; .* in 3,[56][0-9]{2} s",
+        "2 tasks with the limit stripe must wait for its rate, 1 in 3600 s; .* in 3,[56][0-9]{2} s",
         "a higher rate",
     ),
     Fault(
