@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import redis
 
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Outcome
@@ -166,3 +167,15 @@ def test_rows_are_enqueued_in_batches_and_only_once(shop: Shop) -> None:
     for _ in range(2):
         assert shop("enqueue", "shop.send", "--from", "rows.csv").code == 0
     assert shop.store.stats(["mail"])[0].ready == 30
+
+
+def test_a_damaged_body_is_flagged(shop: Shop, project: Path) -> None:
+    """A dead task whose body is no longer JSON can still be read, and says that it is damaged."""
+    task_id = shop.put("shop.record", "[1]")
+    shop.end("cases", Dead("failed", error="ValueError"))
+    with redis.Redis.from_url(redis_server().url(f"{project.name}:").partition("?")[0]) as client:
+        (key,) = client.keys(f"*t:{task_id}")
+        client.append(key, "{")
+    (task,) = shop.store.get([task_id])
+    assert task is not None
+    assert (task.damaged, task.error) == (True, "ValueError")
