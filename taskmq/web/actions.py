@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.names import check_code, check_id, check_name
+from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.web.bulk import VERBS
 from taskmq.web.http import Refused, Response, redirect
@@ -103,9 +104,9 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "cancel_task": ("It is cancelled, or asked to stop.", None),
     "delete_task": ("Its record is deleted.", None),
     "settings": ("The settings of {queue} are changed.", None),
-    "retry": ("Retried {n} tasks; these were all.", None),
-    "delete": ("Deleted the records of {n} tasks; these were all.", None),
-    "cancel": ("Cancelled {n} tasks; these were all.", None),
+    "retry": ("Retried {n}; these were all.", None),
+    "delete": ("Deleted the records of {n}; these were all.", None),
+    "cancel": ("Cancelled {n}; these were all.", None),
 }
 """What the page says after an action, and the one that takes it back."""
 ON = ("queue", "code", "schedule", "task")
@@ -149,7 +150,8 @@ def notice(query: Mapping[str, str]) -> Notice | None:
     text, undo = NOTICES[query["done"]]
     on = {field: query.get(f"done_{field}", "") for field in ON}
     count = query.get("done_n", "0")
-    told = text.format(**on, n=number(int(count)) if count.isascii() and count.isdigit() and len(count) < 16 else "–")
+    tasks = counted(int(count), "task") if count.isascii() and count.isdigit() and len(count) < 16 else "– tasks"
+    told = text.format(**on, n=tasks)
     return Notice(told, undo, {field: value for field, value in on.items() if value})
 
 
@@ -196,13 +198,16 @@ def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
     pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MOST_PACE)
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
     batch = verb.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
+    # The preview names its ten: if the form is sent again, the oldest ten are other tasks.
+    named = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
+    ids = [task_id for task_id in batch.ids if task_id in named]
     try:
-        done = verb.act(look.store, batch.ids) if batch.ids else 0
+        done = verb.act(look.store, ids) if ids else 0
     except QueueFull as error:
         raise Refused(409, f"{error}. Nothing of this batch was queued; {number(sofar)} were before") from None
     _tell(look, what, selection.words(), done)
     if first:
-        more = {"ids": ",".join(batch.ids), "pace": pace, "at": look.store.now()}
+        more = {"ids": ",".join(named), "pace": pace, "at": look.store.now()}
         return redirect(link(look.request, "/failures/first", **selection.words(), **more))
     if batch.cursor is None:
         back = queue_path(selection.queue) if what == "cancel" else "/failures"
