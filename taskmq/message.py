@@ -153,7 +153,7 @@ def available_at(message: Message, now: int) -> int:
     return message.run_after.at(now) if message.origin is not None else max(now, message.run_after.at(now))
 
 
-class Delivery(msgspec.Struct, kw_only=True):
+class Delivery(msgspec.Struct):
     """A leased task in a worker's hands.
 
     ``attempt``      the number this execution has if it is started
@@ -161,6 +161,8 @@ class Delivery(msgspec.Struct, kw_only=True):
     ``lease_until``  store time, microseconds; the worker renews by its own monotonic clock
     ``aging``        the task's queue is an aging one: it keeps claim order whatever its priority
     ``token``        the store's own handle; opaque
+
+    Some stores make it by position: a new field goes to the end.
     """
 
     id: str

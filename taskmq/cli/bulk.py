@@ -17,6 +17,7 @@ from taskmq.cli.recipe import Recipe, Source
 from taskmq.cli.rows import RowFault
 from taskmq.cli.spool import Item, Spool
 from taskmq.errors import IdempotencyConflict, TaskMQError
+from taskmq.plural import counted
 from taskmq.transport.base import PUBLISH_BATCH
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ class Publication:
             faults.add(fault)
         if faults.first:
             told = "; ".join(str(fault) for fault in faults.first)
-            others = f"; {faults.more:,} more rows are wrong" if faults.more else ""
+            others = f"; {counted(faults.more, 'more row is', 'more rows are')} wrong" if faults.more else ""
             raise CliError(f"{self.source.name}, {told}{others}; nothing was published", USAGE) from faults.first[0]
         return count
 
@@ -131,7 +132,8 @@ class Publication:
 
     def _so_far(self) -> str:
         before = f" (and {self.duplicates:,} were duplicates)" if self.duplicates else ""
-        return f"{self.published:,} rows before were published{before}; running it again continues from there"
+        rows = counted(self.published, "row before was", "rows before were")
+        return f"{rows} published{before}; running it again continues from there"
 
     def _describe(self, conflict: IdempotencyConflict, batch: Iterable[Item]) -> str:
         lines = [f"{line:,}" for line, message in batch if message.key == conflict.key]

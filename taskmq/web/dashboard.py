@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any
 
@@ -32,8 +32,9 @@ from taskmq.web.pages.search import search
 from taskmq.web.pages.task import part, task
 from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
+from taskmq.web.patience import Patience
 from taskmq.web.rendering import Renderer, static
-from taskmq.web.snapshot import Shared, Snapshot
+from taskmq.web.snapshot import Shared, Snapshot, stopped
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -85,17 +86,22 @@ class Dashboard:
         self._access = access
         self._hide = re.compile(hide)
         self._trace_url = trace_url
-        self._snapshots = Shared(lambda: Snapshot.read(app.store))
-        self._findings = Shared(lambda: app.doctor(write=False), FINDINGS_OFTEN)
+        self._patience = Patience()
+        call = self._patience.call
+        self._snapshots = Shared(lambda: Snapshot.read(app.store), within=partial(call, "queues and workers"))
+        self._findings = Shared(lambda: app.doctor(write=False), FINDINGS_OFTEN, partial(call, "findings"))
+        self._stopped = Shared(
+            lambda: stopped(app.store, self._snapshots.get()), FINDINGS_OFTEN, partial(call, "badge")
+        )
         self.renderer = Renderer(title or app.config.namespace, app.config.url)
 
     @cached_property
     def _history(self) -> History:
-        return History(self._app.store, self._snapshots)
+        return History(self._patience.store(self._app.store), self._snapshots)
 
     @cached_property
     def _groups(self) -> Groups:
-        return Groups(self._app.store)
+        return Groups(self._patience.store(self._app.store))
 
     @cached_property
     def asgi(self) -> Callable[..., Any]:
@@ -150,7 +156,7 @@ class Dashboard:
 
     def _answer(self, request: Request) -> Response:
         access = self._access(request)
-        if access is None:
+        if not isinstance(access, Access):  # also False, of ``is_staff and Access(…)``
             raise Refused(403, "you may not see this dashboard; who runs it decides about that")
         acts = request.method == "POST"
         if acts:
@@ -159,6 +165,9 @@ class Dashboard:
                 raise Refused(403, "you may look at this dashboard, and change nothing")
         elif request.method not in ("GET", "HEAD"):
             raise Refused(405, f"{request.method} does nothing here")
+        for name, value in (*request.query.items(), *request.form.items()):
+            if "\0" in value:  # PostgreSQL's refusal would look like an outage
+                raise Refused(400, f"{name} contains a NUL character")
         look = self._look(request, access)
         made = self._acted(look) if acts else _page(look)
         return made if isinstance(made, Response) else self.renderer.page(look, made, self._snapshots.error)
@@ -171,6 +180,8 @@ class Dashboard:
         finally:  # what the next page shows has changed
             for shared in (self._snapshots, self._findings, self._groups):
                 shared.forget()
+            if "sofar" not in look.request.form:  # not for every batch of a bulk action
+                self._stopped.forget()
 
     def _look(self, request: Request, access: Access) -> Look:
         snapshot = self._snapshots.get()
@@ -181,9 +192,12 @@ class Dashboard:
             request=request,
             access=access,
             app=self._app,
+            # An action is waited for: one that was given up could still happen, unseen and unlogged.
+            store=self._app.store if request.method == "POST" else self._patience.store(self._app.store),
             snapshot=snapshot,
             history=self._history,
             findings=self._findings,
+            stopped=self._stopped,
             groups=self._groups,
             hide=self._hide,
             trace_url=self._trace_url,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
 from re import Pattern
 from typing import Any, NamedTuple
@@ -12,10 +13,13 @@ from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
 from taskmq.app import App
+from taskmq.errors import ConfigError, TransportError
 from taskmq.names import check_name
+from taskmq.state import TaskInfo
 from taskmq.transport.base import Finding, QueueStats, Store
 from taskmq.web.access import Access
 from taskmq.web.failures import Groups
+from taskmq.web.hidden import covered_by_position
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request
 from taskmq.web.snapshot import Shared, Snapshot
@@ -36,23 +40,30 @@ class Look:
     """One request of a page.
 
     ``findings``  doctor's, renewed now and then · ``groups`` dead letters in groups
+    ``stopped``   the badge of Partitions · ``missing`` parts of this page that could not be read
     ``hide``      which names of arguments have values that nobody sees
     """
 
     request: Request
     access: Access
     app: App
+    store: Store
     snapshot: Snapshot
     history: History
     findings: Shared[list[Finding]]
+    stopped: Shared[str]
     groups: Groups
     hide: Pattern[str]
     trace_url: str | None = None
+    missing: list[str] = field(default_factory=list)
 
-    @property
-    def store(self) -> Store:
-        """The store."""
-        return self.app.store
+    @contextmanager
+    def part(self, name: str) -> Iterator[None]:
+        """A part that the page can do without: if it cannot be read, the page says so and shows the others."""
+        try:
+            yield
+        except (ConfigError, TransportError) as error:
+            self.missing.append(f"{name} could not be read: {error}")
 
     @property
     def now(self) -> int:
@@ -85,6 +96,11 @@ class Look:
             raise Refused(404, f"there is no queue {name}: nothing was ever published to it, or it was deleted")
         return found
 
+    def args(self, task: TaskInfo) -> list[Any]:
+        """A task's positional arguments; secret ones are covered if the app knows its handler."""
+        handler = self.app.handlers.get(task.handler)
+        return task.args if handler is None else covered_by_position(task.args, handler.function, self.hide)
+
     def url(self, path: str, **query: object) -> str:
         """A link inside the dashboard, in the same time zone."""
         return link(self.request, path, **query)
@@ -103,7 +119,7 @@ def queue_in(part: str) -> str:
     return part.replace("!", ".").replace("~", "/")
 
 
-def link(request: Request, path: str, **query: object) -> str:
+def link(request: Request, path: str, /, **query: object) -> str:
     """The address of a page of this dashboard."""
     given = {name: str(value) for name, value in query.items() if value not in (None, "")}
     if zone := request.query.get("tz"):

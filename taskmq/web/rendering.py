@@ -112,11 +112,14 @@ class Renderer:
             "now": now,
             "notice": notice(look.request.query),
             "away": None if error is None else str(error).rstrip("."),
+            "unread": look.missing,
             "time": lambda us: words.clock(us, zone, now),
             "iso": lambda us: words.iso(us, zone),
             "ago": lambda us: f"{words.span(now - us)} ago",
+            "zoned": lambda text: words.zoned(text, zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
+            "stopped_badge": look.stopped.get(),
             "dead": sum(queue.dead for queue in look.snapshot.queues),
         }
         html = _templates().get_template(page.template).render({**context, **page.words})

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import redis
 
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Outcome
@@ -118,7 +119,7 @@ def test_a_held_partition_is_listed_explained_and_released(shop: Shop) -> None:
     assert f"held by the dead task {dead}" in shop("why", behind).out
     doctor = shop("doctor")
     assert doctor.code == 1
-    assert "partition !acct 1:{x} of queue cases is stopped at a dead task, with 1 tasks behind" in doctor.out
+    assert "partition !acct 1:{x} of queue cases is stopped at a dead task, with 1 task behind" in doctor.out
     assert {"durability", "partitions"} <= {line.split("\t")[1] for line in doctor.lines[1:]}
     shop("partition", "release", "cases", "!acct 1:{x}")
     assert shop.claim("cases").id == dead
@@ -166,3 +167,15 @@ def test_rows_are_enqueued_in_batches_and_only_once(shop: Shop) -> None:
     for _ in range(2):
         assert shop("enqueue", "shop.send", "--from", "rows.csv").code == 0
     assert shop.store.stats(["mail"])[0].ready == 30
+
+
+def test_a_damaged_body_is_flagged(shop: Shop, project: Path) -> None:
+    """A dead task whose body is no longer JSON can still be read, and says that it is damaged."""
+    task_id = shop.put("shop.record", "[1]")
+    shop.end("cases", Dead("failed", error="ValueError"))
+    with redis.Redis.from_url(redis_server().url(f"{project.name}:").partition("?")[0]) as client:
+        (key,) = client.keys(f"*t:{task_id}")
+        client.append(key, "{")
+    (task,) = shop.store.get([task_id])
+    assert task is not None
+    assert (task.damaged, task.error) == (True, "ValueError")

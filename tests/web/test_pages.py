@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import urljoin
 
 import pytest
 from msgspec.structs import replace
 
-from taskmq import App, ConfigError, Retry, TransportUnavailable
+from taskmq import App, ConfigError, QueueConfig, Retry, TransportUnavailable
 from taskmq.outcome import Dead
+from taskmq.transport.base import Totals
 from taskmq.web import Access, Dashboard
 from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
 from taskmq.web.pages.workflows import COUNTED
 from taskmq.web.rendering import HERE
-from taskmq.web.snapshot import Snapshot
-from tests.web.shop import EVIL, Visitor, end, fill, links, make_app, opened, text
+from taskmq.web.snapshot import Shared, Snapshot
+from tests.web.shop import EVIL, Visitor, end, fill, links, make_app, opened, text, worker
 
 
 @pytest.fixture
@@ -96,6 +102,7 @@ def test_secrets_are_covered(app: App) -> None:
         ("/?tz=Nowhere/City", 400, "Tz=Nowhere/City is no time zone"),
         ("/?tz=../../etc/passwd", 400, "is no time zone"),
         ("/failures?since=yesterday", 400, "Since is not a whole number"),
+        ("/partitions?queue=orders&code=%00", 400, "Code contains a NUL character"),
         ("/bulk/retry", 400, "Which queue?"),
         ("/bulk/burn?queue=mail", 404, "There is no action burn"),
     ],
@@ -260,3 +267,133 @@ def test_an_error_of_one_huge_word_is_grouped(app: App) -> None:
     task = next(iter(app.tasks(queue="imports")))
     assert kind_of(replace(task, error=f"E: {'x' * 4_000_000} x1y 2")).message == "x" * 200
     assert kind_of(replace(task, error="E: no x1y\t22 a.1, b")).message == "no … … … b"
+
+
+@pytest.mark.parametrize("decision", [False, "", True])
+def test_nothing_but_an_access_lets_in(app: App, decision: object) -> None:
+    """A rule that returns something else than an Access opens neither pages nor downloads."""
+    task = next(iter(app.tasks(queue="mail")))
+    visitor = Visitor(Dashboard(app, access=lambda request: decision).answer)  # type: ignore[arg-type, return-value]
+    assert visitor.get(f"/tasks/{task.id}/arguments").status == 403
+    assert visitor.get("/").status == 403
+
+
+def test_secrets_given_by_position_are_covered(app: App) -> None:
+    """A parameter that is named like a secret is covered however it was passed, and so is a header's key."""
+
+    @app.task(queue="logins")
+    def login(user: str, password: str, headers: dict[str, str], *tokens: str) -> None: ...
+
+    task = login.enqueue("Ada", "hunter2", {"X-Api-Key": "hunter3"}, "hunter4", "hunter5")
+    with opened(app) as visitor:
+        for link in (f"/tasks/{task.id}", f"/tasks/{task.id}/arguments", "/bulk/cancel?queue=logins"):
+            said = text(visitor.get(link))
+            assert ("Ada" in said, "hunter" in said) == (True, False), link
+
+
+def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a look that failed in ten seconds the next one comes in ten more, not in minutes."""
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("taskmq.web.snapshot.time", clock)
+
+    def read() -> str:
+        if clock.now:
+            return "back"
+        clock.now = 10
+        raise TransportUnavailable("no answer")
+
+    shared = Shared(read)
+    assert shared.get() is None
+    clock.now = 20
+    assert shared.get() == "back"
+
+
+def test_a_wrong_way_back_is_a_wrong_link(app: App) -> None:
+    """Whatever parameters a form's way back has, the page there says what it makes of them."""
+    with opened(app) as visitor:
+        page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/?path=1"))
+    assert "This page knows no path" in text(page)
+
+
+def test_a_finding_leads_to_its_queue(app: App) -> None:
+    """The link of a stopped partition shows it, although another queue with partitions comes first."""
+    app.ref("shop.bill", queue="bills").using(partition="customer-7").enqueue()
+    with opened(app) as visitor:
+        found = re.findall(r'class="do" href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
+        places = {label: link for link, label in found}
+        assert "Dead head" in text(visitor.get(places["See the heads"]))
+    assert places["See the queue"] == "/queues/imports"
+
+
+def test_the_head_start_of_a_priority_is_no_wait() -> None:
+    """In an aging queue an urgent task that has just come has not waited for minutes."""
+    with App("memory://", queues={"mail": QueueConfig(order="aging")}) as app, opened(app) as visitor:
+        app.ref("shop.send", queue="mail", priority=9).enqueue()
+        assert "4 min" not in text(visitor.get("/queues/mail"))
+
+
+def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
+    """The sentences that say why a task waits have their times in the zone of the page."""
+    due = datetime(datetime.now(UTC).year + 1, 1, 3, 12, tzinfo=UTC)
+    task = app.ref("shop.send", queue="mail").using(run_after=due).enqueue()
+    with opened(app) as visitor:
+        said = text(visitor.get(f"/tasks/{task.id}?tz=Asia/Tokyo"))
+    assert (f"3 Jan {due.year}, 21:00" in said, "T12:00" in said) == (True, False)
+
+
+def test_a_damaged_task_says_so(tmp_path: Path) -> None:
+    """A waiting task whose arguments cannot be read does not pass for one that has none."""
+    with App(f"sqlite:///{tmp_path}/shop.db") as app, opened(app) as visitor:
+        task = app.ref("shop.send").enqueue("Ada")
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
+            database.execute("UPDATE taskmq_tasks SET body = '{garbage'")
+        assert "Its stored arguments are damaged" in text(visitor.get(f"/tasks/{task.id}"))
+
+
+def test_the_badge_counts_stopped_partitions(app: App) -> None:
+    """The navigation says how many partitions have a dead head, until they go on."""
+    (held,) = app.store.partitions("orders", stopped=True)
+    with opened(app) as visitor:
+        assert "Partitions 1 Failures" in text(visitor.get("/workers"))
+        visitor.post("/do/release_head", queue="orders", code=held.code)
+        assert "Partitions Failures" in text(visitor.get("/workers"))
+
+
+@pytest.mark.parametrize(
+    ("queue", "state", "said"),
+    [
+        ("imports", "QUEUED", "What would let it run Resuming queue imports"),
+        ("orders", "QUEUED", "What would let it run Retrying or skipping the dead head"),
+        ("mail", "QUEUED", "What would let it run A worker for mail alone"),
+        ("mail", "FAILED", "2 other tasks failed the same way since"),
+        ("orders", "FAILED", "Others of orders that failed"),
+    ],
+)
+def test_a_task_says_where_to_go_next(app: App, queue: str, state: str, said: str) -> None:
+    """A waiting task says what would let it run, and a dead one how many others failed the same way."""
+    task = next(iter(app.tasks(queue=queue, state=state)))
+    with opened(app) as visitor:
+        assert said in text(visitor.get(f"/tasks/{task.id}"))
+
+
+def test_workers_show_what_they_do_a_minute(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker that has done 700 tasks between reports 20 seconds apart does 2,100 a minute."""
+    dashboard = Dashboard(app, access=lambda request: Access("kim"))
+    dashboard._history.stop()
+    for at, done in ((20_000_000, 50), (40_000_000, 750)):
+        snapshot = Snapshot(at, [], [worker(seen_at=at, totals={"mail": Totals(succeeded=done)})])
+        monkeypatch.setattr(dashboard._snapshots, "get", lambda snapshot=snapshot: snapshot)
+        dashboard._history.tick()
+    assert " 2,100 750 " in text(Visitor(dashboard.answer).get("/workers"))
+
+
+def test_a_dead_task_with_a_damaged_body_is_flagged(tmp_path: Path) -> None:
+    """The page of a dead task says that its arguments are damaged, beside the error that it died of."""
+    with make_app(f"sqlite:///{tmp_path / 'shop.db'}") as app, opened(app) as visitor:
+        task = app.ref("shop.send", queue="mail").enqueue("kim")
+        end(app, "mail", Dead("failed", "TimeoutError"), 1)
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+            connection.execute("UPDATE taskmq_history SET body = '{'")
+        said = text(visitor.get(f"/tasks/{task.id}"))
+    assert "Its stored arguments are damaged" in said
+    assert "TimeoutError" in said

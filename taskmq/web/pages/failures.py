@@ -70,9 +70,10 @@ def preview(look: Look, what: str) -> Page:
         "tasks": tasks,
         "told": told,
         "examples": examples,
-        "arguments": {task.id: as_call(task.args, task.kwargs, look.hide) for task in examples},
+        "arguments": {task.id: as_call(look.args(task), task.kwargs, look.hide) for task in examples},
         "pace": PACE,
         "first": FIRST,
+        "ids": verb.batch(look.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
         "happens": list(_happens(look, queue, examples, tasks)) if what == "retry" else [],
     }
     return Page("preview.html", f"{verb.does} {told} of {selection.handler or selection.queue}", words, "/failures")

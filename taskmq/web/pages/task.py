@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 from taskmq.ids import is_step, workflow_of
 from taskmq.names import check_id
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.web.failures import Group, kind_of
 from taskmq.web.hidden import as_call, as_json
 from taskmq.web.http import Refused, Response
 from taskmq.web.look import Look, Page
+from taskmq.web.pages.remedies import remedies
 from taskmq.web.words import clock, count, sentence
 from taskmq.why import reasons
 
@@ -30,7 +33,10 @@ def task(look: Look, task_id: str) -> Page:
     """A task's page."""
     look.asked()
     found = find(look, task_id)
-    rules = [] if found.state.terminal else reasons(look.store, found)
+    rules = []
+    if not found.state.terminal:
+        with look.part("what it waits for"):
+            rules = reasons(look.store, found)
     holding = next((rule for rule in rules if rule.rule is not None), None)
     parts = list(stretches(found, look.now))
     trace = found.headers.get("traceparent", "").split("-")
@@ -40,12 +46,14 @@ def task(look: Look, task_id: str) -> Page:
         {
             "task": found,
             "rules": rules,
+            "remedies": remedies(look, found, rules),
+            "alike": _alike(look, found) if found.state is TaskState.FAILED else None,
             "holding": holding,
             "sentence": _ended(found, look) if holding is None else sentence(holding.text),
             "stretches": parts,
             "kinds": {part.kind for part in parts},
             "end": found.finished_at or look.now,
-            "arguments": as_call(found.args, found.kwargs, look.hide, "\n"),
+            "arguments": as_call(look.args(found), found.kwargs, look.hide, "\n"),
             "result": None if found.result is None else as_json(found.result, look.hide),
             "workflow": _workflow(found),
             "trace": trace[1] if len(trace) == 4 else None,
@@ -53,6 +61,17 @@ def task(look: Look, task_id: str) -> Page:
         },
         "/failures" if found.state is TaskState.FAILED else "/",
     )
+
+
+def _alike(look: Look, found: TaskInfo) -> Group | None:
+    """The other tasks that failed the same way, from the groups that all viewers share."""
+    kind = kind_of(found)
+    with look.part("similar failures"):
+        for group in look.groups.get(look.snapshot, found.queue).groups:
+            if group.kind in (kind, kind._replace(message=None)):
+                counted = (found.finished_at or 0) <= group.last
+                return replace(group, tasks=group.tasks - counted)
+    return None
 
 
 _ENDS = {
@@ -64,6 +83,8 @@ _ENDS = {
 
 
 def _ended(found: TaskInfo, look: Look) -> str:
+    if not found.state.terminal:  # its rules could not be read
+        return f"It is {found.state.lower()}."
     tries = f", after {count(found.attempt, 'attempt')}" if found.state is TaskState.FAILED else ""
     error = "" if found.error is None else f": {found.error}"
     at = clock(found.finished_at, look.zone, look.now)
@@ -81,7 +102,7 @@ def find(look: Look, task_id: str) -> TaskInfo:
 def part(look: Look, task_id: str, name: str) -> Response:
     """All of a task's arguments or result, as text."""
     found = find(look, task_id)
-    value = {"args": found.args, "kwargs": found.kwargs} if name == "arguments" else found.result
+    value = {"args": look.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result
     headers = {"content-disposition": f'attachment; filename="{found.id}-{name}.txt"'}
     return Response(body=as_json(value, look.hide).encode(), kind="text/plain; charset=utf-8", headers=headers)
 
