@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import re
 import socket
@@ -20,6 +21,7 @@ from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
 from taskmq.server.database import migrations
 from taskmq.server.push import lines, pusher, pushes
+from taskmq.server.push.answers import retry_after
 from taskmq.server.push.hosts import SETTING, Hosts
 from taskmq.testing.servers import free_port
 from taskmq.wire.webhooks import signed
@@ -198,6 +200,28 @@ def test_connections_end_when_they_are_not_used_any_more(own: Running, monkeypat
         own.submit("a")
         receiver.hear()
         until(lambda: receiver.ended == 1)
+
+
+def test_a_connection_to_the_former_url_is_not_used_again() -> None:
+    """One that was busy while the URL was changed takes no further task to the old place."""
+
+    async def move(url: str) -> None:
+        connections = lines.Lines(Hosts(HOSTS), f"{url}/old")
+        for _ in range(2):
+            line = await connections.take()
+            connections.url = f"{url}/new"
+            await line.post({}, b"{}", 100)
+            connections.give_back(line)
+        connections.close()
+
+    with receiving() as receiver:
+        asyncio.run(move(receiver.url))
+        assert [receiver.hear().path for _ in range(2)] == ["/old", "/new"]
+
+
+def test_a_date_that_no_calendar_has_asks_for_no_rest() -> None:
+    """It is as if there were no ``Retry-After``."""
+    assert retry_after("Fri, 31 Dec 99999999999 23:59:59 GMT") is None
 
 
 # ── where to ──

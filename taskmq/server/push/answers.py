@@ -57,7 +57,7 @@ def retry_after(text: str | None) -> float | None:
     else:
         try:
             seconds = email.utils.parsedate_to_datetime(text).timestamp() - time.time()
-        except ValueError:
+        except (ValueError, OverflowError):
             return None
     return min(LONGEST_REST, max(1.0, seconds))
 

@@ -39,7 +39,7 @@ class Line:
     """One connection."""
 
     def __init__(self, place: Place, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._place = place
+        self.place = place
         self._reader = reader
         self._writer = writer
         self._http = h11.Connection(h11.CLIENT)
@@ -48,8 +48,8 @@ class Line:
 
     async def post(self, headers: dict[str, str], body: bytes, most: int) -> Answer:
         """Send a request and hear the answer, of its body at most so many bytes; raises NoAnswer."""
-        own = {"host": self._place.host, "user-agent": f"taskmq/{__version__}", "content-length": str(len(body))}
-        request = h11.Request(method="POST", target=self._place.path, headers=list((own | headers).items()))
+        own = {"host": self.place.host, "user-agent": f"taskmq/{__version__}", "content-length": str(len(body))}
+        request = h11.Request(method="POST", target=self.place.path, headers=list((own | headers).items()))
         parts = (request, h11.Data(data=body), h11.EndOfMessage())
         self._writer.write(b"".join(self._http.send(part) or b"" for part in parts))
         with suppress(OSError):  # who refuses a body may have answered before its end
@@ -113,7 +113,7 @@ class Lines:
         place = self._hosts.place(self.url)
         while self._idle and not new:
             line = self._idle.pop()
-            if line.fresh():
+            if line.fresh() and line.place == place:  # the URL may have been changed while it was busy
                 return line
             line.close()
         addresses = await self._hosts.addresses(place)
