@@ -21,6 +21,7 @@ from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Line, Wait
 from tests.amqp.real_time import RealTime
 from tests.stores import rabbitmq, remembering
+from tests.waiting import until
 from tests.web.shop import links, opened
 
 pytestmark = GROUP
@@ -129,3 +130,24 @@ def test_a_dashboard_shows_how_queues_stand() -> None:
             page = visitor.get("/")
         assert (page.status, "/queues/mail" in links(page)) == (200, True)
         app.store.flush()
+
+
+def test_a_queue_whose_partitions_a_worker_holds_is_not_deleted(kit: RealTime) -> None:
+    """The broker does not count what waits in a worker's hands; after a pause it does."""
+    kit.publish("A", "B", partition="!a")
+    kit.soon(1)
+    kit.ack("A")
+    assert kit.soon(1) == ["B"]
+    kit.retry("B", 3600)
+    with pytest.raises(ConfigError, match="pause the queue first"):
+        kit.store.delete_queue("q")
+    kit.store.pause_queue("q", True)
+    until(lambda: kit.store.stats()[0].ready == 1)
+    assert not kit.store.delete_queue("q")
+
+
+def test_a_queue_that_may_have_delayed_tasks_is_not_deleted(kit: RealTime) -> None:
+    """They would have no line to go to, and the delays of all queues would stand still behind them."""
+    kit.publish("A", delay=3600)
+    with pytest.raises(ConfigError, match="while tasks of any queue are delayed"):
+        kit.store.delete_queue("q")

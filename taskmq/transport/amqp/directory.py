@@ -217,6 +217,12 @@ class Directory:
             self.make(missing, partial(_declare, missing), write)
             self._known.update(missing)
 
+    def have_unlisted(self, name: str) -> None:
+        """Make sure that there is a queue of the broker which holds no tasks, and so need not be written down."""
+        if name not in self._known:
+            self.make([name], partial(_declare, [name]), lambda _: False)
+            self._known.add(name)
+
     def make(self, queues: Collection[str], declare: Declare, write: Callable[[Contents], bool]) -> None:
         """Declare these queues of the broker, and write them down; it knows them for good then."""
         new = not self._link.ask(partial(_are_there, Channel.queue_declare, queues))
@@ -313,8 +319,8 @@ def give_lock(link: Link, name: str) -> None:
     link.ask(partial(_delete, name))
 
 
-def counts(link: Link, queues: Iterable[str]) -> dict[str, int]:
-    """How many messages wait in these queues of the broker, as far as they exist."""
+def counts(link: Link, queues: Iterable[str], *, consumers: bool = False) -> dict[str, int]:
+    """How many messages, or consumers, wait in these queues of the broker, as far as they exist."""
     found: dict[str, int] = {}
     left = list(queues)
 
@@ -327,7 +333,7 @@ def counts(link: Link, queues: Iterable[str]) -> dict[str, int]:
                 if error.reply_code == NOT_FOUND:
                     return
                 raise
-            found[name] = answer.method.message_count
+            found[name] = answer.method.consumer_count if consumers else answer.method.message_count
 
     while left:
         link.ask(count)

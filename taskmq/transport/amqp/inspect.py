@@ -164,15 +164,27 @@ class AmqpInspect:
     def delete_queue(self, queue: str) -> bool:
         """Publishers of the queue should have stopped: a broker cannot look and delete in one step."""
         with self._told():
-            entry = self._directory.read().queues.get(queue)
+            contents = self._directory.read()
+            entry = contents.queues.get(queue)
             if entry is None:
                 return True
             if self._stats(queue, entry).ready:
                 return False
+            self._refuse_unseen(queue, entry, contents.steps)
             self._directory.change(lambda contents: contents.queues.pop(queue, None) is not None)
             time.sleep(NEWS)
-            self._delete([*self._queues_of(queue, entry), self._names.roll(queue)])
+            self._delete([*self._queues_of(queue, entry), self._names.roll(queue), self._names.deaths(queue)])
             return True
+
+    def _refuse_unseen(self, queue: str, entry: QueueEntry, steps: int) -> None:
+        """Raise ConfigError where a queue may have tasks that are not counted as its own."""
+        unsure = f"amqp:// cannot tell whether queue {queue!r} is empty"
+        shards = [self._names.shard(queue, number) for number in range(SHARDS) if entry.shards]
+        if any(counts(self._working, shards, consumers=True).values()):
+            raise ConfigError(f"{unsure} while workers hold its ordered partitions: pause the queue first")
+        # Besides, the ladder would stand still, for all queues, behind tasks that have no line to go to.
+        if entry.lines(queue) and any(counts(self._working, map(self._names.later, range(steps))).values()):
+            raise ConfigError(f"{unsure} while tasks of any queue are delayed: delete it when none is")
 
     def _queues_of(self, queue: str, entry: QueueEntry) -> list[str]:
         """Where its tasks lie on the broker."""
@@ -195,7 +207,7 @@ class AmqpInspect:
             contents, names = self._directory.read(), self._names
             steps = [names.later(step) for step in range(contents.steps)]
             queues = [name for queue, entry in contents.queues.items() for name in self._queues_of(queue, entry)]
-            queues += map(names.roll, contents.queues)
+            queues += [*map(names.roll, contents.queues), *map(names.deaths, contents.queues)]
             self._directory.change(_empty)
             self._delete([*queues, *steps, names.workers, names.directory], [*steps, names.news])
             self._forget_names()

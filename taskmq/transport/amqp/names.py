@@ -58,6 +58,10 @@ class Names:
         """Whose consumers are the workers that take ordered partitions of a queue."""
         return f"{self.prefix}.roll.{queue}"
 
+    def deaths(self, queue: str) -> str:
+        """Where it is noted with which tasks of a queue's ordered partitions workers have died."""
+        return f"{self.prefix}.deaths.{queue}"
+
     def dead(self, queue: str) -> str:
         """Where the dead letters of a queue lie."""
         return f"{self.prefix}.dead.{queue}"
