@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 from typing import Any
 
 import pytest
 
 from taskmq.errors import OutcomeUnknown
-from taskmq.outcome import Ack
+from taskmq.outcome import Ack, Yield
+from taskmq.policy.lease import MAX_BLAMED
+from taskmq.state import TaskState
 from taskmq.testing.rabbitmq_server import GROUP
+from taskmq.transport.amqp.directory import counts
+from taskmq.transport.amqp.link import message
+from taskmq.transport.amqp.names import Line, shard_of
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.remembering import RememberingTransport
 from taskmq.transport.amqp.transport import AmqpTransport
-from taskmq.transport.base import Reserve, Settle, Settlement, Wait
+from taskmq.transport.base import Find, Reserve, Settle, Settlement, Wait
 from tests.amqp.real_time import RealTime
 from tests.stores import remembering
+from tests.waiting import until
 
 pytestmark = GROUP
 
@@ -99,3 +106,67 @@ def test_a_will_is_of_this_connection(kit: RealTime, monkeypatch: pytest.MonkeyP
     kit.ack("A")
     assert kit.claim() == []
     kit.ack("B")
+
+
+def test_a_pause_takes_no_task_of_an_ordered_partition_from_its_worker(kit: RealTime) -> None:
+    """What runs when its queue is paused ends as usual and does not run again; the next one waits for the resume."""
+    kit.publish("A", "B", partition="!a")
+    assert kit.soon(1) == ["A"]
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    store.pause_queue("q", True)
+    until(lambda: store._claims.config("q").paused)
+    kit.ack("A")
+    assert kit.claim() == []
+    until(lambda: store.stats()[0].ready == 1)
+    store.pause_queue("q", False)
+    assert kit.soon(1) == ["B"]
+
+
+@pytest.mark.parametrize("partition", [None, "!a"])
+def test_a_message_that_is_no_task_becomes_a_dead_letter(kit: RealTime, partition: str | None) -> None:
+    """What another program has put among our tasks stops none of them, and its bytes are kept."""
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    kit.publish("A", partition=partition)
+    name = store._names.shard("q", shard_of(partition)) if partition else store._names.line(Line("q", 0))
+    store._sending.publish([message(name, b"hello", "1")])
+    kit.publish("B", partition=partition)
+    for task in "AB":
+        assert kit.soon(1) == [task]
+        kit.ack(task)
+    assert kit.claim() == []
+    (letter,) = store.find(Find(states=[TaskState.FAILED])).tasks
+    assert (letter.reason, letter.args) == ("unreadable", ["aGVsbG8="])
+
+
+def test_workers_that_stop_make_no_task_of_an_ordered_partition_poison(kit: RealTime) -> None:
+    """However many workers have handed it back and gone, it is still the first of its partition."""
+    kit.publish("A", "B", partition="!a")
+    for _ in range(MAX_BLAMED + 2):
+        with closing(kit.open()) as passing:
+            assert kit.soon(1, store=passing) == ["A"]
+            assert passing.settle(Settle(items=[Settlement(kit.delivery("A"), Yield())])) == [True]
+    assert kit.soon(1) == ["A"]
+    assert _deaths(kit) == 0
+
+
+def _deaths(kit: RealTime) -> int:
+    """How many the broker has been told of."""
+    assert isinstance(kit.store, AmqpTransport)
+    return sum(counts(kit.store._working, [kit.store._names.deaths("q")]).values())
+
+
+def test_deaths_make_a_task_of_an_ordered_partition_poison(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It keeps its place while they are counted; then the next one goes, and a replay counts anew."""
+    monkeypatch.setattr("taskmq.transport.amqp.transport.MAX_BLAMED", 2)
+    monkeypatch.setattr("taskmq.transport.amqp.transport.SUSPECT_IN_LANE", 0)
+    kit.publish("A", "B", partition="!a")
+    for _ in range(2):
+        assert kit.lose() == ["A"]
+    until(lambda: _deaths(kit) == 2)
+    assert kit.soon(1) == ["B"]
+    kit.ack("B")
+    assert [task.reason for task in kit.store.find(Find(states=[TaskState.FAILED])).tasks] == ["poison"]
+    kit.store.replay([kit.id("A")])
+    assert kit.soon(1) == ["A"]

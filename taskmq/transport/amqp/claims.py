@@ -42,8 +42,7 @@ from taskmq.transport.amqp.directory import Contents, Directory, decode
 from taskmq.transport.amqp.link import PATIENCE, Link
 from taskmq.transport.amqp.names import Line, Names, Pair
 from taskmq.transport.amqp.questions import Question, Steps, getting
-from taskmq.transport.amqp.records import StoredTask
-from taskmq.transport.amqp.records import decode as decode_task
+from taskmq.transport.amqp.records import StoredTask, received
 from taskmq.transport.amqp.refusals import missing
 
 log = logging.getLogger("taskmq.amqp")
@@ -326,7 +325,7 @@ class Claims:
 
         def receive(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
             hands.take(method.delivery_tag)
-            held = Held(generation, method.delivery_tag, properties, decode_task(body), line.name)
+            held = Held(generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
             held.pushed = (line, consumer)
             if line.tag == consumer:
                 line.out += 1
@@ -537,7 +536,7 @@ class Claims:
 
     def _got(self, line: Pushed, answer: tuple[Any, Any, bytes]) -> Held:
         method, properties, body = answer
-        return Held(self.link.generation, method.delivery_tag, properties, decode_task(body), line.name)
+        return Held(self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
 
     def _put_back(self, found: list[Held]) -> None:
         """Nobody waits for these any more."""

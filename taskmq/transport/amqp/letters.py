@@ -6,6 +6,7 @@ not want, in the old order.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
 
@@ -67,6 +68,11 @@ def browse(link: Link, queue: str, now: int) -> list[StoredTask]:
     return found
 
 
+def deaths(link: Link, queue: str, now: int) -> Counter[tuple[str, int]]:
+    """How many notices of death there are in this queue, by a task's id and its replays."""
+    return Counter((task.id, task.replays) for task in browse(link, queue, now))
+
+
 def replay(link: Link, queue: str, wanted: Collection[str], again: Callable[[StoredTask], Parcel] | None) -> set[str]:
     """Send these dead letters again, or to nobody, and forget them here; the ids of those that were found."""
     done: set[str] = set()
@@ -82,4 +88,4 @@ def replay(link: Link, queue: str, wanted: Collection[str], again: Callable[[Sto
     return done
 
 
-__all__ = ["browse", "replay", "sift"]
+__all__ = ["browse", "deaths", "replay", "sift"]

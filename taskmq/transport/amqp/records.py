@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import base64
+import time
 from typing import Any
 
 import msgspec
 
 from taskmq import codec
+from taskmq.ids import new_id
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.state import Attempt, TaskInfo, TaskState
 from taskmq.transport.amqp.link import Parcel, message
 
 MILLISECOND = 1000
+UNREADABLE = "unreadable"
+"""Handler, and reason of the death, of a message that is no task."""
 
 
 class StoredTask(msgspec.Struct, array_like=True):
@@ -59,6 +64,16 @@ class StoredTask(msgspec.Struct, array_like=True):
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(StoredTask).decode
+
+
+def received(body: bytes, queue: str) -> StoredTask:
+    """The task in a message; for that of another program a stand-in, whose argument is the body in Base64."""
+    try:
+        return decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        kept = codec.encode(codec.Envelope(args=msgspec.Raw(b'["%b"]' % base64.b64encode(body))))
+        now = time.time_ns() // 1000
+        return StoredTask(new_id(), queue, UNREADABLE, kept, 0, 1, now, now, reason=UNREADABLE)
 
 
 def stored(message: Message, now: int) -> StoredTask:
@@ -150,4 +165,15 @@ def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
     return TaskInfo(**(fields | known))
 
 
-__all__ = ["MILLISECOND", "StoredTask", "decode", "delivery", "encode", "info", "parcel", "stored"]
+__all__ = [
+    "MILLISECOND",
+    "UNREADABLE",
+    "StoredTask",
+    "decode",
+    "delivery",
+    "encode",
+    "info",
+    "parcel",
+    "received",
+    "stored",
+]

@@ -27,10 +27,10 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import pika
 from pika.adapters.select_connection import SelectConnection
@@ -39,7 +39,7 @@ from pika.channel import Channel
 from taskmq.transport.amqp.claims import Held
 from taskmq.transport.amqp.link import Link, drop
 from taskmq.transport.amqp.names import SHARDS, Names, Pair
-from taskmq.transport.amqp.records import decode
+from taskmq.transport.amqp.records import received
 from taskmq.transport.amqp.roster import Waiting
 
 WINDOW = 64
@@ -59,16 +59,24 @@ AGAIN, AWAY = 0.05, 0.25
 """Seconds until a shard's connection is made again: at once, and while the broker is away."""
 
 
+class Notice(NamedTuple):
+    """What tells of our death while a task is handed out (``wills.py``): its tag on one of the working connections."""
+
+    generation: int
+    tag: int
+
+
 class InLane(Held):
     """A message of a shard, in its lane until it has ended."""
 
-    __slots__ = ("claims", "life", "shard")
+    __slots__ = ("claims", "life", "notice", "shard")
 
     def __init__(self, shard: Shard, tag: int, properties: pika.BasicProperties, body: bytes) -> None:
-        super().__init__(0, tag, properties, decode(body), shard.name)
+        super().__init__(0, tag, properties, received(body, shard.queue), shard.name)
         self.shard = shard
         self.life = shard.life
         self.claims = 0
+        self.notice: Notice | None = None
 
 
 class Lane:
@@ -85,13 +93,17 @@ class Lane:
 class Shard:
     """One of the broker's queues with ordered partitions, and our connection to it."""
 
-    def __init__(self, link: Link, name: str, news: threading.Condition) -> None:
+    def __init__(self, link: Link, queue: str, name: str, news: threading.Condition) -> None:
+        self.queue = queue
         self.name = name
         self.life = 0
         """Counts connections, so that what came over an earlier one is known to be lost."""
         self.lanes: OrderedDict[str, Lane] = OrderedDict()
         self.leaving = False
+        self.paused = False
         self.closed = False
+        self.deaths: Counter[tuple[str, int]] | None = None
+        """Of the workers before us, by task and replay; None: nobody has asked."""
         self.foreign_since: float | None = None
         self.foreign_for = FOREIGN
         self._link = link
@@ -164,6 +176,11 @@ class Shard:
             self.life += 1
             held = [one for lane in self.lanes.values() for one in lane.line]
             self.lanes.clear()
+            self.deaths = None
+            notices = [one.notice for one in held if one.notice is not None]
+        for generation, tag in notices:
+            if self._link.channel is not None and generation == self._link.generation:
+                self._link.hands.drop(tag)
         for one in held:
             if one.will is not None and self._link.channel is not None and one.generation == self._link.generation:
                 self._link.hands.drop(one.will)  # the shard does not know it any more
@@ -215,7 +232,7 @@ class Shard:
 
     def heads(self, now: float) -> Iterator[Lane]:
         """Lanes of which something may start."""
-        if not self.leaving:
+        if not self.leaving and not self.paused:
             for lane in self.lanes.values():
                 if lane.line and not lane.busy and lane.until <= now:
                     yield lane
@@ -263,14 +280,17 @@ class Shards:
         """The working connection is gone, over which workers are counted."""
         self._enrolled.clear()
 
-    def serve(self, queues: Collection[str]) -> None:
-        """Take ordered partitions of these queues, and of no others."""
+    def serve(self, queues: Collection[str], paused: Collection[str] = ()) -> None:
+        """Take ordered partitions of these queues, and of no others; of those that are paused, what runs may end."""
         for queue in self._queues.keys() - set(queues):
-            for shard in self._queues.pop(queue):
-                shard.closed = True
-                shard.leave()
-        for queue in set(queues) - self._queues.keys():
-            shards = [Shard(self._link, self._names.shard(queue, number), self._news) for number in range(SHARDS)]
+            self._close(queue)
+        with self._news:
+            for shard in self._all():
+                shard.paused = shard.queue in paused
+            self._news.notify_all()
+        self._close_paused()
+        for queue in set(queues).difference(self._queues, paused):
+            shards = [Shard(self._link, queue, self._names.shard(queue, n), self._news) for n in range(SHARDS)]
             random.shuffle(shards)
             self._queues[queue] = shards
             for shard in shards:
@@ -287,10 +307,23 @@ class Shards:
             self._balancing = True
             self._balance_later()
 
+    def _close(self, queue: str) -> None:
+        for shard in self._queues.pop(queue):
+            shard.closed = True
+            shard.leave()
+
+    def _close_paused(self) -> None:
+        for queue, shards in list(self._queues.items()):
+            with self._news:
+                over = all(shard.paused and shard.idle() and not shard.is_bound() for shard in shards)
+            if over:
+                self._close(queue)
+
     def _balance_later(self) -> None:
         self._link.loop.call_later(random.uniform(0.5, 1.0), self._balance)
 
     def _balance(self) -> None:
+        self._close_paused()
         if not self._queues:
             self._balancing = False
             return
@@ -407,4 +440,4 @@ def _consume(channel: Channel, queue: str, _answer: object) -> None:
     channel.basic_consume(queue, lambda *_: None)
 
 
-__all__ = ["InLane", "Shards"]
+__all__ = ["InLane", "Notice", "Shards"]

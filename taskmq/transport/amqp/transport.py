@@ -36,14 +36,15 @@ from taskmq.transport.amqp.directory import Contents, Directory, give_lock, take
 from taskmq.transport.amqp.endings import Ending
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.ladder import Ladder
+from taskmq.transport.amqp.letters import deaths
 from taskmq.transport.amqp.limitations import ALONE
 from taskmq.transport.amqp.link import Link, Parcel
 from taskmq.transport.amqp.names import Line, Names, Pair, shard_of
 from taskmq.transport.amqp.questions import Steps
-from taskmq.transport.amqp.records import MILLISECOND, StoredTask, delivery, parcel, stored
+from taskmq.transport.amqp.records import MILLISECOND, UNREADABLE, StoredTask, delivery, parcel, stored
 from taskmq.transport.amqp.roster import Roster
 from taskmq.transport.amqp.settings import Settings
-from taskmq.transport.amqp.shards import CLAIMS, InLane, Shards
+from taskmq.transport.amqp.shards import CLAIMS, InLane, Notice, Shards
 from taskmq.transport.amqp.wills import Wills
 from taskmq.transport.base import (
     Capabilities,
@@ -66,6 +67,8 @@ HEARING = 5.0
 """Seconds that a claim which has found nothing waits at most for connections to ordered partitions."""
 SUSPECT = 5
 """After so many returns the deaths of a task's workers are counted."""
+SUSPECT_IN_LANE = 10
+"""The same in an ordered partition, where tasks also return whenever workers share anew."""
 RETURNED = 3
 """How often a batch is sent again whose queue somebody deletes meanwhile."""
 
@@ -118,10 +121,8 @@ class AmqpTransport(AmqpInspect):
 
     def _take_in(self, contents: Contents, queues: Iterable[str]) -> None:
         """These are the queues now, and of these tasks are claimed; on the I/O thread."""
-        entries = {queue: contents.queues.get(queue) for queue in queues}
-        self._shards.serve(
-            [name for name, entry in entries.items() if entry and entry.shards and not entry.settings().config.paused]
-        )
+        ordered = {queue: entry for queue in queues if (entry := contents.queues.get(queue)) and entry.shards}
+        self._shards.serve(ordered, [queue for queue, entry in ordered.items() if entry.settings().config.paused])
 
     # ── publish ──
 
@@ -168,15 +169,15 @@ class AmqpTransport(AmqpInspect):
             self._claims.subscribe(params.queues)
             held, more = self._take(params, can)
         fit, over = [], []
-        for one in held:
-            one.worker = params.worker
-            ending = self._unfit(one, can, now)
-            if ending is None:
-                fit.append(one)
-            else:
-                over.append(ending)
         back = held
         try:
+            for one in held:
+                one.worker = params.worker
+                ending = self._unfit(one, can, now)
+                if ending is None:
+                    fit.append(one)
+                else:
+                    over.append(ending)
             fit = self._without_twins(fit)
             back = [*fit, *(one.held for one in over)]
             self._carry_out(over, now)
@@ -250,35 +251,67 @@ class AmqpTransport(AmqpInspect):
     def _unfit(self, held: Held, can: Callable[[Pair], bool], now: int) -> Ending | None:
         """What becomes of a task that is not to be started by this claim; None: it is."""
         task = held.task
+        if task.reason == UNREADABLE:
+            return endings.dead(held, now, UNREADABLE, f"a message in {held.source} is no task: publish with taskmq")
         if task.expires_at is not None and task.expires_at <= now:
             return endings.expired(held, now)
         if isinstance(held, InLane):
-            return None
+            return endings.dead(held, now, POISON, DIED) if self._is_poison(held, now) else None
         if not can((task.handler, task.version)):
             return Ending(held, task, moves=True)
         if task.later:
             return Ending(held, msgspec.structs.replace(task, later=0, available_at=now + task.later))
         return None
 
+    def _is_poison(self, held: InLane, now: int) -> bool:
+        if held.returns < SUSPECT_IN_LANE:
+            return False
+        known = held.shard.deaths
+        if known is None:
+            with self._told():
+                known = held.shard.deaths = deaths(self._working, self._names.deaths(held.task.queue), now)
+        return known[held.task.id, held.task.replays] >= MAX_BLAMED
+
     def _watch(self, fit: Sequence[Held], now: int) -> None:
         """Have deaths counted of tasks that have come back too often: they may kill whoever runs them.
 
-        Until then nobody knows why a message came back. One of an ordered partition cannot be written anew in its
-        place, so its next death is the last.
+        Until then nobody knows why a message came back.
         """
+        self._give_notice([one for one in fit if one.returns >= SUSPECT_IN_LANE and isinstance(one, InLane)], now)
         wills = []
         for held in fit:
             task = held.task
-            if not task.watched and held.returns < (MAX_BLAMED if isinstance(held, InLane) else SUSPECT):
+            if (not task.watched and held.returns < SUSPECT) or isinstance(held, InLane):
                 continue
-            deaths = task.deaths + 1
-            if deaths >= MAX_BLAMED or isinstance(held, InLane):
+            died = task.deaths + 1
+            if died >= MAX_BLAMED:
                 wills.append((held, endings.dead(held, now, POISON, DIED).task, self._names.dead(task.queue)))
             else:
-                after = msgspec.structs.replace(task, watched=True, deaths=deaths, epoch=task.epoch + held.returns + 1)
+                after = msgspec.structs.replace(task, watched=True, deaths=died, epoch=task.epoch + held.returns + 1)
                 wills.append((held, after, self._names.line(Line(task.queue, task.priority, self._pair(held)))))
             held.task = msgspec.structs.replace(task, watched=True)
         self._leave(wills)
+
+    def _give_notice(self, suspects: Sequence[InLane], now: int) -> None:
+        if not suspects:
+            return
+        brief = partial(msgspec.structs.replace, body=b"", attempts=[], retention=None, ended_at=now)
+        notices = [(held, brief(held.task), self._names.deaths(held.task.queue)) for held in suspects]
+        with self._told():
+            for _, _, name in notices:
+                self._directory.have_unlisted(name)
+            left = self._wills.leave_notices(notices)
+        with self._claims.lock:
+            for held, notice in zip(suspects, left, strict=True):
+                if held.shard.owns(held):
+                    held.notice = notice
+                else:
+                    self._working.do(self._withdraw, notice)
+
+    def _withdraw(self, notice: Notice) -> None:
+        """We have outlived its task; on the I/O thread."""
+        if self._working.channel is not None and notice.generation == self._working.generation:
+            self._working.hands.finish([notice.tag])
 
     def _leave(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> None:
         if wills:
@@ -371,6 +404,9 @@ class AmqpTransport(AmqpInspect):
                 if not isinstance(held, InLane):
                     (backs if one.back else acks).append(held)
                 elif held.shard.owns(held):
+                    if held.notice is not None:
+                        self._working.do(self._withdraw, held.notice)
+                        held.notice = None
                     if one.state is None:
                         held.task, held.open = one.task, True
                         held.shard.release(held, one.delay)

@@ -6,6 +6,9 @@ a message that says what the task becomes if the worker dies. It lies in a queue
 worker itself takes it, and holds it; then the task's old message is acknowledged. Who ends the task acknowledges the
 will. When the worker dies, the will comes back to a queue in which it has outlived its time, and the broker sends it on
 by the routing key that it has: to the dead letters, or to the task's line.
+
+A task of an ordered partition would lose its place by that. Where only deaths are to be counted, it keeps its message,
+and the will is a mere *notice*, which goes to a queue where the shard's next workers count them.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from taskmq.transport.amqp.link import PATIENCE, Link
 from taskmq.transport.amqp.names import QUORUM, Names
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.records import StoredTask, parcel
-from taskmq.transport.amqp.shards import InLane
+from taskmq.transport.amqp.shards import InLane, Notice
 
 TTL = 100
 """Milliseconds for which a will may lie in its queue. The worker that it belongs to gets it at once."""
@@ -60,14 +63,22 @@ class Wills:
 
     def leave(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> None:
         """From now on the broker has, for each of these, what the task becomes if we die, and where that goes."""
+        tags = self._deposit(wills)
+        self._working.ask(partial(self._exchange, [held for held, _, _ in wills], tags), own_channel=False)
+
+    def leave_notices(self, notices: Sequence[tuple[InLane, StoredTask, str]]) -> list[Notice]:
+        """The same for tasks that keep their own messages."""
+        return [Notice(self._generation, tag) for tag in self._deposit(notices)]
+
+    def _deposit(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> list[int]:
+        """The tags by which we hold them."""
         self._prepare()
         self._sending.publish([parcel(task, target, self._name) for _, task, target in wills])
         ids = [task.id for _, task, _ in wills]
         with self._news:
             if not self._news.wait_for(lambda: self._arrived.keys() >= set(ids), PATIENCE):
                 raise OutcomeUnknown(f"RabbitMQ has not delivered within {PATIENCE:g} s what was sent to {self._name}")
-            tags = [self._arrived.pop(task_id) for task_id in ids]
-        self._working.ask(partial(self._exchange, [held for held, _, _ in wills], tags), own_channel=False)
+            return [self._arrived.pop(task_id) for task_id in ids]
 
     def _exchange(self, tasks: Sequence[Held], tags: Sequence[int], channel: Channel) -> Steps[None]:
         """Acknowledge the tasks' own messages; the answer comes when the broker has done it."""
