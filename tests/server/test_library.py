@@ -26,6 +26,7 @@ from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack, Leave
 from taskmq.queue import Limit, Partition
+from taskmq.server.claims.driver import ClaimRefused
 from taskmq.server.database import directory
 from taskmq.server.permissions import WORKER, Grant
 from taskmq.transport.base import Extend, Find, Publish, Renewal, Reserve, Settle, Settlement, WorkerInfo
@@ -136,6 +137,33 @@ def test_an_end_whose_answer_was_lost_is_told_again(app: App, own: Running) -> N
         handle = count.enqueue()
         assert worker.drain(timeout=30)
     assert (lossy.left, handle.result(timeout=0), handle.info().attempt) == (0, 1, 1)
+
+
+def test_a_server_that_stops_says_what_it_has_settled(
+    alone: Running, opened: Opener, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The claim that came with an end hides no answer; a claim alone is refused so that a proxy tries another node."""
+    store = opened(alone)
+    store.publish(Publish(messages=[message()]))
+    (delivery,) = store.reserve(CLAIM).deliveries
+
+    async def too_late(_: object) -> None:
+        raise ClaimRefused("SHUTTING_DOWN")
+
+    monkeypatch.setattr(alone.application.node.claims, "claim", too_late)  # the signal comes during the request
+    settled, reserved = store.settle_and_reserve(Settle(items=[Settlement(delivery, Ack())]), CLAIM)
+    assert (settled, reserved.deliveries) == ([True], [])
+    with pytest.raises(TransportUnavailable, match="the server is shutting down"):
+        store.reserve(CLAIM)
+
+
+def test_an_idle_connection_with_tls_does_not_hold_up_a_server_s_end(
+    tmp_path: Path, certificate: tuple[str, str], caplog: pytest.LogCaptureFixture
+) -> None:
+    """A client's pool does not answer the goodbye of TLS; the server ends without, and logs no error."""
+    with ExitStack() as later, running(tmp_path, tls_cert=certificate[0], tls_key=certificate[1]) as secure:
+        later.enter_context(secure.client(None)).get("/healthz")
+    assert "graceful shutdown exceeded" not in caplog.text
 
 
 # ── what a token cannot do ──

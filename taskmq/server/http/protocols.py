@@ -24,6 +24,8 @@ HEADER_SECONDS = 10.0
 """For the head of a request."""
 STALL_SECONDS = 30.0
 """For which a peer may read nothing of an answer."""
+GOODBYE_SECONDS = 0.5
+"""For the peer of an idle connection to close its side of TLS when the server stops."""
 PINGS_A_SECOND = 10
 
 _TOO_LARGE = (
@@ -50,6 +52,12 @@ class HttpProtocol(HttpToolsProtocol):
         self._head_is_there()
         self._flows()
         super().connection_lost(exc)
+
+    def shutdown(self) -> None:
+        """The server stops. A connection in a client's pool is not read, so the end of its TLS is never answered."""
+        super().shutdown()
+        if self.scheme == "https" and self.transport.is_closing() and self._stall is None:
+            self._stall = self.loop.call_later(GOODBYE_SECONDS, self.transport.abort)
 
     def data_received(self, data: bytes) -> None:
         """Some bytes of it."""

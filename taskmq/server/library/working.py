@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from taskmq import codec
 from taskmq.durations import TEN_YEARS
-from taskmq.errors import InvalidArgument
+from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.ids import is_step
 from taskmq.names import check_int
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry
@@ -48,7 +48,12 @@ async def exchange(call: Call) -> Reply:
     """End deliveries, then claim."""
     body: verbs.Exchange = call.body
     settled = await _settle(call, body.ended) if body.ended else []
-    reserved = None if body.claim is None else await _claim(call, body.claim)
+    try:
+        reserved = None if body.claim is None else await _claim(call, body.claim)
+    except (ApiError, TaskMQError, TimeoutError):
+        if not settled:
+            raise
+        reserved = Reserved(deliveries=[], more=True)  # the worker must learn what was settled; it claims again
     return answer(verbs.Exchanged(settled, reserved))
 
 
@@ -132,10 +137,10 @@ async def _claim(call: Call, wish: Reserve) -> Reserved:
     async with _lines.setdefault(worker, asyncio.Lock()):
         try:
             found = await call.node.claims.claim(claim)
-        except Draining:
+        except (Draining, ClaimRefused) as refusal:
+            if isinstance(refusal, ClaimRefused) and str(refusal) != "SHUTTING_DOWN":
+                raise ApiError("RATE_LIMITED", f"the node takes no more claims now ({refusal})") from None
             raise ApiError("UNAVAILABLE", "the server is shutting down", details={"outcome": "not_applied"}) from None
-        except ClaimRefused as refusal:
-            raise ApiError("RATE_LIMITED", f"the node takes no more claims now ({refusal})") from None
     call.node.metrics.dispatched.inc(len(found))
     key, environment = call.node.cursor_key, call.identity.environment_id
     named = [
