@@ -267,3 +267,12 @@ def test_a_task_that_came_while_its_queue_was_deleted_takes_the_deletion_back(
     monkeypatch.setattr(type(own.store), "close_queue", late)
     assert error(own.http.delete(f"/v1/queues/{made['queue_id']}"))[:2] == (409, "FAILED_PRECONDITION")
     assert own.submit("again", queue="q")["queue_id"] == made["queue_id"]
+
+
+def test_the_document_asks_for_exactly_one_of_queue_and_queue_id(own: Running) -> None:
+    """In requests; an answer has both."""
+    schemas = own.http.get("/openapi.json").json()["components"]["schemas"]
+    either = [{"required": ["queue"]}, {"required": ["queue_id"]}]
+    bound = {name for name, schema in schemas.items() if schema.get("oneOf") == either}
+    assert bound >= {"BatchItem", "ReplayMany"}
+    assert all(schemas[name]["additionalProperties"] is False for name in bound)

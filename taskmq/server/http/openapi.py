@@ -20,6 +20,8 @@ _ID = {"type": "string", "pattern": "^[0-9a-f]{32}$"}
 _TEXT = {"type": "string"}
 _PATH = {"version": {"type": "integer", "minimum": 1}, "token_id": {"type": "string", "pattern": "^[0-9a-f]{16}$"}}
 """Parts of paths that are no ids of 32 digits."""
+_QUEUE = ("queue", "queue_id")
+"""A body that needs neither of these by itself has exactly one."""
 _ALWAYS = ("Request-Id", "Taskmq-Version")
 _HEADERS = {
     "ETag": "The revision, in quotes: for If-Match.",
@@ -59,6 +61,9 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 
 def _schemas(kinds: list[type[Any]]) -> tuple[dict[type[Any], Any], dict[str, Any]]:
     schemas, components = msgspec.json.schema_components(kinds, ref_template=_REF)
+    for schema in components.values():
+        if schema.get("properties", {}).keys() - set(schema.get("required", ())) >= set(_QUEUE):
+            schema["oneOf"] = [{"required": [name]} for name in _QUEUE]
     return dict(zip(kinds, schemas, strict=True)), plain(components)
 
 
