@@ -96,6 +96,15 @@ class Peer:
         ).stdout
 
 
+class Prefork(Peer):
+    """Celery with its default pool, a child for each core."""
+
+    ways = ("work",)
+
+    def version(self) -> str:  # type: ignore[override]
+        return f"{super().version()} prefork"
+
+
 class BullMQ(Peer):
     """BullMQ, for Node."""
 
@@ -136,14 +145,11 @@ class Sidekiq(Peer):
 
 OURS = Peer("taskmq", (), ("python", "-m", "taskmq", "worker", "with_taskmq:app", "--log-level", "error"), 1)
 HUEY = Peer("huey", ("huey", "redis"), ("huey_consumer", "with_huey.huey", "-w", "8", "-k", "thread"))
-CELERY = Peer(
-    "celery",
-    ("celery[redis]",),
-    (
-        *("celery", "-A", "with_celery", "worker", "-P", "threads", "-c", "8", "-l", "critical"),
-        *("--without-gossip", "--without-mingle", "--without-heartbeat"),
-    ),
+_CELERY_WORKER = (
+    *("celery", "-A", "with_celery", "worker", "-l", "critical"),
+    *("--without-gossip", "--without-mingle", "--without-heartbeat"),
 )
+CELERY = Peer("celery", ("celery[redis]",), (*_CELERY_WORKER, "-P", "threads", "-c", "8"))
 PEERS = {
     "redis": (
         CELERY,
@@ -156,7 +162,7 @@ PEERS = {
         BullMQ("bullmq", pace=2),
         Sidekiq("sidekiq", pace=2),
     ),
-    "rabbitmq": (CELERY,),
+    "rabbitmq": (CELERY, Prefork(CELERY.name, CELERY.packages, _CELERY_WORKER)),
     "sqlite": (
         HUEY,
         Peer("taskmq-py", ("taskmq-py",), ("taskmq", "--app", "with_taskmq_py:app", "worker", "-c", "8")),
