@@ -27,7 +27,7 @@ from urllib.parse import urlencode
 import pytest
 
 from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import free_port, missing
+from taskmq.testing.servers import free_port, missing, openssl
 
 PATIENCE = 200.0
 ENOUGH = "10MB"
@@ -66,6 +66,7 @@ class RabbitServer:
         memory = "/dev/shm" if os.path.isdir("/dev/shm") else None
         self.folder = tempfile.mkdtemp(prefix="taskmq-rabbitmq-", dir=memory)
         self.port, self._epmd, self._link = free_port(), free_port(), free_port()
+        self._tls_port = free_port()
         self._configure()
         try:
             self.start()
@@ -77,6 +78,10 @@ class RabbitServer:
     def url(self, user: str = "guest", **options: str) -> str:
         """A URL for it."""
         return f"amqp://{user}:{user}@127.0.0.1:{self.port}/" + (f"?{urlencode(options)}" if options else "")
+
+    def tls_url(self) -> str:
+        """One with TLS, which names the authority of its certificate."""
+        return f"amqps://guest:guest@127.0.0.1:{self._tls_port}/?cacertfile={self.folder}/cert.pem"
 
     # ── life ──
 
@@ -110,8 +115,8 @@ class RabbitServer:
 
     def answers(self) -> bool:
         """Whether somebody could connect."""
-        with socket.socket() as client:
-            return client.connect_ex(("127.0.0.1", self.port)) == 0
+        with socket.socket() as plain, socket.socket() as tls:
+            return plain.connect_ex(("127.0.0.1", self.port)) == tls.connect_ex(("127.0.0.1", self._tls_port)) == 0
 
     def kill(self) -> None:
         """End it at once, as a crash would."""
@@ -153,7 +158,13 @@ class RabbitServer:
 
     def _configure(self) -> None:
         folder = Path(self.folder)
+        openssl(folder, "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",
+                "-keyout", "key.pem", "-out", "cert.pem", "-subj", "/CN=127.0.0.1", "-addext",
+                "subjectAltName=IP:127.0.0.1")  # fmt: skip
         settings = {
+            "listeners.ssl.1": f"127.0.0.1:{self._tls_port}",
+            "ssl_options.certfile": f"{folder}/cert.pem",
+            "ssl_options.keyfile": f"{folder}/key.pem",
             "listeners.tcp.1": f"127.0.0.1:{self.port}",
             "log.file.level": "warning",
             "log.console": "false",

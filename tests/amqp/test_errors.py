@@ -163,7 +163,7 @@ def test_a_broker_that_does_not_answer_leaves_the_outcome_open(app: App, monkeyp
 def test_a_broker_under_an_alarm_takes_no_tasks_and_gives_out_those_it_has(
     app: App, monkeypatch: pytest.MonkeyPatch, what: Alarm
 ) -> None:
-    """The first publish is left open, the next refused at once; claims and acknowledgements go on."""
+    """``doctor`` says so. The first publish is left open, the next refused; claims and acknowledgements go on."""
     ran = threading.Event()
     send = app.task(name="first", queue="mail")(ran.set)
     send.enqueue()
@@ -171,8 +171,10 @@ def test_a_broker_under_an_alarm_takes_no_tasks_and_gives_out_those_it_has(
     assert isinstance(store, AmqpTransport)
     link: Link = store._sending
     server = rabbitmq_server()
+    assert "alarm" not in [finding.check for finding in store.checkup()]
     server.alarm(what, True)
     try:
+        assert "alarm" in [finding.check for finding in app.doctor()]
         monkeypatch.setattr(link, "patience", 1.0)
         with pytest.raises(OutcomeUnknown, match="memory or disk alarm"):
             send.enqueue()

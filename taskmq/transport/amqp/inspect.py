@@ -23,7 +23,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import base
 from taskmq.transport.amqp import letters, refusals
 from taskmq.transport.amqp.directory import Contents, Directory, QueueEntry, counts
-from taskmq.transport.amqp.link import Link, Parcel
+from taskmq.transport.amqp.link import Link, Parcel, has_alarm
 from taskmq.transport.amqp.names import SHARDS, Line, Names, Pair
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.records import StoredTask, info
@@ -350,6 +350,14 @@ class AmqpInspect:
     # ── doctor ──
 
     def checkup(self) -> list[Finding]:
+        found = self._check_version()
+        if has_alarm(self._settings, f"{self._names.prefix}.nowhere"):
+            text = "RabbitMQ accepts no publishes: memory or disk alarm"
+            fix = "rabbitmq-diagnostics alarms says which; make room, or raise the limit"
+            found.append(Finding(check="alarm", level="error", text=text, fix=fix))
+        return found
+
+    def _check_version(self) -> list[Finding]:
         found: list[Finding] = []
         with self._told():
             self._working.connect()

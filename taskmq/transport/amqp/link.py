@@ -19,7 +19,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -38,6 +38,7 @@ from pika.exceptions import (
 
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.forks import renew_in_forks
+from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.amqp.hands import Hands
 from taskmq.transport.amqp.questions import FULL, Errand, Steps
 from taskmq.transport.amqp.settings import Settings
@@ -195,7 +196,7 @@ class Link:
             if self._closing and not self._connections:
                 self.loop.stop()
 
-        connection = SelectConnection(
+        connection = QuickConnection(
             self.node,
             on_open_callback=opened,  # type: ignore[arg-type]
             on_open_error_callback=ended,  # type: ignore[arg-type]
@@ -417,7 +418,7 @@ class Link:
         if not self._connections:
             self.loop.stop()
         for connection in list(self._connections):
-            if connection is self.connection and connection.is_open:
+            if connection is self.connection and connection.is_open and not self._blocked:
                 connection.close()
             elif connection not in self._dismissed:
                 self._drop(connection)
@@ -479,6 +480,21 @@ class Link:
             self._lowest += 1
 
 
+def has_alarm(settings: Settings, nowhere: str) -> bool:
+    """Whether the broker takes no publishes; it tells only who tries, and then reads nothing more of him.
+
+    ``nowhere``: the name of no queue.
+    """
+    with closing(Link(settings, "checkup")) as link:
+        link.connect()
+        end = time.monotonic() + PATIENCE
+        for _ in range(2):  # the first may pass
+            confirmed = link.post([message(nowhere, b"?", "")])
+            while not link._blocked and time.monotonic() < end and not confirmed.wait(BLOCKED_LOOK):
+                pass
+        return link._blocked
+
+
 def _look(channel: Channel) -> Steps[None]:
     yield partial(channel.basic_qos, prefetch_count=1)
 
@@ -503,4 +519,4 @@ def drop(connection: Any) -> None:
     connection._terminate_stream(ConnectionAbortedError("given up"))
 
 
-__all__ = ["PATIENCE", "Link", "Parcel", "drop", "message"]
+__all__ = ["PATIENCE", "Link", "Parcel", "drop", "has_alarm", "message"]

@@ -517,7 +517,7 @@ class AmqpTransport(AmqpInspect):
             self._working.do(self._claims.arrange)
         if before is None:
             with suppress(TransportError):  # a hint
-                for finding in self.checkup():
+                for finding in self._check_version():
                     log.warning("%s: %s", finding.text, finding.fix)
 
     def forget(self, worker_id: str) -> None:
