@@ -14,8 +14,10 @@ from pika.spec import Basic, BasicProperties
 from taskmq import App
 from taskmq.errors import TaskMQError
 from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
+from taskmq.transport.amqp.claims import Held
 from taskmq.transport.amqp.link import Link
 from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.records import received
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.registry import open_store
 from tests.waiting import until
@@ -65,6 +67,12 @@ def test_deliveries_are_the_same_wherever_they_are_cut() -> None:
         rounds = link.ask(work, 60)
     assert heard == rounds * [(n, str(n), headers, b"".join(parts)) for n, (headers, parts) in enumerate(MESSAGES)]
     assert by_the_driver[-5:] == [False, True, True, True, False]
+
+
+def test_hand_backs_count_in_the_headers_of_every_version() -> None:
+    """RabbitMQ 4.3 has a header of its own for all returns; an epoch is made of their number."""
+    for headers in ({"x-delivery-count": 3}, {"x-acquired-count": 3, "x-delivery-count": 1}):
+        assert Held(0, 1, BasicProperties(headers=headers), received(b"", "q"), "q").returns == 3
 
 
 def test_tasks_go_over_tls() -> None:

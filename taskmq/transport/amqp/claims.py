@@ -97,7 +97,8 @@ class Held:
         self.source = source
         self.tag = tag
         self.task = task
-        self.returns = int(headers.get("x-delivery-count", 0))
+        # From RabbitMQ 4.3 on only the first counts hand-backs, and epochs must grow by those, too.
+        self.returns = int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
         self.open = True
         self.pushed: tuple[Pushed, str] | None = None
         self.worker = ""
