@@ -21,7 +21,7 @@ from typing import Any
 from redis import Redis
 
 from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import binary
+from taskmq.testing.servers import binary, free_port
 
 SLOTS = 16384
 PATIENCE = 30.0
@@ -159,13 +159,6 @@ class RedisCluster:
 def redis_cluster() -> RedisCluster:
     """The cluster of this process."""
     return RedisCluster()
-
-
-def free_port() -> int:
-    """A port that nobody listens on."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def wait_until(done: Any, complaint: str, patience: float = PATIENCE) -> None:

@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import atexit
 import os
+import secrets
 import shutil
 import signal
 import socket
 import subprocess
 import tempfile
 import time
+from contextlib import suppress
 from functools import cache
+from itertools import count, islice
 from pathlib import Path
 from typing import NoReturn
 
@@ -23,6 +26,10 @@ import pytest
 from taskmq.testing.guarded import GuardedProcess
 
 PATIENCE = 20.0
+PORTS = range(10_000, 32_768)
+"""Below those that Linux hands out itself, which any connection may get while their server starts, or is down."""
+
+_numbers = count(secrets.randbelow(len(PORTS)))
 
 
 def binary() -> str:
@@ -98,10 +105,12 @@ def redis_server() -> RedisServer:
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens at."""
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return int(listener.getsockname()[1])
+    """A TCP port that nobody listens at, and another one each time."""
+    for number in islice(_numbers, len(PORTS)):
+        with socket.socket() as listener, suppress(OSError):
+            listener.bind(("127.0.0.1", port := PORTS[number % len(PORTS)]))
+            return port
+    raise OSError(f"no port from {PORTS[0]} to {PORTS[-1]} is free")
 
 
 def openssl(folder: Path | str, *words: str) -> None:

@@ -18,8 +18,9 @@ from taskmq.testing.redis_cluster import wait_until
 from taskmq.testing.servers import RedisServer, binary, free_port
 
 NAME = "orders"
-DOWN_MS = 1000
-"""After so long without an answer a server is held for dead."""
+DOWN_MS = 2000
+"""After so long without an answer a server is held for dead. Sentinels ask once a second: with 1000 they sometimes hold
+the new primary for dead, too, and for ten seconds nobody has a replica."""
 PATIENCE = 30.0
 
 
