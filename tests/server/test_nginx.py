@@ -41,6 +41,7 @@ def nginx(path: Path, *servers: str) -> Iterator[str]:
         [program, "-p", str(path), "-e", str(path / "error.log"), "-c", str(path / "nginx.conf")]
     )
     try:
+        until((path / "nginx.pid").exists)  # it listens by then
         yield f"http://127.0.0.1:{port}"
     finally:
         process.terminate()

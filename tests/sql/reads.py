@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from itertools import count
 
 from taskmq.testing.mariadb_server import MariadbServer
 from taskmq.testing.sql_fill import Server
@@ -14,6 +15,16 @@ from tests.waiting import until
 
 _LARGE = ("taskmq_tasks", "taskmq_flows", "taskmq_history", "taskmq_keys")
 OF_QUEUES = ("taskmq_queues", "taskmq_handlers")
+_numbers = count()
+
+
+def new_place(server: Server) -> str:
+    """A place whose counts depend on its test alone: without others' dead rows and statistics, or autovacuum's."""
+    server._make(place := f"counted{next(_numbers)}")
+    if not isinstance(server, MariadbServer):
+        tables = server.execute(f"SELECT tablename FROM pg_tables WHERE schemaname='{place}'")
+        server.execute(";".join(f"ALTER TABLE {table} SET (autovacuum_enabled=off)" for (table,) in tables), place)
+    return place
 
 
 def rows_read(

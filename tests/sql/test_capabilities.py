@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from contextlib import closing
 
 import pytest
@@ -12,7 +11,7 @@ from taskmq.outcome import Ack
 from taskmq.testing.sql_fill import Server, fill_tasks
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
-from tests.sql.reads import rows_read
+from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
 
 EACH, BATCH = 100_000, 20
@@ -26,7 +25,7 @@ def server(request: pytest.FixtureRequest) -> Server:
 @pytest.fixture(scope="module", params=[False, True], ids=["unpartitioned", "partitioned"])
 def place(server: Server, request: pytest.FixtureRequest) -> str:
     """200,000 tasks, every other one for ``x`` or ``y``; or as many partitions with one task each."""
-    place = server.place(f"mixed-{uuid.uuid4().hex}")
+    place = new_place(server)
     count = EACH // 5 if request.param else 2 * EACH  # a partition costs two rows and more indexes
     fill_tasks(server, place, "q", count, ("x", "y"), partitioned=request.param)
     return place

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import count
@@ -18,7 +17,7 @@ from taskmq.transport.base import MOST_COUNTED, MOST_LOOKED_AT, Find, Line, Stor
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.codes import DUE, FAILED, READY, SUCCEEDED
 from tests.sql.help import message, publish_all
-from tests.sql.reads import rows_read
+from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
 
 MANY, PARTITIONS = 20_000, 5_000
@@ -86,12 +85,9 @@ def _sqlite(folder: Path) -> Iterator[Side]:
 
 def _server(kind: str, statistics: str = "none") -> Iterator[Side]:
     server: Server = shared(kind).server
-    place = server.place(f"listings-{uuid.uuid4().hex}")
+    place = new_place(server)
     with closing(open_store(server.url(place))) as store:
         _begin(store)
-    if kind == "postgresql":  # else it is chance which statistics a test meets
-        for table in TABLES:
-            server.execute(f"ALTER TABLE {table} SET (autovacuum_enabled=off)", place)
     for statement in STATISTICS[statistics]:
         server.execute(statement.format(numbers=server.numbers(MANY)), place)
     yield Side(lambda ask: sum(rows_read(server, place, ask).values()), 1)

@@ -19,7 +19,7 @@ from taskmq.transport.base import Maintain, Maintained, Reserve, Settle, Settlem
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.transport import SqlTransport
 from tests.sql.help import acknowledge, claim, message, publish, publish_all
-from tests.sql.reads import OF_QUEUES, rows_read
+from tests.sql.reads import OF_QUEUES, new_place, rows_read
 from tests.sql.sides import shared
 from tests.stores import STORES
 
@@ -169,7 +169,7 @@ def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
 def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) -> None:
     """Among thousands of queues neither a verb for a task nor idle housekeeping reads more than a few of their rows."""
     server = shared(kind).server
-    place = server.place(f"many-queues{work.__name__}")
+    place = new_place(server)
     fill_queues(server, place, "other", QUEUES, 1)
     if kind == "postgresql":  # does this itself within a minute; statistics of fewer rows make plans that read them all
         server.execute("ANALYZE", place)

@@ -12,7 +12,6 @@ and why they are not in the code:
 from __future__ import annotations
 
 import re
-import uuid
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -32,7 +31,7 @@ from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from taskmq.transport.sql.statements.shared import OLD_RECORDS
 from tests.sql.help import churn, claim, message, publish_all
-from tests.sql.reads import rows_read
+from tests.sql.reads import new_place, rows_read
 
 READY, LATER, PARTITIONS = 150_000, 100_000, 50_000
 FAR = 1 << 60
@@ -62,7 +61,7 @@ QUEUES = ("plain", "aging", "parts")
 def filled() -> Iterator[tuple[MariadbServer, str, Store]]:
     """300,000 tasks, and statistics of when there were none."""
     server = mariadb_server()
-    database = server.place(f"plans-{uuid.uuid4().hex}")
+    database = new_place(server)
     store = open_store(server.url(database, pool="1"))
     store.configure_queues({"aging": QueueConfig(order="aging")})
     publish_all(store, *(message(queue, "!p" if queue == "parts" else None) for queue in QUEUES))

@@ -6,8 +6,7 @@ deleted, or not yet committed, when ANALYZE or vacuum came: then the table count
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
@@ -23,7 +22,7 @@ from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.codes import SHARED_BATCH as BATCH
 from tests.sql.help import acknowledge, claim, publish_all
-from tests.sql.reads import rows_read
+from tests.sql.reads import new_place, rows_read
 
 KEYS = 40 * BATCH
 ANALYZE = "ANALYZE taskmq_keys"
@@ -42,20 +41,15 @@ STATISTICS: dict[str, Sequence[str | int]] = {
 
 
 @pytest.fixture(params=STATISTICS)
-def place(server: PostgresServer, request: pytest.FixtureRequest) -> Iterator[str]:
-    schema = server.place(f"keys-{uuid.uuid4().hex}")
+def place(server: PostgresServer, request: pytest.FixtureRequest) -> str:
+    schema = new_place(server)
     register(server, schema, "q", ("h",))
-    server.execute("ALTER TABLE taskmq_keys SET (autovacuum_enabled=off)", schema)
-    server.execute("TRUNCATE taskmq_keys", schema)
-    server.execute("DELETE FROM pg_statistic WHERE starelid='taskmq_keys'::regclass", schema)
     for step in STATISTICS[request.param]:
         if isinstance(step, int):
             fill_keys(server, schema, "q", step, 1)
         else:
             server.execute(step, schema)
-    yield schema
-    server.execute("TRUNCATE taskmq_keys", schema)  # or whoever has the place next walks over what was deleted
-    server.execute("ALTER TABLE taskmq_keys RESET (autovacuum_enabled)", schema)
+    return schema
 
 
 def keyed(key: str) -> Message:
@@ -85,7 +79,7 @@ def test_statistics_do_not_decide_what_is_read_of_the_keys(server: PostgresServe
 
 def test_a_key_that_is_taken_again_just_now_stays(server: PostgresServer) -> None:
     """Deleting keys whose time is over does not wait for who takes one of them, and leaves it out."""
-    schema = server.place(f"taken-{uuid.uuid4().hex}")
+    schema = new_place(server)
     register(server, schema, "q", ("h",))
     fill_keys(server, schema, "q", 3, 1)
     options = f"-csearch_path={schema}"

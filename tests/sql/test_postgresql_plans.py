@@ -13,7 +13,6 @@ were empty. The bad forms that were measured, and why they are not in the code:
 from __future__ import annotations
 
 import re
-import uuid
 from collections.abc import Iterator
 from typing import Any
 
@@ -31,6 +30,7 @@ from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from taskmq.transport.sql.statements.shared import OLD_RECORDS
 from tests.sql.help import churn, message, publish_all, work_off
+from tests.sql.reads import new_place
 
 READY, LATER, PARTITIONS = 150_000, 100_000, 50_000
 
@@ -72,7 +72,7 @@ def filled(request: pytest.FixtureRequest) -> Iterator[tuple[PostgresServer, str
     The tables were never analysed, or when they had just been drained: the statistics then say that they are empty.
     """
     server = postgres_server()
-    schema = server.place(f"plans-{uuid.uuid4().hex}")
+    schema = new_place(server)
     store = open_store(server.url(schema, pool="1"))
     store.configure_queues({"aging": QueueConfig(order="aging")})
     for queue in QUEUES:

@@ -13,7 +13,7 @@ from taskmq.transport.base import Maintain, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.codes import SHARED_BATCH as BATCH
 from tests.sql.help import churn
-from tests.sql.reads import rows_read
+from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
 
 FINISHED = 100_000
@@ -27,7 +27,7 @@ def server(request: pytest.FixtureRequest) -> Server:
 
 @pytest.fixture
 def place(server: Server) -> str:
-    return server.place(f"ended-{uuid.uuid4().hex}")
+    return new_place(server)
 
 
 def greedy(read: dict[str, int], tasks: int) -> dict[str, float]:
