@@ -8,6 +8,7 @@ waits at a pipe whose other end only this process has: when it is closed without
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 from typing import Any
 
@@ -37,3 +38,14 @@ class GuardedProcess(subprocess.Popen[bytes]):
         if watch is not None and os.getpid() == self._owner:
             watch.communicate(b"over\n")
         return code
+
+
+def freeze(process: subprocess.Popen[Any], frozen: bool = True) -> None:
+    """Stop a child in the middle of what it does, or let it go on.
+
+    Returns when all of its threads stand still. The signal alone wakes one of them to stop the others, and those go on
+    answering until that one gets a core.
+    """
+    process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
+    if frozen and process.returncode is None:
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)

@@ -14,7 +14,6 @@ import json
 import os
 import secrets
 import shutil
-import signal
 import socket
 import subprocess
 import tempfile
@@ -26,7 +25,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.testing.servers import free_port, missing, openssl
 
 PATIENCE = 200.0
@@ -128,7 +127,7 @@ class RabbitServer:
     def freeze(self, frozen: bool) -> None:
         """Let it hang, and go on."""
         assert self._process is not None, "another process has started it"
-        self._process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
+        freeze(self._process, frozen)
 
     def stop(self) -> None:
         """End it and remove its folder. Not in a forked child: it is not its server."""

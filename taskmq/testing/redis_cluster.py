@@ -20,7 +20,7 @@ from typing import Any
 
 from redis import Redis
 
-from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.testing.servers import binary, free_port
 
 SLOTS = 16384
@@ -78,7 +78,7 @@ class Node:
 
     def freeze(self) -> None:
         """Stop it in the middle of what it does, until ``thaw``."""
-        self.process.send_signal(signal.SIGSTOP)
+        freeze(self.process)
 
     def thaw(self) -> None:
         """Let it go on."""

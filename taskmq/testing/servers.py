@@ -23,7 +23,7 @@ from typing import NoReturn
 
 import pytest
 
-from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess, freeze
 
 PATIENCE = 20.0
 PORTS = range(10_000, 32_768)
@@ -83,7 +83,7 @@ class RedisServer:
 
     def freeze(self) -> None:
         """Stop it in the middle of what it does, until ``thaw``."""
-        self._process.send_signal(signal.SIGSTOP)
+        freeze(self._process)
 
     def thaw(self) -> None:
         """Let it go on."""

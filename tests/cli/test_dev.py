@@ -14,6 +14,7 @@ import pytest
 
 from taskmq import App
 from taskmq.cli.reload import Reloader
+from taskmq.testing.guarded import freeze
 from tests.cli.project import URL, Taskmq
 
 RUN = [sys.executable, "-m", "taskmq"]
@@ -95,7 +96,7 @@ def test_a_worker_that_does_not_end_is_killed(
         for _ in range(2):
             assert reloader._worker is not None
             pids.append(reloader._worker.pid)
-            reloader._worker.send_signal(signal.SIGSTOP)  # it cannot even take the signal
+            freeze(reloader._worker)  # it cannot even take the signal
             yield ["x.py"]
 
     reloader.run(changes)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
+from taskmq.testing.guarded import freeze
 from taskmq.worker import health
 from tests.cli.project import Taskmq
 from tests.integration.redis_help import own_server
@@ -52,7 +52,7 @@ def test_a_probe_tells_a_worker_from_its_store(taskmq: Taskmq, project: Path, mo
             assert (told(), told("--ready")) == ((0, f"alive: {worker.pid}\n"), (0, f"ready: {worker.pid}\n"))
             server.kill()
             assert (told()[0], told("--ready")[0]) == (0, 4)
-            worker.send_signal(signal.SIGSTOP)
+            freeze(worker)
             assert told() == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
             worker.kill()
     assert told() == (1, "taskmq: no worker runs here\n")

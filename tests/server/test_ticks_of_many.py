@@ -13,7 +13,7 @@ import pytest
 from taskmq import App
 from taskmq.server.database import directory, migrations
 from taskmq.server.database.engine import Database
-from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.testing.servers import redis_server
 from tests.server.places import database
 from tests.server.test_command_line import ROOT
@@ -68,7 +68,7 @@ def test_a_tick_is_one_task_whoever_decides_it(store: str, crew: str, tmp_path: 
         go_on()
         for number, kind in enumerate(rest, 1):
             start(number, kind)
-        deciding.send_signal(signal.SIGSTOP)
+        freeze(deciding)
         go_on()
         deciding.send_signal(signal.SIGCONT)
         go_on()

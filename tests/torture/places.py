@@ -7,7 +7,6 @@ they come. Where answers are to be lost, or another server is to take over, a pr
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -21,7 +20,7 @@ from typing import Any
 from redis.crc import key_slot
 
 from taskmq.client import Client
-from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from taskmq.testing.redis_cluster import Node, RedisCluster
@@ -167,7 +166,7 @@ def behind_server(folder: Path, faults: Sequence[str], worker: str = "worker", v
         processes[-1].wait()
 
     def stall(frozen: bool) -> None:
-        processes[-1].send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
+        freeze(processes[-1], frozen)
 
     with ExitStack() as stack:
         start()

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from taskmq import App, TransportError
-from taskmq.testing.guarded import GuardedProcess
+from taskmq.testing.guarded import GuardedProcess, freeze
 from tests.torture import clocks
 from tests.torture.history import Journal, Scene
 from tests.torture.places import Place
@@ -54,9 +54,7 @@ class Member:
 
     def stop(self) -> None:
         """Stop it in the middle of what it does; returns when it stands still."""
-        self.process.send_signal(signal.SIGSTOP)
-        tasks = Path(f"/proc/{self.pid}/task")
-        wait_for(lambda: all(_state(task) == "T" for task in tasks.iterdir()), "the process does not stop")
+        freeze(self.process)
 
     def go_on(self) -> None:
         """Let it go on."""
@@ -66,10 +64,6 @@ class Member:
         """End it as a crash would."""
         self.process.kill()
         self.process.wait()
-
-
-def _state(task: Path) -> str:
-    return (task / "stat").read_text().rpartition(")")[2].split()[0]
 
 
 def wait_for(done: Callable[[], object], what: str, patience: float = PATIENCE) -> None:
