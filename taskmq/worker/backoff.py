@@ -22,6 +22,8 @@ QUIET = 10.0
 """Seconds after which a part that has not failed again does not count: it may have nothing to ask."""
 
 _NUMBER = re.compile(r"\d+")
+_QUOTED = re.compile(r"\(.*\)|: [^;]*;")
+"""The server's own words in an error. They name the table or command that met the fault, so they vary."""
 
 log = logging.getLogger("taskmq.worker")
 
@@ -59,7 +61,7 @@ class Trouble:
             if not getattr(error, "retryable", False):
                 if now - self._failed.get(self._speaker, -inf) > QUIET:
                     self._speaker = part
-                reason = without_numbers(error)
+                reason = _QUOTED.sub("", without_numbers(error))
                 news = news or (part == self._speaker and reason not in self._told)
                 self._told.add(reason)
             self._failed[part] = now

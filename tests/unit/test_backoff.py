@@ -75,3 +75,12 @@ def test_an_outage_warns_once_and_tells_its_end_once(caplog: pytest.LogCaptureFi
     assert first.startswith("the store fails (gone); 3 outcomes kept, next try in 0.0")
     assert second.startswith("the store fails (gone); next try in 0.")
     assert end == "the store answers again after 2 failed tries"
+
+
+@pytest.mark.parametrize(
+    "words", ["no schema (relation {} does not exist): migrate", "the user may not do this: denied for {}; grant it"]
+)
+def test_a_fault_is_said_once_whichever_table_meets_it(words: str) -> None:
+    """Errors that differ only in what they quote of the server are one piece of news."""
+    trouble = Trouble()
+    assert [trouble.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [True, False]
