@@ -35,7 +35,7 @@ def keep_alive() -> dict[int, int]:
 
 
 class ServerAway(TransportUnavailable):
-    """The server cannot be reached, or a connection has ended: it may be back soon."""
+    """The server cannot be reached, a connection has ended, or a failover is under way: it may be back soon."""
 
 
 class Mendable(ConfigError):

@@ -122,15 +122,29 @@ def test_what_replicas_have_confirmed_outlives_the_primary(
 
 
 @both_modes
-def test_a_primary_without_its_replicas_is_unavailable(lua: str) -> None:
-    """Redis refuses writes when too few replicas follow (min-replicas-to-write): nothing happened, try again."""
-    with own_server("--min-replicas-to-write", "1") as server:
-        store = open_store(server.url(lua=lua))
-        with pytest.raises(TransportUnavailable, match="too few replicas"):
-            publish(store)
+@pytest.mark.parametrize("fault", ["too few replicas", "read-only replica"])
+def test_a_publish_waits_for_a_server_that_takes_no_writes(
+    lua: str, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It fails with the reason when its patience is over, and is stored once if the server is mended before."""
+
+    def mend(_: object) -> bool:
         admin(server, "CONFIG", "SET", "min-replicas-to-write", "0")
-        assert store.stats() == []
+        admin(server, "REPLICAOF", "NO", "ONE")
+        return True
+
+    with own_server() as server:
+        store = open_store(server.url(lua=lua))
+        if fault == "too few replicas":
+            admin(server, "CONFIG", "SET", "min-replicas-to-write", "1")
+        else:
+            admin(server, "REPLICAOF", "127.0.0.1", str(free_port()))
+        monkeypatch.setattr("taskmq.transport.outage._Pauses.take", lambda _: False)
+        with pytest.raises(TransportUnavailable, match=fault):
+            publish(store)
+        monkeypatch.setattr("taskmq.transport.outage._Pauses.take", mend)
         publish(store)
+        assert [queue.ready for queue in store.stats()] == [1]
         store.close()
 
 
