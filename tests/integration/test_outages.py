@@ -19,8 +19,9 @@ from typing import Any
 import pytest
 
 from taskmq import App
+from taskmq.errors import ConfigError
 from taskmq.testing.servers import free_port
-from taskmq.transport.registry import open_schema
+from taskmq.transport.registry import open_schema, open_store
 from taskmq.worker import health
 from tests.integration.redis_help import admin, documented_rules, own_server
 from tests.sql.sides import Mariadb, Postgres, own
@@ -225,3 +226,13 @@ def test_what_nobody_can_mend_meanwhile_ends_the_start(option: str, version: int
         _, said = worker.communicate(timeout=60)
     assert worker.returncode == 2
     assert words in said.splitlines()[-1]
+
+
+def test_a_file_with_a_foreign_table_of_tasks_names_it(tmp_path: Path) -> None:
+    """Another program's ``taskmq_tasks`` is refused by name, and no table is added beside it."""
+    file = tmp_path / "q.db"
+    with closing(sqlite3.connect(file)) as connection:
+        connection.execute("CREATE TABLE taskmq_tasks (id, payload)")
+        with pytest.raises(ConfigError, match=r"q\.db: .* another program \(table taskmq_tasks\)"):
+            open_store(f"sqlite:///{file}")
+        assert connection.execute("SELECT name FROM sqlite_master").fetchall() == [("taskmq_tasks",)]

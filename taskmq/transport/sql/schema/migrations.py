@@ -167,10 +167,15 @@ def refuse_others_tasks(backend: MigrationBackend) -> None:
     """Raise ConfigError where another task queue has its tables. Some would have the names of ours."""
     for tables in OTHERS:
         if not backend.lacks(tables):
-            raise ConfigError(
-                f"here are the tasks of another program (tables {', '.join(tables)}), which this one cannot run: "
-                "give taskmq a database, a schema or a file of its own"
-            )
+            raise others_tasks(tables)
+
+
+def others_tasks(tables: Sequence[str]) -> ConfigError:
+    """The error for a database in which these tables are another program's."""
+    return ConfigError(
+        f"here are the tasks of another program (table{'s' * (len(tables) > 1)} {', '.join(tables)}), which this one "
+        "cannot run: give taskmq a database, a schema or a file of its own"
+    )
 
 
 class Migrator:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any
 
-from taskmq.transport.sql.schema.migrations import Fill, MakePlan, Migrator
+from taskmq.transport.sql.schema.migrations import Fill, MakePlan, Migrator, others_tasks
 from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.sqlite.connection import Settings, connect, explained
 from taskmq.transport.sql.sqlite.writer import Turnstile
@@ -22,6 +22,9 @@ class SqliteBackend:
 
     def lock(self) -> None:
         self._begin(self._connection)
+        columns = {row[1] for row in self._connection.execute("PRAGMA table_info(taskmq_tasks)")}
+        if columns and "lane" not in columns:
+            raise others_tasks(["taskmq_tasks"])
 
     def ask(self, question: str) -> Any:
         row = self._connection.execute(question).fetchone()
