@@ -18,7 +18,9 @@ from taskmq.testing.mysqldb import need_mysqldb
 from taskmq.testing.silent_proxy import SilentProxy
 from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.mysql import drivers
 from taskmq.transport.sql.postgresql import exchange
+from taskmq.transport.sql.servers import away
 from taskmq.transport.sql.session import Session
 from tests.sql.help import acknowledge, claim, message, publish, publish_all, work_off
 from tests.sql.sides import Mariadb, Side, own, shared
@@ -106,6 +108,26 @@ def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentP
         proxy.forget(for_good=True)
         with pytest.raises((TransportUnavailable, OutcomeUnknown)):
             publish(store)
+
+
+def test_an_address_that_speaks_again_is_used_at_once(
+    side: Side, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A connection that stays silent when newcomers are heard again is given up, however long an answer may take."""
+    for module in (away, exchange, drivers):
+        monkeypatch.setattr(module, "HUSH", 0.02)
+    with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
+        lookout = store._engine._lookout  # type: ignore[attr-defined]
+        ask, silences = lookout._is_silent, [True]
+        monkeypatch.setattr(lookout, "_is_silent", lambda: silences.pop() if silences else ask())
+        engine = store._engine  # type: ignore[attr-defined]
+
+        def look(connection: object) -> object:
+            if silences:
+                proxy.forget()
+            return engine._rows(connection, "SELECT 1", {})
+
+        assert engine._look(look) == [(1,)]
 
 
 def test_the_second_host_takes_over() -> None:

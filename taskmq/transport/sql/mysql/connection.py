@@ -30,7 +30,7 @@ from taskmq.transport.sql.mysql.errors import (
 from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.mysql.user_transaction import GuestSession, within
-from taskmq.transport.sql.servers.away import stands_still, waits
+from taskmq.transport.sql.servers.away import HEARD, Lookout, stands_still, waits
 from taskmq.transport.sql.servers.engine import ServerEngine
 from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.session import Session
@@ -65,10 +65,23 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.settings = settings
         self.driver = settings.driver
         self.error = self.driver.error
+        self._lookout = Lookout(self._is_silent)
         super().__init__(settings.where, namespace, settings.pool, settings.patience, settings.answer, clock)
 
     def _connect(self) -> MysqlConnection:
-        return connect(self.settings, self.settings.answer)
+        connection = connect(self.settings, self.settings.answer)
+        self.driver.watch(connection, self._lookout)
+        return connection
+
+    def _is_silent(self) -> bool:
+        """Asked with a whole login, because MySQL shuts out a host that often breaks one off."""
+        try:
+            self.driver.connect(
+                {**self.settings.parameters, "connect_timeout": HEARD}, self.settings.tls, HEARD
+            ).close()
+        except self.error as error:
+            return not from_server(error)
+        return False
 
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
         return MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._held())

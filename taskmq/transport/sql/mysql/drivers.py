@@ -6,17 +6,20 @@ installed. A driver is imported when its URL is opened.
 
 from __future__ import annotations
 
+import io
 import math
 import socket
 from collections.abc import Mapping, Sequence
 from functools import cache
 from importlib import import_module
 from tempfile import NamedTemporaryFile
+from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
 from taskmq.errors import ConfigError
 from taskmq.extras import how_to_install
 from taskmq.transport.outage import keep_alive
+from taskmq.transport.sql.servers.away import HUSH, Lookout
 from taskmq.transport.sql.servers.user_connection import Awaited
 
 Parameters = Sequence[Any] | Mapping[str, Any]
@@ -115,6 +118,10 @@ class Driver(Protocol):
         """Another limit for answers, where the driver can change it."""
         ...
 
+    def watch(self, connection: Any, lookout: Lookout) -> None:
+        """Ask the lookout while an answer is late, where the driver lets us."""
+        ...
+
     def socket(self, connection: Any) -> int:
         """The number of its socket."""
         ...
@@ -126,6 +133,27 @@ class Driver(Protocol):
     def in_transaction(self, connection: Any) -> bool:
         """Whether a transaction is open, as far as the driver knows."""
         ...
+
+
+class _Answers(io.RawIOBase):
+    """What PyMySQL reads from: a socket whose timeout is only a ``HUSH``. An answer may take ``limit`` seconds."""
+
+    def __init__(self, line: socket.socket, limit: float, lookout: Lookout) -> None:
+        self._line = line
+        self.limit = limit
+        self._lookout = lookout
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        began = monotonic()
+        while True:
+            try:
+                return self._line.recv_into(buffer)
+            except TimeoutError as error:  # with a number it is the system that has given up
+                if error.errno or monotonic() - began >= self.limit or self._lookout.gone(began):
+                    raise
 
 
 class PyMysql:
@@ -208,7 +236,16 @@ class PyMysql:
 
     def allow(self, connection: Any, answer: float) -> None:
         """The driver looks at it before each answer."""
+        answers = getattr(connection._rfile, "raw", None)
+        if isinstance(answers, _Answers):
+            answers.limit, answer = answer, min(answer, HUSH)
         connection._read_timeout = answer
+
+    def watch(self, connection: Any, lookout: Lookout) -> None:
+        """Over TCP only: a local socket is closed with its server."""
+        if not connection.unix_socket:
+            connection._rfile.close()
+            connection._rfile = io.BufferedReader(_Answers(connection._sock, connection._read_timeout, lookout))
 
     def socket(self, connection: Any) -> int:
         """As the driver has it."""
@@ -287,6 +324,9 @@ class MysqlClient:
 
     def allow(self, connection: Any, answer: float) -> None:
         """It stays as it was when the connection was opened."""
+
+    def watch(self, connection: Any, lookout: Lookout) -> None:
+        """It waits inside its C library."""
 
     def socket(self, connection: Any) -> int:
         """As the driver says."""

@@ -29,7 +29,7 @@ from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
 from taskmq.transport.sql.postgresql.user_transaction import GuestSession, within
-from taskmq.transport.sql.servers.away import HEARD
+from taskmq.transport.sql.servers.away import HEARD, Lookout
 from taskmq.transport.sql.servers.engine import ServerEngine
 from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.session import Session
@@ -69,6 +69,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
                 f"set_config('{name}', '{value}', true)" for name, value in {**PLANS, **settings.limits()}.items()
             )
             self._begin.append(f"SELECT {values}")
+        self._lookout: Lookout | None = None
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
         super().__init__(settings.where, namespace, settings.pool, settings.patience, settings.answer, clock)
@@ -86,7 +87,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
         connection.exchanger.limit = self.settings.answer
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         if self.settings.several and address:
-            connection.exchanger.gone = partial(self._gone, (host, port), (address, port))
+            connection.exchanger.gone = lambda _: self._gone((host, port), (address, port))
+        elif address:  # by its name, which may lead elsewhere after a failover
+            self._lookout = self._lookout or Lookout(partial(is_silent, (host, port), HEARD))
+            connection.exchanger.gone = self._lookout.gone
         return connection
 
     def _gone(self, host: tuple[str, int], address: tuple[str, int]) -> bool:

@@ -117,8 +117,8 @@ class Exchanger:
         self._made = 0
         self.limit = ANSWER
         """Seconds that an answer may take."""
-        self.gone: Callable[[], bool] | None = None
-        """Asked after each ``HUSH`` of an answer, where another server may take over: whether this one is gone."""
+        self.gone: Callable[[float], bool] | None = None
+        """Asked after each ``HUSH`` of an answer, with the moment at which the wait began: whether to give up."""
         self._loader = Transformer(connection)
         self._news = select.poll()
         self._news.register(self._line.socket, select.POLLIN)
@@ -231,7 +231,7 @@ class Exchanger:
             if events := news.poll(1000 * (patience if self.gone is None else min(patience, HUSH))):
                 return events
             passed = monotonic() - began
-            if passed < self.limit and self.gone is not None and self.gone():
+            if passed < self.limit and self.gone is not None and self.gone(began):
                 break
         raise psycopg.OperationalError(f"no answer for {monotonic() - began:.1f} s")
 

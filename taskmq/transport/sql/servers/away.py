@@ -8,6 +8,11 @@ that stands still inside a transaction is ended, so that others get its locks, t
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from math import inf
+from threading import Lock
+from time import monotonic
+
 ANSWER = 15.0
 """Seconds that an answer may take."""
 CONNECT = 3
@@ -15,8 +20,8 @@ CONNECT = 3
 another one has taken over.
 """
 HUSH, HEARD = 1.0, 1.5
-"""Where the URL names another host, an answer that takes so many seconds has the server asked whether it still takes
-connections; one that has not said so after so many more has had its time. Who is only slow says it at once.
+"""An answer that takes so many seconds has the server asked whether it still takes connections; one that has not said
+so after so many more is silent. A server that is only slow says it at once.
 """
 OPTIONS = "pool is a number of connections from 1, timeout and read_timeout are seconds above 0"
 LONG = 20
@@ -36,3 +41,30 @@ def stands_still(answer: float) -> int:
 def waits(answer: float) -> int:
     """Seconds that a statement may wait for a lock."""
     return max(1, round(answer * 2 / 3))
+
+
+class Lookout:
+    """Watches the only address of a URL while answers are late. ``is_silent`` asks it as a newcomer.
+
+    While it is silent there is nowhere else to go, and a server that was only frozen will still answer. Once it speaks
+    to newcomers again and not on an older connection, another server has the address, or the way there has changed.
+    """
+
+    def __init__(self, is_silent: Callable[[], bool]) -> None:
+        self._is_silent = is_silent
+        self._asking = Lock()
+        self._silent = self._heard = -inf
+
+    def gone(self, since: float) -> bool:
+        """Whether to give up a connection that has waited since this moment; asked after each ``HUSH``."""
+        if since <= self._silent < self._heard:
+            return monotonic() - self._heard >= HUSH / 2
+        if monotonic() - self._heard >= HUSH and self._asking.acquire(blocking=False):  # one asks for all
+            try:
+                if self._is_silent():
+                    self._silent = monotonic()
+                else:
+                    self._heard = monotonic()
+            finally:
+                self._asking.release()
+        return False
