@@ -206,6 +206,7 @@ def digest_of_queues(scene: Scene, leaves: bool) -> dict[str, Any]:
 
 @of("reserve")
 def more_than_1000_queues(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.store.many = 2000  # type: ignore[attr-defined]  # as when the server has no room for their names
     queues = [f"q{i}" for i in range(1001 if leaves else 1000)]
     scene.publish(*map(message, queues))
     return {"queues": queues}

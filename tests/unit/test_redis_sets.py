@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
 
 import pytest
 
+from taskmq.control import QueueControl
 from taskmq.durations import Moment
 from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
+from taskmq.testing.clock import FakeClock
 from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement, Wait
 from taskmq.transport.redis import transport
+from taskmq.transport.redis.client.inprocess import Transaction
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import RedisTransport
+from tests.integration.redis_help import admin, own_server
 
 QUEUES = [f"q{i}" for i in range(60)]
 
@@ -49,7 +55,7 @@ def test_a_set_finds_what_comes_into_any_of_its_queues(store: RedisTransport) ->
 
 
 def test_queues_whose_tasks_have_ended_are_not_looked_at(store: RedisTransport) -> None:
-    """One claim that finds nothing forgets them, though their leases would last; one with a running task stays."""
+    """Claims that find nothing forget them, though their leases would last; one with a running task stays."""
     for queue in QUEUES:
         publish(store, queue)
     while held := store.reserve(Reserve(queues=QUEUES, limit=10, worker="w")).deliveries:
@@ -59,7 +65,7 @@ def test_queues_whose_tasks_have_ended_are_not_looked_at(store: RedisTransport) 
             assert store.settle(Settle(items=[Settlement(running, Ack())])) == [True]
     publish(store, "q7")
     assert len(claim(store)) == 1
-    assert claim(store) == []
+    assert claim(store) == claim(store) == []
     assert store._runner.command("SMEMBERS", f"{store._prefix}live") in ([b"q7"], {b"q7"})
 
 
@@ -92,7 +98,7 @@ def test_one_call_may_name_more_than_lua_can_unpack(store: RedisTransport) -> No
 
 
 def test_a_set_that_is_gone_is_told_again(store: RedisTransport) -> None:
-    """After a flush, a failover or a day the server knows no set; then a claim costs one round trip more."""
+    """After a flush, a failover or a day the server knows no set; then a claim costs two round trips more."""
     for _ in range(3):
         claim(store)
     for key in store._runner.command("KEYS", f"{store._prefix}set:*"):
@@ -105,3 +111,65 @@ def test_a_set_that_is_gone_is_told_again(store: RedisTransport) -> None:
     wanted = publish(store, "q6")
     reserve = Reserve(queues=QUEUES, limit=10, worker="w")
     assert [d.id for d in store.settle_and_reserve(Settle(items=[]), reserve)[1].deliveries] == [wanted]
+
+
+def test_a_claim_reads_as_much_from_a_large_set_as_from_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once the queues are ranked, the commands of a claim and their replies do not grow with their number."""
+    call, words = Transaction.call, list[int]()
+
+    def counted(transaction: Transaction, command: tuple[bytes, ...]) -> Any:
+        reply = call(transaction, command)
+        words.append(len(command) + (len(reply) if isinstance(reply, list) else 1))
+        return reply
+
+    def effort(count: int) -> int:
+        queues = [f"q{i}" for i in range(count)]
+        with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:", lua="off"), clock=FakeClock())) as store:
+            store.publish(Publish(messages=[Message(id=new_id(), queue=q, handler="h", body=b"{}") for q in queues]))
+            for _ in range(2):
+                words.clear()
+                assert len(claim(store, queues)) == 10
+            store.flush()
+        return sum(words)
+
+    monkeypatch.setattr(Transaction, "call", counted)
+    assert effort(200) == effort(60)
+
+
+def test_what_an_earlier_version_publishes_is_found() -> None:
+    """States without a mark are ranked, and a change that nobody has told is noticed after five seconds."""
+    clock = FakeClock()
+    with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
+        first = publish(store, "q1")
+        assert store._runner.command("GET", f"{store._prefix}state:q1") == b"0,0,0,0,0,0,1,,0"
+        assert claim(store) == [first]
+        second = publish(store, "q2")
+        assert store._runner.command("ZREM", f"{store._prefix}changed", "q2") == 1
+        clock.advance(5)
+        assert claim(store) == [second]
+        store.flush()
+        assert store._runner.command("KEYS", f"{store._prefix}*") == []
+
+
+def test_a_purge_leaves_what_a_cancel_leaves() -> None:
+    """Records and counts are the same, for plain tasks and for those with an expiry or a retention of their own."""
+    kinds: list[dict[str, Any]] = [{}, {"priority": 3}, {"retention": 0}, {"expires": Moment(9, relative=True)}]
+    messages = [Message(id=new_id(), queue="q", handler="hg"[i % 2], body=b"{}", **kinds[i % 4]) for i in range(200)]
+    ids, clock, left = [message.id for message in messages], FakeClock(), []
+    for purges in (False, True):
+        with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
+            store.publish(Publish(messages=messages))
+            assert (QueueControl(store, "q").purge() if purges else len(store.cancel(ids))) == len(ids)
+            done = store._runner.command("ZRANGE", f"{store._prefix}done:q", 0, -1, "WITHSCORES")
+            left.append((store._runner.command("MGET", *map(store._keys.task, ids)), done, store.stats()))
+            store.flush()
+    assert left[0] == left[1]
+
+
+def test_a_full_server_that_evicts_every_set_is_worked_off() -> None:
+    """Where nothing with a lifetime outlasts a call, waits and claims from many queues still find the tasks."""
+    with own_server("--maxmemory-policy", "volatile-lru") as server, closing(open_url(server.url())) as store:
+        wanted = publish(store, "q5")
+        admin(server, "CONFIG", "SET", "maxmemory", "1")
+        assert store.wait(Wait(queues=QUEUES, timeout=0))
+        assert claim(store) == [wanted]

@@ -46,8 +46,6 @@ class RedisInspect:
         self._keys = Keys(self._prefix)
         self._clock = clock
         self._watching = Watching(runner)
-        self._seen: dict[tuple[str, ...], str] = {}
-        """Sets of many queues that were claimed from, so that each of those queues is there."""
 
     # ── how scripts are called ──
 
@@ -233,7 +231,6 @@ class RedisInspect:
 
     def delete_queue(self, queue: str) -> bool:
         """Forget a queue that has no unfinished tasks."""
-        self._seen.clear()
         while True:
             answer = self._run(DELETE_QUEUE, queue, home=self._home(queue), again=True)
             if answer != 1:
@@ -330,7 +327,6 @@ class RedisInspect:
 
     def flush(self) -> None:
         """Delete everything of this namespace, and nothing else."""
-        self._seen.clear()
         cursor = b"0"
         while True:
             cursor, keys = self._runner.command(*self._scan(cursor))

@@ -26,17 +26,20 @@ WORKERS = "*workers"
 WAKE = "*wake"
 FLOWS = "*flows"
 
-ALONE = ("queues", "live", "limits", "seq", "workers", "schedules", "versions", "ticks", "looks", "booked", "samples")
+ALONE = (
+    *("queues", "live", "changed", "limits", "seq", "workers"),
+    *("schedules", "versions", "ticks", "looks", "booked", "samples"),
+)
 NAMED = (
     *("t", "log", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
-    *("stages", "waits", "seen", "ends", "rated", "opening", "returning"),
+    *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked"),
 )
 """The fixed words after the prefix: those that are whole keys, and those that are followed by a name."""
-_IDS = ("t", "log", "moved", "set")
+_IDS = ("t", "log", "moved", "set", "ranked")
 _FLOWS = ("stages", "waits", "seen")
-_NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags")
+_NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
 """On a single server: words that are followed by an id or digest, by a workflow's id, by a number before the name."""
 _OURS = re.compile(
     (
@@ -72,6 +75,7 @@ class Keys:
         self._home = home
         self._start = f"{prefix}{{{home}}}:".encode() if home else self.prefix
         self.queues = self.prefix + b"queues"
+        self.seq = self._start + b"seq"
         self.limits = self._start + b"limits"
         self.booked = self._start + b"booked"
         self.schedules, self.versions, self.ticks = (

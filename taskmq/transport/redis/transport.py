@@ -31,7 +31,7 @@ import hashlib
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -63,6 +63,7 @@ from taskmq.transport.redis import records
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import Call as ScriptCall
 from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.emptying import RedisEmptying
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_home
 from taskmq.transport.redis.moving import RedisMoving
@@ -84,9 +85,10 @@ TOGETHER = 50
 
 PUBLISH, RESERVE, SETTLE, EXTEND = script("publish"), script("reserve"), script("settle"), script("extend")
 TIDY, HAS_WORK, LOCK, SCHEDULE = script("tidy"), script("has_work"), script("lock"), script("schedule")
+SUBSCRIBE, SET_HAS_WORK, UNTIDY = script("subscribe"), script("set_has_work"), script("untidy")
 
 
-class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving):
+class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying):
     """A store in Redis or Valkey."""
 
     name = "redis"
@@ -94,10 +96,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving):
     limitations: Mapping[str, str] = {}
 
     many = 50
-    """A claim from this many queues or more looks only at those that may have something.
-
-    The first time it looks at all. Then the server gets their names once, as a set, and after that only a digest.
-    """
+    """From so many queues on, the server gets their names once and keeps them ranked; calls send only a digest."""
 
     def __init__(self, runner: Runner, namespace: str = "default", clock: Clock | None = None) -> None:
         """``clock`` overrides the server's clock in tests."""
@@ -158,25 +157,22 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving):
         return self._reserved(params, self._run(RESERVE, *self._reserve_args(params), home=""))
 
     def _reserved(self, params: Reserve, answer: Sequence[bytes]) -> Reserved:
-        """The result of a claim. If the server does not know the digest, the claim is sent again with all names."""
+        """The result of a claim, which is made again if the server does not know the digest."""
         if answer[0] == b"?":
-            answer = self._run(RESERVE, *self._reserve_args(params, named=True), home="")
+            self._subscribe(params.queues)
+            answer = self._run(RESERVE, *self._reserve_args(params), home="")
+            if answer[0] == b"?":
+                answer = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, home="")
         return reserved(answer)
 
-    def _reserve_args(self, params: Reserve, *, named: bool = False) -> list[Any]:
-        """``named``: send the names of the queues, because the server does not know their digest."""
-        queues, look = params.queues, 0
-        if len(queues) >= self.many:
-            digest = self._seen.get(together := tuple(queues))
-            if digest is None:
-                if len(self._seen) >= SETS:
-                    self._seen.clear()
-                self._seen[together] = _digest(together)
-            elif named:
-                look, queues = 1, (digest, *queues)
-            else:
-                look, queues = 2, (digest,)
-        return [*self._claim_args(params, params.limit, look=look), *queues]
+    def _subscribe(self, queues: Sequence[str]) -> None:
+        """Tell the server the names. One whose memory is full may evict them at once: then calls must bring them."""
+        self._run(SUBSCRIBE, _digest(tuple(queues)), *queues, home="", again=True)
+
+    def _reserve_args(self, params: Reserve) -> list[Any]:
+        if len(params.queues) < self.many:
+            return [*self._claim_args(params, params.limit), *params.queues]
+        return [*self._claim_args(params, params.limit, look=1), _digest(tuple(params.queues))]
 
     def _claim_args(self, params: Reserve, limit: int, *, look: int = 0, plan: str = "", batch: str = "") -> list[Any]:
         """The arguments of a claim (``lua/reserve.lua``), but for the queues at their end."""
@@ -245,21 +241,32 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving):
         return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=more)
 
     def _next_to_tidy(self) -> list[str]:
-        names = self.queue_names(self._tidied, ROUND)
-        if not names and self._tidied:
-            names = self.queue_names(0, ROUND)
-            self._tidied = 0
-        self._tidied = self._tidied + ROUND if len(names) == ROUND else 0
-        return names
+        start = self._tidied
+        count, names = self._untidy_among(start, ROUND)
+        self._tidied = start + ROUND if count == ROUND else 0
+        return self._next_to_tidy() if start and not count else names
+
+    def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
+        """How many queues there are in these places of their list, and those in which there may be something to do."""
+        found, *names = self._run(UNTIDY, start, start + count - 1, home="", again=True)
+        return found, [name.decode() for name in names]
 
     def wait(self, params: Wait) -> bool:
         """Block until a task of these queues can be claimed."""
 
         def look() -> tuple[bool, float | None]:
-            work, due = self._run(HAS_WORK, *left_out(params), *params.queues, home="", again=True)
+            work, due = self._has_work(params)
             return bool(work), (int(due) - self.now()) / 1e6 if due else None
 
         return self._wakeup.wait(params.queues, params.timeout, look, choosy=bool(params.without))
+
+    def _has_work(self, params: Wait) -> Any:
+        if len(params.queues) >= self.many:
+            answer = self._run(SET_HAS_WORK, *left_out(params), _digest(tuple(params.queues)), home="", again=True)
+            if answer[0] != b"?":
+                return answer
+            self._subscribe(params.queues)
+        return self._run(HAS_WORK, *left_out(params), *params.queues, home="", again=True)
 
     def wake(self) -> None:
         """Make every blocked ``wait`` return now."""
@@ -332,7 +339,8 @@ def left_out(params: Wait) -> list[int | str]:
     return [-1 - len(params.without), *map("\0".join, params.without)]
 
 
-def _digest(queues: Sequence[str]) -> str:
+@lru_cache(SETS)
+def _digest(queues: tuple[str, ...]) -> str:
     """What names a set of queues."""
     return hashlib.blake2b(msgspec.json.encode(sorted(set(queues))), digest_size=16).hexdigest()
 

@@ -66,7 +66,7 @@ class Wakeup:
         if self._pid != os.getpid():
             self._start_anew()
         deadline = time.monotonic() + timeout
-        lists = [self._own, *map(self.list_of, queues)]
+        lists: list[bytes] = []
         with self._mutex:
             wakes = self._wakes
             self._waiting += 1
@@ -79,6 +79,7 @@ class Wakeup:
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
                 left = max(SHORTEST, left)
+                lists = lists or [self._own, *map(self.list_of, queues)]
                 began = time.monotonic()
                 token = self._runner.block(("BLPOP", *lists, f"{left:.3f}"), left)
                 if self._wakes != wakes or self._runner.closed:

@@ -28,7 +28,7 @@ _FOLDER = resources.files("taskmq.transport.redis") / "lua"
 
 LIBRARY = "taskmq_"
 """How the names of all versions' libraries begin."""
-_READING = frozenset(("has_work", "stats"))
+_READING = frozenset(("has_work", "stats", "untidy"))
 _GROWING = frozenset(("publish", "schedule", "start"))
 
 

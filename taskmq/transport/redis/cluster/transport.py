@@ -461,6 +461,11 @@ class RedisClusterTransport(ClusterWorkflows):
 
     # ── waiting ──
 
+    def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
+        """All of them, for no script sees two."""
+        names = self.queue_names(start, count)
+        return len(names), names
+
     def wait(self, params: Wait) -> bool:
         """Block until a task of these queues can be claimed."""
         queues, left = list(dict.fromkeys(params.queues)), left_out(params)

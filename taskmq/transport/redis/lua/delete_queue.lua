@@ -53,6 +53,7 @@ for spec = 1, #q.specs do write('DEL', K('turns:' .. spec, name), K('line:' .. s
 if not home then
   write('ZREM', P .. 'queues', name)
   write('SREM', P .. 'live', name)
+  write('DEL', P .. 'changed') -- so all rankings are made anew
 end
 send()
 return 2

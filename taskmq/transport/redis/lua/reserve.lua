@@ -4,13 +4,12 @@
 -- ARGV   3 limit   4 lease   5 worker (JSON)   6 batch (12 hex digits)
 --        7 "1" if tasks with a limit may be taken
 --        8 how many handlers follow that the worker runs; "-1": all; "-2": all but one that follows, and so on
---        9 "0"; or when there are many queues, of which only the live ones are looked at:
---          "1" the queues are named behind a digest of their names, "2" there is only that digest
+--        9 "0"; "1" if there are many queues, and their digest stands for them (subscribe.lua)
 --        10 plan: ""; "heads" for no runs; in a cluster "peek", or what was chosen (claim.lua)
 --        then the handlers, each "handler\0version", then the queues
 -- reply  "1" if the claim stopped early; next due time or ""; for each queue that gave tasks its name, its lease, and
---        "1" if it is an aging one; ""; for each task its record and its id {"?", ""} if the digest is not known: the
---        caller sends the names of "peek": "1" if there is more to do; next due time or ""; served; weight; the
+--        "1" if it is an aging one; ""; for each task its record and its id. {"?", ""} if the digest is not known.
+--        Of "peek": "1" if there is more to do; next due time or ""; served; weight; the
 --        priorities of the heads in one word; for each follower the position of its head and a comma; "1" if heads wait
 --        to be parked; how many lines the queue has, or 0 if it knows partitions or limits (cluster/looks.py)
 
@@ -23,34 +22,6 @@ local function without_repeats(words, from)
     end
   end
   return list
-end
-
--- The names of the live queues of a set; nil: the server does not know the set. To send a thousand names in every call
--- made it 3.5 times as long as a call for the ten live ones alone; with a digest it is 1.1 times as long.
-local function live_of_set(digest)
-  local key = P .. 'set:' .. digest
-  if redis.call('EXISTS', key) == 0 then return nil end
-  return redis.call('SINTER', P .. 'live', key)
-end
-
-local function remember_set(digest, names)
-  local key = P .. 'set:' .. digest
-  for from = 1, #names, 4000 do write('SADD', key, unpack(names, from, min(from + 3999, #names))) end
-  write('EXPIRE', key, '3600') -- workers that subscribe by pattern have other sets from time to time
-end
-
--- The names of the queues to look at, which begin at ARGV[from]; nil: the digest is not known.
-local function queues_of(ARGV, from)
-  if ARGV[9] == '0' then return #ARGV == from and {ARGV[from]} or without_repeats(ARGV, from) end
-  local names
-  if ARGV[9] == '1' then
-    names = without_repeats(ARGV, from + 1)
-    remember_set(ARGV[from], names)
-    names = live_ones(names)
-  else
-    names = live_of_set(ARGV[from])
-  end
-  return names
 end
 
 -- Do what is due in these queues. Together they do one batch of each kind, so that a long list in one leaves room for
@@ -82,8 +53,7 @@ local function do_what_is_due(names)
   return more or left == 0, false
 end
 
-local function when_next(names)
-  local next_at
+local function when_next(names, next_at)
   for i = 1, #names do
     local at = next_moment(Q[names[i]])
     if at and (not next_at or at < next_at) then next_at = at end
@@ -114,25 +84,22 @@ local function peek(names, candidates, n, more)
   }
 end
 
--- Take a queue out of `live` if a claim finds nothing there. Leases that were settled leave their end in `due`: for that
--- alone, each claim would look at all queues that had a task within the last minute.
-local function retire(q)
-  if not q.live or has_claimable(q) then return end
-  if q.due then look_again(q) end
-  if q.due or next_moment(q) then return end
-  q.live, q.dirty = false, true
-  write('SREM', P .. 'live', q.name)
-end
-
 -- @body
 
 local n, lease, handlers, plan = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[8]), plans.of(ARGV[10])
-local names = queues_of(ARGV, 11 + how_many(handlers))
-if not names then return {'?', ''} end
-local rival
-if ARGV[9] ~= '0' then
-  if handlers == -1 and ARGV[7] == '1' then names, rival = first_in_turn(names, n) end
+local from, names, rival, later = 11 + how_many(handlers), nil, nil, nil
+if ARGV[9] == '0' then
+  names = #ARGV == from and {ARGV[from]} or without_repeats(ARGV, from)
+elseif many.is_known(ARGV[from]) then
+  names, rival, later = many.open(ARGV[from], n, handlers == -1 and ARGV[7] == '1')
+  local claimed = #names <= n and not QN[1] and fast_path.reserve(ARGV, names, rival)
+  if claimed then
+    send()
+    return claimed
+  end
   table.sort(names, before)
+else
+  return {'?', ''}
 end
 load_queues(names, true)
 for i = 1, #names do -- a claim makes no queue
@@ -167,13 +134,8 @@ for i = 1, #candidates do
   write_back(candidates[i])
   look_for_missed(candidates[i].q)
 end
-local next_due = #tasks == 0 and when_next(names) or ''
-if ARGV[9] ~= '0' then
-  for i = 1, #names do
-    sync(Q[names[i]])
-    retire(Q[names[i]])
-  end
-end
+local next_due = #tasks == 0 and when_next(names, later) or ''
+if ARGV[9] ~= '0' then many.retire(names) end
 
 local out = {(more or (rival and #tasks < n) or parked_now > PARK) and '1' or '0', next_due}
 for i = 1, #candidates do

@@ -16,10 +16,10 @@
 -- @include revive           dead letters are queued again
 -- @include choose           the claim rule
 -- @include claim            the general path of a claim
--- @include many_queues      which of very many queues a claim opens
 -- @include idle_queue       the fast path: what it reads and writes of a queue
 -- @include fast_partitions  the fast path: partitions
 -- @include fast_path        the fast path: publish, reserve, settle
+-- @include many_queues      which of very many queues a claim opens
 --
 -- An include first names what it gives to the others, because Lua allows a function 200 locals, and keeps the rest
 -- between `do` and `end`. What lives for one call only is made again by the functions in `resets`; a table that nobody

@@ -35,7 +35,7 @@
 --     no_task                 a claim of 0 tasks
 --     named_handlers          the worker runs only some handlers
 --     without_limits          the worker takes no tasks with a limit
---     digest_of_queues        there are many queues, and a digest stands for their names
+--     digest_of_queues        there are many queues, and a digest stands for their names: reserve.lua comes back with a few
 --     same_queue              a queue is named twice
 --     unknown_queue           one of the queues was never used
 --     rate                    one of the queues has a rate
@@ -95,6 +95,7 @@ local function stored_alone(name, handler, priority, id, text)
   local place = priority .. eight(seq) .. two(value_of(spec))
   local score = aging > 0 and now - band * aging or (9 - band) * PB + seq
 
+  if s.ranked then changes.tell(name, call) end
   call('MSET', keys.seq, I(seq), key, 'W' .. place .. as_text.new_task() .. text)
   call('ZADD', key_of_spec(keys, name, 'line', value_of(spec)), I(score), place .. id)
   call('HINCRBY', keys.counts, 'h' .. spec, '1')
@@ -164,6 +165,7 @@ function fast_path.publish(ARGV)
   if text then sets[2 * n + 4], sets[2 * n + 5] = keys.state, text end
   waiters = to_wake(name, waiters)
 
+  if s.ranked then changes.tell(name, redis.call) end
   redis.call(unpack(sets))
   if lines then fast_partitions.write_publish(lines) else redis.call(unpack(line)) end
   redis.call('HINCRBY', keys.counts, 'h' .. spec, digits(n))
@@ -331,6 +333,7 @@ local function set_queue(sets, c, plan)
 end
 
 local function write_changes(c)
+  if c.state.ranked and not changes.tick then changes.tell(c.name, redis.call) end
   for _, line in pairs(c.changes.lines) do redis.call(unpack(line)) end
   if c.views and c.views[1] then fast_partitions.write_claim(c) end
   redis.call(unpack(c.changes.leases))
@@ -338,14 +341,16 @@ local function write_changes(c)
 end
 
 -- The next tasks of these queues, or, of a queue in a cluster, as many as the plan says. ARGV: reserve.lua
-function fast_path.reserve(ARGV)
-  if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or ARGV[9] ~= '0' or ARGV[10] == 'peek' then return nil end
+-- opened, rival: of a claim from many queues (many_queues.lua)
+function fast_path.reserve(ARGV, opened, rival)
+  if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
   if #ARGV > 10 + MOST then return nil end
-  local plan, names = plans.of(ARGV[10]), distinct(ARGV, 11)
+  local plan, names = plans.of(ARGV[10]), opened or distinct(ARGV, 11)
   local n = plan and plan.heads or value_of(ARGV[3])
   if n < 1 or n + (plan and plan.followers or 0) > MOST or not names or not names[1] then return nil end
   local candidates = candidates_of(names, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
+  if rival then candidates.rival = rival end
   local picks = choose(candidates, n, ARGV[10] ~= 'heads', plan)
   if halted or not picks[1] then
     halted = false
@@ -477,6 +482,7 @@ function fast_path.settle(ARGV)
   for i = 1, counted and #counted or 0 do redis.call(unpack(counted[i])) end
   for i = 1, queues do
     local e = ends[i]
+    if e.state.ranked and (e.left or e.settings.max_running) then changes.tell(e.name, redis.call) end
     redis.call(unpack(e.leases))
     redis.call(unpack(e.done))
     for spec, by in pairs(e.counts) do redis.call('HINCRBY', e.keys.counts, 'h' .. digits(number(spec)), digits(by)) end

@@ -243,6 +243,13 @@ function as_text.new_task() return ',0,0,,,0,,\nc' .. I(now) end
 -- The record of a task that leaves its line and waits for a slot of its limit.
 function as_text.parked(text) return 'P' .. sub(text, 2) end
 
+-- The record of a task in line that is cancelled, with these times of its end and its deletion; nil if it has an expiry,
+-- a retry, a retention of its own or a key that does not live as long as the record.
+function as_text.cancelled(text, times)
+  local line_2_ends = match(text, '^W[^\n]*\nc[^\nefkrtz]*()\n')
+  return line_2_ends and 'C' .. sub(text, 2, line_2_ends - 1) .. times .. sub(text, line_2_ends)
+end
+
 -- ── a partition: a field of flows:<q> ──
 --
 -- "live,tag,weight,max_running,aside,blocked_until,blocked_seq,paused,running;held_by;parked;run", for example
@@ -275,12 +282,14 @@ end
 
 -- ── a queue: state:<q>, conf:<q> and served:<q> (queue.lua says what these are) ──
 --
--- state   "v,j,tag,plain_live,flows,limited,live,due,specs", for example "1,1,0,0,1,0,1,1797973460129067,0"
+-- state   "v,j,tag,plain_live,flows,limited,live,due,specs", for example "1,1,0,0,1,0,1,1797973460129067,0"; with one more 0
+--         in front it is `ranked`, and the same to a version that does not know of that
 -- conf    "paused,weight,aging,max_running,max_queued,hold,lease,count,cost,burst\n<JSON>", for example
 --         "0,2,0,5,,0,,,,\n{…}"; without JSON if it was never configured, only paused
 -- served  "served,level,level_at", for example "17,,"
 
 pattern.STATE = '^(%d+),(%d+),(%d+),(%d),(%d+),(%d),(%d),(%d*),([01]*)$'
+pattern.RANKED = '^0%d'
 pattern.SETTINGS = '^(%d),(%d*),(%d*),(%d*),(%d*),(%d),(%d*),(%d*),(%d*),(%d*)\n'
 pattern.CONFIGURED = '\n.'
 pattern.SERVICE = '^([^,]*),(%d*),(%d*)$'
@@ -297,6 +306,8 @@ function as_text.state(v, j, tag, plain_live, flows, limited, live, due, specs)
     due and I(due) or '', specs
   }, ',')
 end
+
+function as_text.ranked(state) return '0' .. state end
 
 function as_text.service(served, level, level_at)
   return real(served) .. ',' .. (level and I(level) or '') .. ',' .. (level_at and I(level_at) or '')

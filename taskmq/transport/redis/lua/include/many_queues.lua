@@ -1,36 +1,80 @@
--- A claim from very many queues opens those only from which it may take something. Twin of policy/rivals.py, where the
--- essay is, and of sql/verbs/many_queues.py.
+-- A claim from very many queues opens those only from which it may take something: the first in turn, and those of which
+-- only a claim can tell, because something is due there or they have a limit or a rate. Twin of policy/rivals.py, where
+-- the essay is.
 --
--- To open a queue takes 50 µs; to see how it competes, a fifth of that for its head and a word of its texts. So those
--- are opened that come first in turn, and those of which only a claim can tell: something is due there, or it has a
--- limit, a rate or no head.
+-- The server keeps a *ranking* for each such set of queues, which all its workers share. A claim brings it up to date
+-- for the queues that have changed (queue.lua) and reads its beginning, so the others cost nothing.
+--
+-- set:<digest>          SET of the names (subscribe.lua)
+-- ranked:<digest>       "when the ranking was made,the bands that it has had since"
+-- rank:<band>:<digest>  ZSET of the queues whose first task has this priority and may start, by service over weight
+-- rank:10:<digest>      ZSET of queues by the moment from which a claim must open them
+--
+-- All of it follows from the queues themselves, and expires. It is made anew every few seconds, because a part may have
+-- been evicted, and earlier versions of taskmq do not tell what they change.
 
-local first_in_turn
+local many = {}
 do
 
 local CATCH_UP = 10 -- policy/claim.py
-local NEVER = 2 ^ 62
+local OPEN = 10 -- beside the bands
+local LIFE = 5000000
+local KEPT = '3600' -- seconds; workers that subscribe by pattern have other sets from time to time
+local MOST = 4000 -- changes; after more it is quicker to begin anew
 
-local NO_STATE = {specs = 0, flows = false, limited = false, due = NEVER}
-
--- What a queue's state says of it, for many calls.
-local known, remember = new_cache(5000)
-local function outline(text)
-  local s = known(text)
-  if not s then
-    s = state_of(text)
-    s = remember(text, {specs = #s.specs, flows = s.flows > 0, limited = s.limited, due = s.due or NEVER})
-  end
-  return s
+function many.subscribe(digest, names)
+  local words = {'SADD', P .. 'set:' .. digest}
+  for i = 1, #names do words[i + 2] = names[i] end
+  in_pieces(words, 2)
+  write('EXPIRE', words[2], KEPT)
 end
 
--- The priority of the first task that may start; nil: there is none.
+function many.is_known(digest) return redis.call('EXISTS', P .. 'set:' .. digest) == 1 end
+
+local function live_ones(digest) return redis.call('SINTER', P .. 'live', P .. 'set:' .. digest) end
+
+-- ── a ranking in one call ──
+--
+-- names, stale  the queues that are looked at again, as a list and as keys; what is stored of them does not count
+-- fresh         by band, their new scores by name
+-- leaders       by band, the most that one was served of those that are opened anyhow
+-- unmarked      the states of those that do not tell their changes yet
+
+local function key_of(r, band) return P .. 'rank:' .. idle.digits(band) .. ':' .. r.digest end
+
+local function doubt(r, name)
+  if not r.stale[name] then r.stale[name], r.names[#r.names + 1] = true, name end
+end
+
+local function load(digest)
+  local r = {digest = digest, names = {}, stale = {}, fresh = {[OPEN] = {}}, leaders = {}, unmarked = {}}
+  local made, bands = match(redis.call('GET', P .. 'ranked:' .. digest) or '0,', '^(%d+),(%d*)$')
+  local names = changes.read(digest, MOST)
+  r.made, r.bands = tonumber(made), bands
+  r.anew = not names or now < r.made or now >= r.made + LIFE
+  if r.anew then
+    r.made, r.names = now, live_ones(digest)
+    return r
+  end
+  for band in gmatch(bands, '.') do r.fresh[tonumber(band)] = {} end
+  r.news = #names > 1
+  local ours = r.news and redis.call('SMISMEMBER', P .. 'set:' .. digest, unpack(names)) or NONE
+  for i = 1, #ours do
+    if ours[i] == 1 then doubt(r, names[i]) end
+  end
+  local due = redis.call('ZRANGEBYSCORE', key_of(r, OPEN), '-inf', I(now))
+  for i = 1, #due do doubt(r, due[i]) end
+  return r
+end
+
+-- The priority of a queue's first task; nil: there is none.
 local function band_of(name, s, aging)
   local band
-  for spec = 1, s.specs do
+  for spec = 1, #s.specs do
+    spec = idle.digits(spec)
     local member = redis.call('ZRANGE', P .. 'line:' .. spec .. ':' .. name, '0', '0')[1]
-    if member then band = max(band or 0, tonumber(priority_in(member))) end
-    if s.flows then
+    if member then band = max(band or 0, byte(member) - 48) end
+    if s.flows > 0 then
       local turn = redis.call('ZRANGE', P .. 'turns:' .. spec .. ':' .. name, '0', '0', 'WITHSCORES')[2]
       if turn then band = max(band or 0, aging and 0 or 9 - floor(tonumber(turn) / PB)) end
     end
@@ -38,10 +82,26 @@ local function band_of(name, s, aging)
   return band and aging and 0 or band
 end
 
--- How the queues compete: lists of bands and services, by the places of the names; no band: they have no head, or are
--- opened anyhow. Then which these are, and by band the most that one of them was served, and one of the others.
-local function look(names)
-  local bands, services, open, leaders, tops = {}, {}, {}, {}, {}
+local function place(r, name, conf, state, served)
+  local s = state and state_of(state)
+  if not (s and s.live) then return end
+  if not s.ranked then r.unmarked[name] = state end
+  local settings = settings_of(conf or '')
+  local band, moment = band_of(name, s, settings.aging > 0), s.due
+  if s.limited or settings.rate or not (band or moment) then moment = 0 end -- an empty one is to be retired
+  r.fresh[OPEN][name] = moment
+  if not band or settings.paused then return end
+  local service = (served and tonumber(match(served, '^[^,]*')) or 0) / settings.weight
+  if moment and moment <= now then
+    r.leaders[band] = max(r.leaders[band] or 0, service)
+  elseif not settings.max_running or redis.call('ZCARD', K('leases', name)) < settings.max_running then
+    r.fresh[band] = r.fresh[band] or {}
+    r.fresh[band][name] = service
+  end
+end
+
+local function refresh(r)
+  local names = r.names
   for from = 1, #names, 1200 do
     local keys, upto = {}, min(from + 1199, #names)
     for i = from, upto do
@@ -50,55 +110,171 @@ local function look(names)
     end
     local got = redis.call('MGET', unpack(keys))
     for i = from, upto do
-      local at, name = 3 * (i - from), names[i]
-      local state, served = got[at + 2], got[at + 3]
-      local settings, s = settings_of(got[at + 1] or ''), state and outline(state) or NO_STATE -- it was deleted
-      local band = not settings.paused and band_of(name, s, settings.aging > 0)
-      if band then
-        local service = (served and tonumber(match(served, '^[^,]*')) or 0) / settings.weight
-        local sure = s.due > now and not (s.limited or settings.rate or settings.max_running)
-        local most = sure and tops or leaders
-        most[band] = max(most[band] or 0, service)
-        bands[i], services[i] = sure and band, service
-      else
-        bands[i], services[i] = false, 0
-      end
-      if not bands[i] then open[name] = true end
+      local at = 3 * (i - from)
+      place(r, names[i], got[at + 1], got[at + 2], got[at + 3])
     end
   end
-  return bands, services, open, leaders, tops
 end
 
-local function stands_first(a, b)
-  if a.band ~= b.band then return a.band > b.band end
-  return a.key < b.key or (a.key == b.key and before(a.name, b.name))
+local function store_band(r, band, fresh)
+  local key = key_of(r, band)
+  local gone, come = {'ZREM', key}, {'ZADD', key}
+  for _, name in ipairs(r.names) do
+    if fresh[name] then
+      come[#come + 1], come[#come + 2] = real(fresh[name]), name
+    elseif not r.anew then
+      gone[#gone + 1] = name
+    end
+  end
+  in_pieces(gone, 2)
+  in_pieces(come, 2)
+  if come[3] then write('EXPIRE', key, KEPT) end
 end
 
--- Of these names, those to open for a claim of n, and the rival that stands for all others.
-function first_in_turn(names, n)
-  if #names <= n then return names end
-  local bands, services, open, leaders, tops = look(names)
-  local first, last = {}, nil
+-- opened: the queues that this call goes on to change, so that the next one must look at them again
+local function store(r, opened)
+  if not (r.anew or r.news or r.names[1] or opened[1]) then return end
+  local bands, marks = '', {'MSET'}
+  for band = 0, OPEN do
+    if r.anew then write('DEL', key_of(r, band)) end
+    if r.fresh[band] then
+      store_band(r, band, r.fresh[band])
+      if band < OPEN then bands = bands .. idle.digits(band) end
+    end
+  end
+  if r.anew or bands ~= r.bands then write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT) end
+  for i = 1, #opened do r.unmarked[opened[i]] = nil end
+  for name, state in pairs(r.unmarked) do
+    marks[#marks + 1], marks[#marks + 2] = K('state', name), as_text.ranked(state)
+  end
+  in_pieces(marks, 1)
+  in_pieces(changes.mark_read(r.digest, opened, KEPT), 2)
+end
+
+-- ── who is first ──
+
+-- The greatest score of a band.
+local function top_of(r, band)
+  local key, top = key_of(r, band), 0
+  for _, service in pairs(r.fresh[band]) do top = max(top, service) end
+  local last = r.anew and NONE or redis.call('ZRANGE', key, idle.digits(-1 - #r.names), '-1')
+  for i = #last, 1, -1 do
+    if not r.stale[last[i]] then return max(top, tonumber(redis.call('ZSCORE', key, last[i]))) end
+  end
+  return top
+end
+
+-- The first n names of a band, and the scores by name. All scores up to `least` count as that.
+local function first_of(r, band, n, least)
+  local first, scores = {}, {}
+  local function offer(name, score)
+    local at, own = #first + 1, max(score, least)
+    while at > 1 and stands_before(own, name, max(scores[first[at - 1]], least), first[at - 1]) do at = at - 1 end
+    if at <= n then
+      table.insert(first, at, name)
+      scores[name], first[n + 1] = score, nil
+    end
+  end
+  local key = key_of(r, band)
+  local read = r.anew and NONE or redis.call('ZRANGE', key, '0', idle.digits(n + #r.names - 1), 'WITHSCORES')
+  if #read == 2 * (n + #r.names) and tonumber(read[#read]) <= least and tonumber(read[2]) < least then
+    read = redis.call('ZRANGEBYSCORE', key, '-inf', real(least), 'WITHSCORES') -- their names decide
+  end
+  for i = 1, #read, 2 do
+    local name = read[i]
+    if not r.stale[name] then
+      local score = tonumber(read[i + 1])
+      if score <= least then
+        offer(name, score)
+      elseif #first < n then -- these come in order
+        first[#first + 1], scores[name] = name, score
+      end
+    end
+  end
+  for name, score in pairs(r.fresh[band]) do offer(name, score) end
+  return first, scores
+end
+
+-- The n queues that are first in turn, and the rival that stands for all others. nil: their order depends on whether a
+-- queue leads the band of which only a claim can tell.
+local function first_in_turn(r, n)
+  local names = {}
+  for band = 9, 0, -1 do
+    if r.fresh[band] then
+      local top, leader = top_of(r, band), r.leaders[band] or 0
+      local first, services = first_of(r, band, n + 1 - #names, top - CATCH_UP)
+      for _, name in ipairs(first) do
+        if leader > top and services[name] < leader - CATCH_UP then return nil end
+        if #names == n then return names, {name = name, band = band, service = services[name], top = top} end
+        names[#names + 1] = name
+      end
+    end
+  end
+  return names
+end
+
+-- Add the queues that tell when something falls due: their moments may be early, since a lease that was settled leaves
+-- its end behind. If a batch of them does not tell, returns the next moment.
+local function add_next_due(r, names)
+  local first, moments = first_of(r, OPEN, #names + HALF + 1, -1)
+  local last, soonest = #names + HALF + 1, math.huge
+  for i = #names + 1, #first do
+    local name = first[i]
+    if moments[name] >= soonest then return nil end
+    if i == last then return moments[name] end
+    load_queues({name}, true)
+    names[#names + 1], soonest = name, min(soonest, next_moment(Q[name]) or soonest)
+  end
+end
+
+-- The queues of a set to open for a claim of n; the rival that stands for all others; a moment at which something may
+-- fall due in those. takes_all: the claim runs whatever comes; else the ranking says nothing of it.
+function many.open(digest, n, takes_all)
+  if not takes_all then return live_ones(digest) end
+  local r = load(digest)
+  refresh(r)
+  local names, rival = first_in_turn(r, n)
+  local later
+  if names then
+    local nothing = not (names[1] or rival)
+    for name, moment in pairs(r.fresh[OPEN]) do
+      if moment <= now then names[#names + 1] = name end
+    end
+    if nothing then later = add_next_due(r, names) end
+  else
+    names = live_ones(digest)
+  end
+  store(r, names)
+  return names, rival, later
+end
+
+-- Take those of these queues out of `live` in which a claim finds nothing, now or later.
+function many.retire(names)
   for i = 1, #names do
-    local band, service = bands[i], services[i]
-    if band then
-      local key, leader = max(service, tops[band] - CATCH_UP), leaders[band] or 0
-      if leader > tops[band] and service < leader - CATCH_UP then return names end -- only a claim can tell if that leads
-      if not last or band > last.band
-        or (band == last.band and (key < last.key or (key == last.key and before(names[i], last.name))))
-      then
-        local line, at = {name = names[i], band = band, service = service, top = tops[band], key = key}, #first + 1
-        while at > 1 and stands_first(line, first[at - 1]) do at = at - 1 end
-        table.insert(first, at, line)
-        first[n + 2] = nil
-        last = first[n + 1]
+    local q = Q[names[i]]
+    sync(q)
+    if q.live and not has_claimable(q) then
+      if q.due then look_again(q) end
+      if not (q.due or next_moment(q)) then
+        q.live, q.dirty = false, true
+        write('SREM', P .. 'live', q.name)
       end
     end
   end
-  for i = 1, min(n, #first) do open[first[i].name] = true end
-  local chosen = {}
-  for name in pairs(open) do chosen[#chosen + 1] = name end
-  return chosen, first[n + 1]
+end
+
+-- The reply of has_work.lua for these queues. next_due: of others.
+function many.has_work(names, ARGV, next_due)
+  load_queues(names, true)
+  for i = 1, #names do
+    local q = Q[names[i]]
+    local at = next_moment(q)
+    if at and at <= now then return {1, ''} end
+    local can_start = not q.paused and room(q) ~= 0
+    if can_start and has_claimable(q, specs_to_run(q, tonumber(ARGV[3]), ARGV, 4, true)) then return {1, ''} end
+    if at then next_due = min(next_due or at, at) end
+  end
+  return {0, next_due and I(next_due) or ''}
 end
 
 end

@@ -7,6 +7,7 @@
 --                 flows        how many partitions there are
 --                 limited      it has seen a task with a limit
 --                 live         it is in `live`
+--                 ranked       a ranking relies on it: who changes the queue says so in `changed`, and may drop this
 --                 due          when the next thing falls due, or earlier
 --                 specs        for each spec whether it has a limit: "0101"
 -- served:<q>    how many tasks it has served by the rule between queues (policy/claim.py), and the bucket of its rate.
@@ -15,8 +16,9 @@
 -- specs:<q>     HASH spec → its number. A spec is what a claim must be able to run: "handler\0version\0limited"
 -- live          SET of the queues that have something in line, owed or due, and maybe some others: only a claim from
 --               many queues reads it, and takes out those that it finds empty
--- set:<digest>  SET of the queues that somebody claims from again and again, if they are many: their names are sent
---               once, then only the digest of them. It is gone after an hour, and may be gone at any time
+-- changed       ZSET of queues by the tick of their last change, and of "*<digest>" by the first tick that this ranking
+--               has not read (many_queues.lua). Only queues that are ranked or become live are entered, and only while
+--               it exists: so the others pay nothing
 
 local PB = 2 ^ 49 -- one priority in the score of a line or a turn: (9 - priority) * PB + seq or tag
 local U = 2 ^ 24 -- one turn (policy/turns.py)
@@ -73,7 +75,8 @@ local function parse_state(text)
   local v, j, tag, plain_live, flows, limited, live, due, specs = match(text, pattern.STATE)
   return remember_state(text, {
     v = tonumber(v), j = tonumber(j), tag = tonumber(tag), plain_live = plain_live == '1', flows = tonumber(flows),
-    limited = limited == '1', live = live == '1', due = tonumber(due), specs = specs
+    limited = limited == '1', live = live == '1', due = tonumber(due), specs = specs,
+    ranked = match(text, pattern.RANKED) ~= nil
   })
 end
 
@@ -87,7 +90,7 @@ local function new_queue(name, conf, state)
   local q = {
     name = name, v = s.v, j = s.j, flows = s.flows, limited = s.limited, live = s.live, due = s.due, specs = s.specs,
     plain = {code = '', plain = true, weight = 1, tag = s.tag, live = s.plain_live, exists = true},
-    touched = NONE, stopped = NONE, counts = {}, sets = {}, started = 0
+    touched = NONE, stopped = NONE, counts = {}, sets = {}, started = 0, ranked = s.ranked
   }
   setmetatable(q, metatable_of(conf or ''))
   if not state then q.number, q.dirty = home or next_queue_number(), true end
@@ -157,7 +160,7 @@ local function count(q, field, by) q.counts[field] = (q.counts[field] or 0) + by
 -- There is something in it that a claim should look at.
 local function mark_live(q)
   if not q.live then
-    q.live, q.dirty = true, true
+    q.live, q.dirty, q.ranked = true, true, not home
     if not home then write('SADD', P .. 'live', q.name) end
   end
 end
@@ -168,17 +171,36 @@ local function falls_due(q, at)
   mark_live(q)
 end
 
--- The names of those queues that are in `live`.
-local function live_ones(names)
-  local found = {}
-  for from = 1, #names, 4000 do
-    local upto = min(from + 3999, #names)
-    local known = redis.call('SMISMEMBER', P .. 'live', unpack(names, from, upto))
-    for i = from, upto do
-      if known[i - from + 1] == 1 then found[#found + 1] = names[i] end
-    end
+local changes = {} -- tick: of this call's changes, if it has read the earlier ones for a ranking
+resets[#resets + 1] = function() changes.tick = false end
+
+function changes.last_tick() return redis.call('ZRANGE', P .. 'changed', '-1', '-1', 'WITHSCORES')[2] end
+
+-- Tell rankings that a queue has changed. by: what sends the command, now or at the end.
+function changes.tell(name, by)
+  local tick = changes.tick or changes.last_tick()
+  if tick then by('ZADD', P .. 'changed', tick, name) end
+end
+
+-- What a ranking has not read, its own mark among it; nil: that is not known, or too much.
+function changes.read(digest, most)
+  local since = redis.call('ZSCORE', P .. 'changed', '*' .. digest)
+  local names = since and redis.call('ZRANGEBYSCORE', P .. 'changed', since, '+inf', 'LIMIT', '0', I(most))
+  return names and #names < most and names or nil
+end
+
+-- The command which says that a ranking has read all, and that these queues have changed since. kept: for how many
+-- seconds a new list stays.
+function changes.mark_read(digest, names, kept)
+  local key, last = P .. 'changed', changes.last_tick()
+  changes.tick = I((last or 0) + 1)
+  local words = {'ZADD', key, changes.tick, '*' .. digest}
+  if not last then
+    write(unpack(words))
+    write('EXPIRE', key, kept)
   end
-  return found
+  for i = 1, #names do words[2 * i + 3], words[2 * i + 4] = changes.tick, names[i] end
+  return words
 end
 
 local DUE = {'delayed', 'retries', 'blocks', 'leases', 'expiring'}

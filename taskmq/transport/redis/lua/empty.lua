@@ -1,0 +1,39 @@
+-- Cancel the first tasks in the lines of a queue; not steps of workflows, which must end from the last to the first.
+-- Plain ones end as text, in a third of the time.
+--
+-- ARGV   3 queue, 4 the seq of the last task that is meant, 5 how many to look at
+-- reply  how many were cancelled
+
+if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return 0 end
+local q, last, most = queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local entries, members, lines, ids = walk(sets_of_specs(q, 'line'), most, most), {}, {}, {}
+for _ = 1, most do
+  local m, _, line = entries()
+  if not m then break end
+  local id, i = id_in(m), #ids + 1
+  if number(seq_in(m)) <= last and not is_step(id) then members[i], lines[i], ids[i] = m, line, id end
+end
+load_tasks(ids)
+
+local n, done, till = 0, queue_set(q, 'done'), now + 7 * DAY
+local times = 'f' .. I(now) .. 'z' .. I(till)
+for i = 1, #ids do
+  local id, m = ids[i], members[i]
+  local text = not q.limited and raw[id] and as_text.cancelled(raw[id], times)
+  if text then
+    sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. id, text
+    zrem(lines[i], m)
+    zadd(done, id, till)
+    count(q, 'r' .. priority_in(m), -1)
+    count(q, 'h' .. idle.digits(spec_in(m)), -1)
+    n = n + 1
+  elseif task(id) then
+    drop(q, task(id), q.plain)
+    finish(q, task(id), 'C')
+    n = n + 1
+  end
+end
+update_eligibility(q, q.plain)
+finish_verb(q)
+commit()
+return n
