@@ -79,9 +79,10 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
             if names != tuple(side.busy):
                 fill(store, BATCH, lambda _: message(next(queues) if len(names) > 1 else "one"))
             held: list[Delivery] = []
-            yield seconds(lambda held=held: held.extend(claim(store, BATCH, *names)))  # type: ignore[misc]
+            took = seconds(lambda held=held: held.extend(claim(store, BATCH, *names)))  # type: ignore[misc]
             assert len(held) == BATCH, f"claimed {len(held)}"
-            acknowledge(store, held)
+            acknowledge(store, held)  # before the round may end: idle queues have no running tasks
+            yield took
 
     def ack() -> Iterator[float]:
         while True:
