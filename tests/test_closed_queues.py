@@ -64,8 +64,8 @@ def test_closed_queues_have_their_turns(
     name: str, programs: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With partitions, limits, rates and delays, and also where some have much to catch up."""
-    monkeypatch.setattr(Crowd, "many", 1)
-    monkeypatch.setattr(RedisTransport, "many", 1)
+    monkeypatch.setattr(Crowd, "many", 2)
+    monkeypatch.setattr(RedisTransport, "many", 2)
     monkeypatch.setattr(many_queues, "SPARE", 0)
     for seed in range(programs):
         clock, dice = FakeClock(), random.Random(seed)
@@ -86,6 +86,14 @@ def _lead(sides: Sequence[Store], queue: str, turns: int) -> None:
         side.purge([message.id for message in messages])
 
 
+def _operate(sides: Sequence[Store], dice: random.Random) -> None:
+    """An operator pauses or resumes a queue, and gives another one a new weight."""
+    (one, other), paused, weight = dice.sample(QUEUES, 2), dice.random() < 0.5, dice.choice([1, 3])
+    for side in sides:
+        side.pause_queue(one, paused)
+        side.change_queue(other, {"weight": weight})
+
+
 def _run(model: Store, store: Store, clock: FakeClock, dice: random.Random) -> None:
     sides = (model, store)
     configs = {queue: _config(dice) for queue in QUEUES}
@@ -95,13 +103,13 @@ def _run(model: Store, store: Store, clock: FakeClock, dice: random.Random) -> N
         _lead(sides, queue, int(CATCH_UP) * configs[queue].weight)
     held: list[tuple[Delivery, ...]] = []
     for _ in range(60):
-        what = dice.choices(["publish", "claim", "settle", "wait"], [9, 8, 2, 1])[0]
+        what = dice.choices(["publish", "claim", "settle", "operate", "wait"], [9, 8, 2, 2, 1])[0]
         if what == "publish":
             messages = [_message(dice) for _ in range(dice.randint(1, 12))]
             for side in sides:
                 side.publish(Publish(messages=messages))
         elif what == "claim":
-            queues = dice.choice([QUEUES, QUEUES, dice.sample(QUEUES, 6)])
+            queues = dice.choice([QUEUES, QUEUES, dice.sample(QUEUES, 6), QUEUES[:7], [dice.choice(QUEUES)]])
             for _ in range(dice.choice([1, 1, 1, 12])):
                 n = dice.choice([1, 2, 4])
                 want, got = (_claim(side, queues, n) for side in sides)
@@ -116,5 +124,7 @@ def _run(model: Store, store: Store, clock: FakeClock, dice: random.Random) -> N
                 for at, side in enumerate(sides)
             ]
             assert answers[0] == answers[1]
+        elif what == "operate":
+            _operate(sides, dice)
         else:
             clock.advance(dice.choice([1, 3]))

@@ -15,8 +15,9 @@ from taskmq.outcome import Dead
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.sql_fill import SqliteFile, fill_queues
-from taskmq.transport.base import Maintain, Maintained, Reserve, Settle, Settlement, Store
-from taskmq.transport.registry import open_store
+from taskmq.transport.base import Maintain, Maintained, Reserve, Settle, Settlement, Store, Wait
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.statements import due
 from taskmq.transport.sql.transport import SqlTransport
 from tests.sql.help import acknowledge, claim, message, publish, publish_all
 from tests.sql.reads import OF_QUEUES, new_place, rows_read
@@ -99,21 +100,22 @@ def test_a_store_beside_another_finds_its_own_queues(name: str, tmp_path: Path) 
 
 
 def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ten tasks cost about as many statements whether ten queues are claimed from or 2,000, idle or with work."""
+    """Ten tasks cost less than twice the steps of SQLite's machine from 2,000 queues, idle or busy, as from ten."""
     connect, asked = sqlite3.connect, 0
 
-    def count(_: str) -> None:
+    def count() -> int:
         nonlocal asked
         asked += 1
+        return 0
 
     def counting(*args: Any, **settings: Any) -> sqlite3.Connection:
         connection = connect(*args, **settings)
-        connection.set_trace_callback(count)
+        connection.set_progress_handler(count, 10)
         return connection
 
     def effort(store: Store, queues: Sequence[str]) -> int:
         nonlocal asked
-        for _ in range(2):  # the first claim has the queues' numbers to learn
+        for _ in range(2):  # the first claim has the queues to rank
             asked = 0
             held = store.reserve(Reserve(queues=queues, limit=10, worker="w")).deliveries
             assert len({delivery.queue for delivery in held}) == len(held) == 10
@@ -127,8 +129,8 @@ def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatc
     with closing(open_store(file.url())) as store:
         least = effort(store, few)
         publish_all(store, *(message(queue) for queue in idle[::100]))
-        assert effort(store, idle) < least + 5
-        assert effort(store, busy) < 3 * least
+        assert effort(store, idle) < 2 * least
+        assert effort(store, busy) < 2 * least
 
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql"])
@@ -175,3 +177,55 @@ def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) 
         server.execute("ANALYZE", place)
     read = rows_read(server, place, work, (*OF_QUEUES, "taskmq_tasks"))
     assert 10 < sum(read.values()) < QUEUES, read
+
+
+def test_a_ranking_follows_what_others_do_to_a_file(tmp_path: Path) -> None:
+    """Queues that another store makes, fills or deletes are seen by the next look, also in tables made anew."""
+    url, queues = SqliteFile(str(tmp_path / "q.db")).url(), [f"q{number}" for number in range(60)]
+    with closing(open_store(url)) as store, closing(open_store(url)) as other:
+
+        def served() -> list[str]:
+            waits = store.wait(Wait(queues=queues, timeout=0))
+            held = store.reserve(Reserve(queues=queues, limit=9, worker="w")).deliveries
+            assert all(acknowledge(store, held))
+            assert waits == bool(held)
+            return [delivery.queue for delivery in held]
+
+        assert served() == []
+        for name in ("q1", "stranger", "q2"):  # each gets the number of the one before
+            for _ in range(2):
+                publish(other, 1, name)
+                assert served() == ([name] if name in queues else [])
+            QueueControl(other, name).purge()
+            assert other.delete_queue(name)
+        open_schema(url).down(0)
+        open_schema(url).up()
+        for _ in range(2):
+            publish(other, 1, "q3")
+            assert served() == ["q3"]
+
+
+@pytest.mark.parametrize("name", ["postgresql", "mariadb"])
+def test_servers_find_few_and_many_queues_with_work(name: str, tmp_path: Path) -> None:
+    """Whether steps find them or there are too many for that, each queue has its turn, and no stranger has one."""
+    queues = [f"q{number:03}" for number in range(200)]
+    with closing(STORES[name](FakeClock(), tmp_path)) as store:
+        publish_all(store, *(message(queue) for queue in queues for _ in range(60 if queue == "q100" else 1)))
+        queues.remove("q100")
+        served = []
+        while held := store.reserve(Reserve(queues=queues, limit=30, worker="w")).deliveries:
+            served += [delivery.queue for delivery in held]
+        assert served == queues
+        store.flush()
+
+
+def test_housekeeping_on_mariadb_goes_round(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each round looks after the next queues, and after the last come the first again."""
+    monkeypatch.setattr(due, "ROUND", 2)
+    clock = FakeClock()
+    with closing(STORES["mariadb"](clock, tmp_path)) as store:
+        publish_all(store, *map(message, "abc"))
+        for _ in range(2):
+            store.reserve(Reserve(queues=["a", "b", "c"], limit=3, worker="w"))
+            clock.advance(60)
+            assert [store.maintain(Maintain()).reaped for _ in range(2)] == [2, 1]

@@ -16,6 +16,7 @@ from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql.migrate import MARIADB, MYSQL
+from taskmq.transport.sql.statements.standing import Crowd
 from tests.server.places import KINDS, database, shape
 from tests.server.test_command_line import server
 from tests.sql.help import acknowledge, claim
@@ -56,8 +57,10 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return url
 
 
-def test_its_tasks_are_worked_off(released: str) -> None:
-    """Without a migration: each task once, in its order; what had ended is still known."""
+@pytest.mark.parametrize("many", [1, Crowd.many])
+def test_its_tasks_are_worked_off(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a migration: each task once, in its order, also by a claim from many queues; what had ended is known."""
+    monkeypatch.setattr(Crowd, "many", many)
     with closing(open_store(released)) as store:
         assert [info.state for info in store.get([DONE, DEAD]) if info] == [TaskState.SUCCEEDED, TaskState.FAILED]
         store.maintain(Maintain())

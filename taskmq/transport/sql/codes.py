@@ -7,6 +7,8 @@ from taskmq.state import TaskState
 SCHEMA_VERSION = 2
 ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples")
 """Tables that an older database may lack (tables.py)."""
+ADDED_TO_FILES = ("taskmq_changes",)
+"""Those that only SQLite has."""
 ADDED_INDEXES = ("ix_taskmq_history_died", "ix_taskmq_flows_stopped", "ix_taskmq_tasks_again")
 """Indexes that it may lack, for operators' listings: without them these take longer. Not every engine needs each."""
 

@@ -150,7 +150,7 @@ class Queries(Protocol):
         """Namespaces of the whole database that one of ``due.PLACES`` finds."""
         ...
 
-    def due(self, now: int) -> Due:
+    def due(self, now: int, after: str) -> Due:
         """What housekeeping would find to do; a look that writes nothing."""
         ...
 

@@ -301,6 +301,8 @@ class Due(NamedTuple):
 
     queues: list[str]
     records: bool
+    last: str
+    """The queue behind which the next look goes on; "": this one came to the end."""
 
 
 class Found(NamedTuple):

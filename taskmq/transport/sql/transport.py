@@ -44,7 +44,7 @@ from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.standing import Crowd
 from taskmq.transport.sql.verbs import leases, workflows
 from taskmq.transport.sql.verbs.fast_path import FastPath
-from taskmq.transport.sql.verbs.many_queues import opening
+from taskmq.transport.sql.verbs.many_queues import Spare, opening
 from taskmq.transport.sql.verbs.publish import publish
 from taskmq.transport.sql.verbs.publish_in_transaction import publish_as_guest
 from taskmq.transport.sql.verbs.queue_state import locked_queues
@@ -69,6 +69,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         super().__init__(engine)
         self._fast_path = FastPath()
         self._rated = set()
+        self._tidied = ""
+        self._spare = Spare()
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
 
     def beside(self, namespace: str) -> SqlTransport:
@@ -150,8 +152,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         results: list[bool] = []
         if any(is_step(item.delivery.id) or isinstance(item.outcome, Await) for item in items):
             results, items = self._settle_and_claim(items, None)[0], ()  # which may let go tasks of any queue
-        some = opening(self._engine, claim, _queues(items), self._clock.now())
+        some = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
         settled, reserved = self._settle_and_claim(items, some.claim, some.rival)
+        self._spare.learn(some, reserved)
         return results or settled, some.reserved(reserved)
 
     def _settle_and_claim(
@@ -263,10 +266,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         limit = params.limit or self._engine.batch
         promoted = reaped = 0
         more = False
-        due = self._engine.read(lambda queries: queries.due(self._clock.now()))
+        due = self._engine.read(lambda queries: queries.due(self._clock.now(), self._tidied))
         for queue in due.queues:
             done = self._engine.write(partial(leases.tidy_queue, queue=queue, limit=limit))
             promoted, reaped, more = promoted + done.promoted, reaped + done.reaped, more or done.more
+        if not more:
+            self._tidied = due.last
         deleted = 0
         if due.records:
             deleted, left = self._engine.write(lambda session: delete_old(session, limit))
@@ -290,7 +295,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         left: Sequence[int] = ()
         if params.without:
             left = self._engine.read(lambda queries: queries.handler_ids(params.queues, params.without))
-        rated = [name for name in params.queues if name in self._rated]
+        rated = [name for name in params.queues if name in self._rated] if self._rated else []
         token = self._engine.read(lambda queries: queries.next_token(rated)) if rated else None
         if token is None:
             return self._engine.wait(params.queues, params.timeout, self._clock.now, left)

@@ -21,7 +21,7 @@ DIALECT = Dialect(
     least="least",
     given=lambda name: f"JSON_TABLE(:{name}, '$[*]' COLUMNS(n BIGINT PATH '$')) g",
     pack_given=lambda values: f"[{','.join(map(str, values))}]",
-    any_task="EXISTS (SELECT 1 FROM taskmq_tasks t FORCE INDEX (ix_taskmq_tasks_due) WHERE t.queue_id=g.n)",
+    steps=False,
     counts=COUNTS,
     along=lambda name: f" FORCE INDEX ({name})",
     rows=False,

@@ -48,6 +48,15 @@ CREATE TABLE IF NOT EXISTS taskmq_counts (
     PRIMARY KEY (handler_id, kind, priority)
 ) WITHOUT ROWID, STRICT;
 
+-- which queues have changed, once somebody claims from very many (sqlite/ranking.py)
+CREATE TABLE IF NOT EXISTS taskmq_changes (
+    queue_id INTEGER NOT NULL,
+    tick INTEGER NOT NULL,  -- of its last change; greater than all before
+    watched INTEGER DEFAULT '0' NOT NULL,  -- every change is entered, not only that it was made or deleted
+    PRIMARY KEY (queue_id)
+);
+CREATE INDEX IF NOT EXISTS ix_taskmq_changes_tick ON taskmq_changes (tick);
+
 -- concurrency limits with tasks running or parked
 CREATE TABLE IF NOT EXISTS taskmq_limits (
     namespace TEXT NOT NULL,

@@ -167,6 +167,17 @@ count_deltas = Table(
     info={"engines": SERVERS},
 )
 
+changes = Table(
+    "taskmq_changes",
+    metadata,
+    Column("queue_id", Integer, primary_key=True, autoincrement=False),
+    Column("tick", _Big, nullable=False, comment="of its last change; greater than all before"),
+    _flag("watched", "every change is entered, not only that it was made or deleted"),
+    comment="which queues have changed, once somebody claims from very many (sqlite/ranking.py)",
+    info={"engines": ("sqlite",)},
+)
+_index("ix_taskmq_changes_tick", changes.c.tick)
+
 limits = Table(
     "taskmq_limits",
     metadata,

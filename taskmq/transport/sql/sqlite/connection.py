@@ -16,18 +16,18 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from taskmq.clock import Clock, SystemClock
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.transport.base import Capabilities, Finding
-from taskmq.transport.sql.codes import ADDED_INDEXES, ADDED_TABLES, BATCH, SCHEMA_VERSION
+from taskmq.transport.sql.codes import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction
 from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
 from taskmq.transport.sql.sqlite.forks import ForkGate
+from taskmq.transport.sql.sqlite.ranking import WatchedCrowd
 from taskmq.transport.sql.sqlite.session import SqliteSession
 from taskmq.transport.sql.sqlite.wakeup import Wakeup
 from taskmq.transport.sql.sqlite.writer import Turnstile, Writer
 from taskmq.transport.sql.statements.queries import Queries
-from taskmq.transport.sql.statements.standing import Crowd
 from taskmq.transport.sql.transport import SqlTransport
 from taskmq.urls import without_secrets
 
@@ -91,7 +91,7 @@ class SqliteEngine:
         self.namespace = namespace
         self._gate = ForkGate()
         self.clock: Clock = clock or SystemClock()
-        self._crowd = Crowd(DIALECT, namespace)
+        self._crowd = WatchedCrowd(namespace)
         self._closed = False
         self._usual = 0.0
         """Seconds of processor time that a call of this namespace takes."""
@@ -113,7 +113,7 @@ class SqliteEngine:
         self._check()
         other = copy(self)
         other.namespace, other._wakeup = namespace, Wakeup(self._wakeup.spare)
-        other._crowd, other._usual = Crowd(DIALECT, namespace), 0.0
+        other._crowd, other._usual = WatchedCrowd(namespace), 0.0
         other._session = SqliteSession(self._connection, namespace, self.clock)
         return other
 
@@ -195,6 +195,8 @@ class SqliteEngine:
         self._wakeup.wake()
 
     def standing(self, queues: Sequence[str], most: int, *, sure: bool) -> Found:
+        if sure:
+            self._crowd.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:
             return self._crowd.look(asker(connection), queues, most, sure=sure)
 
@@ -287,7 +289,7 @@ def connect(settings: Settings) -> sqlite3.Connection:
 
 def prepare_schema(connection: sqlite3.Connection, turnstile: Turnstile, path: str) -> None:
     """Create the schema in a new database, and what an older one lacks; refuse one that this version does not know."""
-    if _has_schema(connection, path) and _has_tables(connection, (*ADDED_TABLES, *ADDED_INDEXES)):
+    if _has_schema(connection, path) and _has_tables(connection, (*ADDED_TABLES, *ADDED_TO_FILES, *ADDED_INDEXES)):
         return
     from taskmq.transport.sql.sqlite.migrate import make_tables
 

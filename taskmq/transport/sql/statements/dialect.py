@@ -33,7 +33,7 @@ class Dialect:
     ``counts``            the tables whose sum is the count of a handler's tasks
     ``least``             the function for the least of several values
     ``given``             the numbers of a parameter as a table ``g`` with the column ``n``, packed by ``pack_given``
-    ``any_task``          whether the queue ``g.n`` has any task; None: the engine finds queues by steps (standing.py)
+    ``steps``             whether it has partial indexes, and steps through them from queue to queue (steps.py)
     ``keyed``             who has the keys ``:keys`` of a queue, where the common text may be planned badly
     """
 
@@ -47,7 +47,7 @@ class Dialect:
     least: str
     given: Callable[[str], str]
     pack_given: Callable[[Iterable[int]], str]
-    any_task: str | None = None
+    steps: bool = True
     counts: tuple[str, ...] = ("taskmq_counts",)
     keyed: str | None = None
     numbers: Callable[[str], str] | None = None

@@ -39,6 +39,16 @@ def first(kind: Kind) -> str:
     return f"(SELECT {column} FROM {table} d WHERE d.queue_id=q.queue_id AND {condition} ORDER BY {column} LIMIT 1)"
 
 
+ANY_EXPIRY = """(SELECT expires_at FROM taskmq_tasks d ALONG ix_taskmq_tasks_expiry WHERE d.queue_id=q.queue_id
+  ORDER BY expires_at DESC LIMIT 1) IS NOT NULL"""
+"""Whether a task of the queue has an expiry, by an index that has those without one, too, and has them first."""
+
+
+def first_expiry(*, partial: bool) -> str:
+    """``first(EXPIRY)``. An engine without ``partial`` indexes would walk over all tasks of a queue that has none."""
+    return first(EXPIRY) if partial else f"CASE WHEN {ANY_EXPIRY} THEN {first(EXPIRY)} END"
+
+
 def exists(rows: str) -> str:
     """Whether there is one of these rows. For an EXISTS under an OR, PostgreSQL may read those of all queues."""
     return f"(SELECT 1 FROM {rows} LIMIT 1) IS NOT NULL"

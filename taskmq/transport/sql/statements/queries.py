@@ -159,7 +159,7 @@ class Queries:
         self._run = ask
         self._dialect = dialect
         self._namespace = namespace
-        self._steps = dialect.any_task is None
+        self._steps = dialect.steps
 
     def _ask(self, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
         values = self._dialect.values({"namespace": self._namespace, **parameters})
@@ -317,11 +317,18 @@ class Queries:
         starts.current = count_tasks(self._ask, self._dialect, application, (COUNT_RUNNING,))
         return submits, starts
 
-    def due(self, now: int) -> Due:
-        many = self._steps and len(self._ask(due.SOME_QUEUES, few=due.FEW)) == due.FEW
-        queues = sorted(self._ask(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now), key=itemgetter(0))
+    def due(self, now: int, after: str) -> Due:
+        last = ""
+        if self._steps:
+            many = len(self._ask(due.SOME_QUEUES, few=due.FEW)) == due.FEW
+            queues = self._ask(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
+        else:
+            queues = self._ask(due.QUEUES_OF_ROUND, now=now, after=after, round=due.ROUND)
+            for (name,) in self._ask(due.END_OF_ROUND, after=after, others=due.ROUND - 1):
+                last = name
         records = due.RECORDS + (due.DELTAS if len(self._dialect.counts) > 1 else "")
-        return Due([name for _, name in queues], bool(self._ask(records, now=now)[0][0]))
+        names = [name for _, name in sorted(queues, key=itemgetter(0))]
+        return Due(names, bool(self._ask(records, now=now)[0][0]), last)
 
 
 def _schedules(rows: Sequence[Sequence[Any]]) -> list[ScheduleRow]:

@@ -1,12 +1,17 @@
 """How very many queues stand, so that a claim opens those only from which it may take something.
 
 To look at each of 2,000 queues costs as much when all of them are empty, and to send their names takes a database
-server longer than a claim. So a subscription is remembered by numbers: those of its queues, and of their lines. A line
-is one look into an index, and what the engine finds there it puts in the order of the next turns (policy/claim.py)
-itself: to fetch 2,000 rows took longer than to look for them. What is rare – tasks that are due later, run or are
-parked, partitions – is found by stepping through an index that holds nothing else, from queue to queue; where these are
-so many that the steps come to nearly as much as the looks, each queue is looked at. MariaDB takes no such steps: there
-each queue is asked whether it has any task, and the order is made here.
+server longer than a claim. So a subscription is remembered by numbers: those of its queues, and of their lines. A first
+statement steps through the indexes between the least and the greatest of these, from one queue that has something to
+the next: a line, or what is rare – tasks that are due later, run or are parked, partitions. A second one looks at what
+was found, or at all where the steps would come to as much, and puts it in the order of the next turns (policy/claim.py)
+itself: to fetch 2,000 rows takes longer than to look for them. MariaDB takes no such steps: it is asked for short pages
+of the index of all tasks, each beginning behind the last queue of the one before, and the order is made here.
+
+So idle queues cost nothing, and each that has work a few microseconds. SQLite saves these, too (sqlite/ranking.py).
+Rejected: *an index of queues by service and band* – every publish and claim of every store would have to keep it;
+*sorting the queues' rows and looking only at both ends* – its scans alone cost as much as a claim, and it needs another
+for priorities.
 
 A queue has its first handler with its first task, so what is remembered holds until there is a newer handler. One whose
 transaction was overtaken by that of a newer one is found when it is time to ask for all of them again.
@@ -14,8 +19,8 @@ transaction was overtaken by that of a newer one is found when it is time to ask
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from time import monotonic
 from typing import Any, NamedTuple
 
@@ -25,8 +30,8 @@ from taskmq.policy.rivals import Line, in_turn
 from taskmq.transport.sql.codes import PARKED, READY
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, NEVER, TASK, first
-from taskmq.transport.sql.statements.steps import STEPPED, steps
+from taskmq.transport.sql.statements.fragments import ANY_EXPIRY, BLOCK, LEASE, NEVER, TASK, first, first_expiry
+from taskmq.transport.sql.statements.steps import STEPPED, between, steps
 
 Ask = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
 """Runs a statement in the engine's words; gives all its rows."""
@@ -35,9 +40,13 @@ LIFE = 5.0
 """Seconds until all numbers of a subscription are asked for again."""
 KEPT = 8
 """So many subscriptions are remembered."""
+PAGE = 50
+"""Tasks of a page, which costs as much as the looks at so many queues."""
+REST = 20
+"""So many looks go without steps through the lines after these were too many."""
 
 
-class _Row(NamedTuple):
+class Row(NamedTuple):
     """How a queue competes in a ``band``, or, with -1, when the first thing there falls due and expires.
 
     ``moment`` 0: only a claim can tell what may start.
@@ -50,6 +59,11 @@ class _Row(NamedTuple):
     service: float
     top: float
 
+    @property
+    def is_line(self) -> bool:
+        """Whether it says that a task may start."""
+        return self.band >= 0 < self.moment
+
 
 class _Newest(NamedTuple):
     """The newest handler, its queue, and the name of that."""
@@ -59,20 +73,23 @@ class _Newest(NamedTuple):
     name: str | None
 
 
-class _Numbers(NamedTuple):
+@dataclass
+class _Numbers:
     """What is remembered of a subscription.
 
-    ``handlers`` have the numbers of their queues, of which there are ``queues``, none with more than ``lines`` lines;
-    ``newest``: the newest handler that there was; ``given``: both as parameters.
+    ``handlers`` have the numbers of their queues, and ``queues`` those of their handlers; none has more than ``lines``
+    lines. ``newest``: the newest handler that there was; ``given``: all of them as parameters; ``bounds``: of steps.
     """
 
     names: frozenset[str]
     handlers: dict[int, int]
-    queues: int
+    queues: dict[int, list[int]]
     lines: int
     newest: _Newest
-    given: Mapping[str, str]
+    given: dict[str, str]
+    bounds: dict[str, int]
     end: float
+    rest: int = 0
 
 
 # ── statements ──
@@ -82,15 +99,20 @@ _TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1
 _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 _FLOOR = f"top-{CATCH_UP}"
+_ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
 _ONCE = f"LIMIT {NEVER}"
 """Ends a subquery whose columns are to be worked out once, however often they are used."""
 
-
-def _newest(tired: str = "0") -> str:
-    """The newest handler and its queue: a number may come again once its queue is deleted. And ``tired``."""
-    handler = "FROM taskmq_handlers h JOIN taskmq_queues q ON q.queue_id=h.queue_id ORDER BY handler_id DESC LIMIT 1"
-    return f"""SELECT (SELECT q.name {handler}), coalesce((SELECT handler_id {handler}), 0), {tired}, -1,
-  coalesce((SELECT q.queue_id {handler}), 0), 0.0"""
+_NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
+  (SELECT name FROM taskmq_queues q WHERE q.queue_id=h.queue_id) AS name
+  FROM taskmq_handlers h ORDER BY handler_id DESC LIMIT 1) newest"""
+"""With its queue: a number may come again once that is deleted."""
+_PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
+  WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
+_STEPS = f"""WITH RECURSIVE {", ".join(steps(name, bounded=True) for name in STEPPED)}
+{"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in STEPPED)}{_NEWEST}"""
+_BITS = 32
+"""A line is given as one number: that of its queue shifted by so many bits, plus that of its handler."""
 
 
 def _competing(heads: str, queue: str) -> str:
@@ -103,40 +125,46 @@ def _competing(heads: str, queue: str) -> str:
 _FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE sure=0 OR :sure=0
 UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band, service, top
   FROM competing CROSS JOIN (SELECT band AS its, max(service) AS top FROM competing WHERE sure=1 GROUP BY band) b
-  WHERE its=band AND sure=1
-  ORDER BY band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name LIMIT :most) f"""
+  WHERE its=band AND sure=1 ORDER BY {_ORDER} LIMIT :most) f"""
 """Those that must be opened, and the ``:most`` that come first. Twin of ``in_turn`` in policy/rivals.py."""
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
-"""All: MariaDB would look for them again for each of these questions."""
+"""All: MariaDB would look for them again for each of these questions, and its window functions are slower still."""
+_STATE = (
+    "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=q.queue_id ORDER BY state {} LIMIT 1)"
+)
+_IS_RARE = f"""CASE coalesce({_STATE.format("ASC")}, -1) WHEN -1 THEN false
+  WHEN {READY} THEN flows>0 OR {_STATE.format("DESC")}>{READY} OR {ANY_EXPIRY} ELSE true END"""
+"""Whether a queue has more than lines, where no steps have told."""
 
 
-def _standing(dialect: Dialect, rare: str, tired: str = "0") -> str:
-    """How queues stand; and at last the newest handler, and whether this was ``tired``.
-
-    ``rare``: a query for the numbers of those that may have more than lines of unpartitioned tasks.
-    """
-    queue = "CROSS JOIN taskmq_queues q WHERE q.queue_id"
-    lines = f"SELECT n, {_HEAD} AS head FROM {dialect.given('handlers')}"
-    turns = f"SELECT x, {_TURN} AS head FROM rare {queue}=x AND flows>0"
+def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
+    """The ``Row``s of ``lines``, a table of handlers ``n`` and their queues ``x``, and of all else in ``:queues``."""
+    queue = "CROSS JOIN taskmq_queues q WHERE q.queue_id=x"
+    turns = f"SELECT x, {_TURN} AS head FROM rare {queue} AND flows>0"
     moment = f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
-    return f"""rare(x) AS ({rare}),
-competing AS ({_competing(lines, f"CROSS JOIN taskmq_handlers h {queue}=h.queue_id AND h.handler_id=n")}
-  UNION ALL {_competing(turns, f"{queue}=x")})
+    return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
+competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}", queue)} UNION ALL {_competing(turns, queue)})
 SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {moment} END AS moment,
-    coalesce({first(EXPIRY)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
-  FROM rare {queue}=x {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
-UNION ALL {_ALL if dialect.any_task else _FIRST}
-UNION ALL {_newest(tired)}
+    coalesce({first_expiry(partial=dialect.steps)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
+  FROM rare {queue} AND {"true" if dialect.steps else _IS_RARE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
+UNION ALL {_FIRST if first_only else _ALL}
 """
 
 
-def _found(dialect: Dialect) -> str:
-    """The same, with the rare found by steps."""
-    queues = " UNION ".join(f"SELECT x FROM {name}" for name in STEPPED if name != "parked")
-    parked = "SELECT h.queue_id FROM parked JOIN taskmq_handlers h ON h.handler_id=x"
-    rare = f"SELECT x FROM ({queues} UNION {parked}) r WHERE x IN (SELECT n FROM {dialect.given('queues')})"
-    tired = " OR ".join(f"EXISTS (SELECT 1 FROM {name} WHERE n>=:steps)" for name in STEPPED)
-    return f"{', '.join(map(steps, STEPPED))}, {_standing(dialect, rare, f'CASE WHEN {tired} THEN 1 ELSE 0 END')}"
+def found(first: Iterable[Line], others: Sequence[Row], most: int) -> Found:
+    """What lines in the order of their turns and the other rows say together."""
+    lines: dict[str, Line] = {}
+    for line in first:
+        lines.setdefault(line.name, line)  # a queue has several, and competes with the first
+    leaders: dict[int, float] = {}
+    for row in others:
+        if row.moment == 0:
+            leaders[row.band] = max(row.service, leaders.get(row.band, 0.0))
+    return Found([*lines.values()][:most], leaders, [row[:3] for row in others])
+
+
+def _newest(rows: Sequence[Sequence[Any]]) -> _Newest:
+    return next((_Newest(*row[1:]) for row in rows if row[0] == "newest"), _Newest(0, 0, None))
 
 
 _NUMBERS = """
@@ -155,16 +183,15 @@ class Crowd:
         self._dialect = dialect
         self._namespace = namespace
         self._known: dict[tuple[str, ...], _Numbers] = {}
-        given = f"SELECT n FROM {dialect.given('queues')} WHERE {dialect.any_task or 'true'}"
-        self._each = f"WITH {_standing(dialect, given)}"
-        self._found = f"WITH RECURSIVE {_found(dialect)}" if dialect.any_task is None else None
+        lines = f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
+        self._standing = standing(dialect, lines, first_only=dialect.steps)
 
     def names(self, ask: Ask, names: Sequence[str], *, sure: bool) -> Sequence[str]:
         """Those of these queues that tell whether there is work, and when; all if there are few. ``sure``: as below."""
         if len(names) < self.many:
             return names
-        found = self.look(ask, names, 1, sure=sure)
-        return [*{line.name for line in found.first}.union(name for name, _, _ in found.others)]
+        some = self.look(ask, names, 1, sure=sure)
+        return [*{line.name for line in some.first}.union(name for name, _, _ in some.others)]
 
     def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
         """How these queues stand, with the first ``most`` in turn. ``sure``: for a claim that takes whatever comes."""
@@ -173,35 +200,62 @@ class Crowd:
         if known is None or known.end < monotonic():
             known = self._learn(ask, key)
         while True:
-            *told, last = self._rows(ask, known, most=sure * most * known.lines, sure=int(sure))
-            newest = _Newest(last[1], last[4], last[0])
+            newest, some = self._step(ask, known) if self._dialect.steps else self._leaf(ask, known)
             if newest == known.newest:
-                rows = [*map(_Row._make, told)]
-                first = [Line(row.band, row.service, row.name, row.top) for row in rows if row.band >= 0 < row.moment]
-                leaders: dict[int, float] = {}
-                for row in rows:
-                    if row.moment == 0:
-                        leaders[row.band] = max(row.service, leaders.get(row.band, 0.0))
-                if self._dialect.any_task:
-                    first = in_turn((line.band, line.service, line.name) for line in first)
-                lines: dict[str, Line] = {}
-                for line in first:
-                    lines.setdefault(line.name, line)  # a queue has several, and competes with the first
-                others = [row[:3] for row in rows if min(row.moment, row.expiry) < NEVER]
-                return Found([*lines.values()][:most], leaders, others)
+                break
             known = self._learn(ask, key, known if newest.handler > known.newest.handler else None)
+        if some == {"queues": set(), "lines": set()}:
+            return Found([], {}, [])
+        given = known.given | self._pack(known.handlers, some)
+        rows = [
+            *map(Row._make, self._ask(ask, self._standing, **given, most=sure * most * known.lines, sure=int(sure)))
+        ]
+        first = [Line(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
+        if not self._dialect.steps:
+            first = in_turn(line[:3] for line in first)
+        return found(first, [row for row in rows if not row.is_line], most)
 
-    def _rows(self, ask: Ask, known: _Numbers, **wanted: int) -> Sequence[Sequence[Any]]:
-        """Their rows; the last one is the summary."""
-        if self._found is not None:
-            rows = self._ask(ask, self._found, **known.given, **wanted, steps=8 + known.queues // 8)
-            if not rows[-1][2]:
-                return rows
-        return self._ask(ask, self._each, **known.given, **wanted)
+    def _step(self, ask: Ask, known: _Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+        """The ``lines`` that have tasks and the ``queues`` that have something rare, unless they are too many."""
+        most = 8 + len(known.queues) // 8
+        resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
+        rows = self._ask(ask, _STEPS, **known.bounds | resting, steps=most)
+        met = [row[:3] for row in rows if row[0] != "newest"]
+        tired = {kind for kind, _, step in met if step >= most}
+        some = {}
+        if tired <= {"lined"}:
+            rare = {known.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in met if kind != "lined"}
+            some["queues"] = known.queues.keys() & rare
+        if not resting and "lined" not in tired:
+            some["lines"] = known.handlers.keys() & {-x for kind, x, _ in met if kind == "lined"}
+        known.rest = REST if "lined" in tired else max(0, known.rest - 1)
+        return _newest(rows), some
+
+    def _leaf(self, ask: Ask, known: _Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+        """The same by pages, which only tell that a queue has some task."""
+        bounds, met = dict(known.bounds), set[int]()
+        for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
+            rows = self._ask(ask, f"{_PAGE} UNION ALL {_NEWEST}", **bounds)
+            page = {row[1]: row[2] for row in rows if row[0] != "newest"}
+            met |= known.queues.keys() & page
+            if sum(page.values()) < PAGE:
+                return _newest(rows), {"queues": met, "lines": {line for queue in met for line in known.queues[queue]}}
+            bounds["queue_id_above"] = max(page)
+        known.rest = max(0, known.rest - 1) if known.rest else REST
+        return _newest(rows), {}
+
+    def _pack(self, handlers: dict[int, int], some: dict[str, set[int]]) -> dict[str, str]:
+        """Numbers of ``queues`` and ``lines`` as parameters."""
+        return {
+            what: self._dialect.pack_given(
+                (handlers[n] << _BITS) + n if what == "lines" else n for n in sorted(numbers)
+            )
+            for what, numbers in some.items()
+        }
 
     def _learn(self, ask: Ask, key: tuple[str, ...], known: _Numbers | None = None) -> _Numbers:
         """Ask for the numbers of these queues; if some are ``known``, for newer ones."""
-        ((name, handler, _, _, queue, _),) = self._ask(ask, _newest())
+        newest = _newest(self._ask(ask, _NEWEST))
         if known is None:
             names, handlers, end = frozenset(key), dict[int, int](), monotonic() + LIFE
             rows = self._ask(ask, OF_NAMES, names=key)
@@ -209,14 +263,17 @@ class Crowd:
             names, handlers, end = known.names, known.handlers, known.end
             rows = [row for row in self._ask(ask, NEWER, newest=known.newest.handler) if row[0] in names]
         handlers = {**handlers, **{handler: queue for _, queue, handler in rows}}
-        given = {"queues": set(handlers.values()), "handlers": handlers}
+        queues: dict[int, list[int]] = {}
+        for handler, queue in handlers.items():
+            queues.setdefault(queue, []).append(handler)
         known = _Numbers(
             names,
             handlers,
-            queues=len(given["queues"]),
-            lines=1 + max(Counter(handlers.values()).values(), default=0),  # and the one of its partitions
-            newest=_Newest(handler, queue, name),
-            given={name: self._dialect.pack_given(numbers) for name, numbers in given.items()},
+            queues,
+            lines=1 + max(map(len, queues.values()), default=0),  # and the one of its partitions
+            newest=newest,
+            given=self._pack(handlers, {"queues": set(queues), "lines": set(handlers)}),
+            bounds=between(queue_id=queues, handler_id=handlers, lane=[-handler for handler in handlers]),
             end=end,
         )
         others = [(other, numbers) for other, numbers in self._known.items() if other != key]

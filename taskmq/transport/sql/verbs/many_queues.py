@@ -13,7 +13,9 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.statements.fragments import NEVER
 
 SPARE = 8
-"""So many more are opened than tasks are wanted: others may claim meanwhile."""
+"""So many more are opened than tasks are wanted, where others claim meanwhile."""
+WARY = 100
+"""For so many claims after one has fallen short."""
 
 
 class Opening(NamedTuple):
@@ -38,15 +40,33 @@ class Opening(NamedTuple):
         )
 
 
-def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int) -> Opening:
+class Spare:
+    """How many more queues to open than tasks are wanted. Each costs about as much as a task."""
+
+    def __init__(self) -> None:
+        self._wary = 0
+
+    @property
+    def queues(self) -> int:
+        """For the next claim."""
+        return SPARE if self._wary else 0
+
+    def learn(self, opened: Opening, got: Reserved) -> None:
+        """From a claim: did it end because it was the turn of a closed queue?"""
+        short = opened.rival is not None and len(got.deliveries) < opened.claim.limit
+        self._wary = WARY if short else max(0, self._wary - 1)
+
+
+def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> Opening:
     """Which of the queues that have anything to open; ``settled``: in these, tasks end in the same exchange."""
-    most = claim.limit + SPARE
+    most = claim.limit + spare
     found = engine.standing(claim.queues, most + 1, sure=claim.takes_all)
     late = any(expiry <= now for _, _, expiry in found.others)
     if any(line.is_in_doubt(found.leaders.get(line.band, 0.0), late) for line in found.first):
         found = engine.standing(claim.queues, 0, sure=False)
     names = {name for name, moment, expiry in found.others if min(moment, expiry) <= now}
-    names.update(set(settled).intersection(claim.queues))
+    if settled:
+        names.update(set(settled).intersection(claim.queues))
     names.update(line.name for line in found.first[:most])
     rival = found.first[most] if len(found.first) > most else None
     later = [moment for name, moment, _ in found.others if moment < NEVER and name not in names]

@@ -1,0 +1,151 @@
+"""How very many queues stand, kept in memory: a claim looks again only at those that have changed.
+
+Triggers stamp a watched queue with the next tick whenever a row of it changes, whichever process or version of taskmq
+writes. The first claim from very many queues makes them, so a file that has seen none pays nothing. It takes a single
+writer: on a database server a transaction with an earlier tick may commit later.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterator, Sequence
+from heapq import nsmallest
+from operator import itemgetter
+
+from taskmq.forks import renew_in_forks
+from taskmq.policy.claim import CATCH_UP
+from taskmq.policy.rivals import in_turn
+from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.sqlite.dialect import DIALECT, as_json_list
+from taskmq.transport.sql.statements.standing import KEPT, Ask, Crowd, Row, found, standing
+
+_TICK = "(SELECT coalesce(max(tick), 0)+1 FROM taskmq_changes)"
+_STAMP = f"UPDATE taskmq_changes SET tick={_TICK} WHERE queue_id={{}}.queue_id AND watched=1"
+_ANEW = f"""INSERT INTO taskmq_changes(queue_id, tick) VALUES ({{}}.queue_id, {_TICK})
+  ON CONFLICT DO UPDATE SET tick=excluded.tick, watched=0"""
+TRIGGERS = [
+    f"CREATE TRIGGER IF NOT EXISTS taskmq_{table}_{event} AFTER {event} ON taskmq_{table} BEGIN "
+    f"{(_ANEW if table == 'queues' and event != 'update' else _STAMP).format(row)}; END"
+    for table in ("queues", "flows", "tasks")
+    for event, row in (("insert", "new"), ("update", "new"), ("delete", "old"))
+]
+WATCH = DIALECT.text(f"""
+INSERT INTO taskmq_changes(queue_id, tick, watched)
+SELECT queue_id, {_TICK}, 1 FROM taskmq_queues WHERE namespace=:namespace AND name IN @names
+ON CONFLICT DO UPDATE SET tick=excluded.tick, watched=1 WHERE watched=0
+""")
+CHANGED = """
+SELECT c.queue_id, tick, watched, name FROM taskmq_changes c
+LEFT JOIN taskmq_queues q ON q.queue_id=c.queue_id AND namespace=:namespace WHERE tick>:tick ORDER BY tick
+"""
+SCHEMA = "PRAGMA schema_version"
+"""Changes when the tables are made again or restored: then neither triggers nor ticks can be relied on."""
+STANDING = standing(
+    DIALECT, "(SELECT handler_id AS n, x FROM rare CROSS JOIN taskmq_handlers h WHERE h.queue_id=x) g", first_only=False
+)
+
+
+class _Ranking:
+    """The queues of one subscription. ``unwatched``: new ones, which tell no changes until a claim asks for that."""
+
+    def __init__(self, names: Sequence[str], schema: int) -> None:
+        self.subscribed = list(names)
+        self.schema = schema
+        self.unwatched: dict[int, str] = {}
+        self._wanted = frozenset(names)
+        self._tick = 0
+        self._names: dict[int, str] = {}
+        self._lines: dict[str, dict[int, float]] = {}
+        """The service of each queue in the bands in which it has a line."""
+        self._bands: dict[int, list[tuple[float, str]]] = {}
+        self._others: dict[str, list[Row]] = {}
+
+    def refresh(self, ask: Ask, namespace: str) -> None:
+        """Look at the queues that have changed. What changes meanwhile has a later tick."""
+        changed = ask(CHANGED, {"namespace": namespace, "tick": self._tick})
+        for queue, _, watched, name in changed:
+            self._drop(self._names.pop(queue, ""))
+            self.unwatched.pop(queue, None)
+            if name in self._wanted:
+                self._names[queue] = name
+                if not watched:
+                    self.unwatched[queue] = name
+        for name in self.unwatched.values():
+            self._drop(name)
+        if stale := {row[0] for row in changed if row[0] in self._names}.union(self.unwatched):
+            names = {self._names[queue] for queue in stale}
+            for row in map(Row._make, ask(STANDING, {"queues": as_json_list(stale), "sure": 1})):
+                if row.name in names:  # else its number has just gone to another queue
+                    self._add(row)
+        if changed:
+            self._tick = changed[-1][1]
+
+    def _drop(self, name: str) -> None:
+        self._others.pop(name, None)
+        for band, service in self._lines.pop(name, {}).items():
+            del self._bands[band][bisect_left(self._bands[band], (service, name))]
+
+    def _add(self, row: Row) -> None:
+        if not row.is_line:
+            self._others.setdefault(row.name, []).append(row)
+        elif row.band not in self._lines.setdefault(row.name, {}):
+            self._lines[row.name][row.band] = row.service
+            insort(self._bands.setdefault(row.band, []), (row.service, row.name))
+
+    def found(self, most: int) -> Found:
+        """How they stand, with the first ``most`` in turn."""
+        return found(in_turn(self._ends(most)), [row for rows in self._others.values() for row in rows], most)
+
+    def _ends(self, most: int) -> Iterator[tuple[int, float, str]]:
+        """Of each band those that may be first, and the leader. Among those far behind it, names decide."""
+        for band, queues in self._bands.items():
+            if queues:
+                behind = bisect_right(queues, queues[-1][0] - CATCH_UP, key=itemgetter(0))
+                first = nsmallest(most, queues[:behind], key=itemgetter(1)) + queues[behind:most]
+                yield from ((band, service, name) for service, name in (*first, queues[-1]))
+
+
+class WatchedCrowd(Crowd):
+    """A crowd that ranks the subscriptions of claims which take whatever comes."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(DIALECT, namespace)
+        renew_in_forks(self, WatchedCrowd._start_anew)
+
+    def _start_anew(self) -> None:
+        self._mutex = threading.Lock()
+        self._rankings: list[_Ranking] = []
+
+    def _ranking(self, names: Sequence[str]) -> _Ranking | None:
+        """Found by comparing, which is several times as quick as to hash thousands of names."""
+        given = names if isinstance(names, list) else list(names)
+        return next((ranking for ranking in reversed(self._rankings) if ranking.subscribed == given), None)
+
+    def watch(self, names: Sequence[str], write: Callable[[Callable[[sqlite3.Connection], int]], int]) -> None:
+        """Have these queues tell their changes, unless they do. ``write`` runs its argument in a transaction."""
+        with self._mutex:
+            ranking = self._ranking(names)
+            new = names if ranking is None else [*ranking.unwatched.values()]
+
+        def begin(connection: sqlite3.Connection) -> int:
+            for trigger in TRIGGERS:
+                connection.execute(trigger)
+            connection.execute(WATCH, {"namespace": self._namespace, "names": as_json_list(new)})
+            return int(connection.execute(SCHEMA).fetchone()[0])
+
+        if new:
+            schema = write(begin)
+            with self._mutex:
+                if self._ranking(names) is None:
+                    self._rankings = [*self._rankings[1 - KEPT :], _Ranking(names, schema)]
+
+    def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
+        with self._mutex:
+            if sure and (ranking := self._ranking(names)):
+                if ranking.schema == ask(SCHEMA, {})[0][0]:
+                    ranking.refresh(ask, self._namespace)
+                    return ranking.found(most)
+                self._rankings.remove(ranking)
+        return super().look(ask, names, most, sure=sure)
