@@ -27,7 +27,7 @@ def _states(store: Store) -> dict[str, list[TaskState]]:
     return found
 
 
-@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua"])
+@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
 def test_all_that_waits_is_cancelled(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In line, behind a running head, parked, delayed or to be tried again; what runs goes on, and so do others."""
     monkeypatch.setattr(emptying, "MOST", 2)

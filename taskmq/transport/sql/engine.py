@@ -151,7 +151,7 @@ class Queries(Protocol):
         ...
 
     def due(self, now: int, after: str) -> Due:
-        """What housekeeping would find to do; a look that writes nothing."""
+        """What housekeeping would find to do; a look that writes nothing. ``after``: ``last`` of the look before."""
         ...
 
 

@@ -8,7 +8,9 @@ was found, or at all where the steps would come to as much, and puts it in the o
 itself: to fetch 2,000 rows takes longer than to look for them. MariaDB takes no such steps: it is asked for short pages
 of the index of all tasks, each beginning behind the last queue of the one before, and the order is made here.
 
-So idle queues cost nothing, and each that has work a few microseconds. SQLite saves these, too (sqlite/ranking.py).
+So idle queues cost nothing while few between these numbers have work; else each costs some microseconds. SQLite saves
+these, too (sqlite/ranking.py).
+
 Rejected: *an index of queues by service and band* – every publish and claim of every store would have to keep it;
 *sorting the queues' rows and looking only at both ends* – its scans alone cost as much as a claim, and it needs another
 for priorities.
@@ -129,12 +131,14 @@ UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band
 """Those that must be opened, and the ``:most`` that come first. Twin of ``in_turn`` in policy/rivals.py."""
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
 """All: MariaDB would look for them again for each of these questions, and its window functions are slower still."""
-_STATE = (
-    "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=q.queue_id ORDER BY state {} LIMIT 1)"
-)
-_IS_RARE = f"""CASE coalesce({_STATE.format("ASC")}, -1) WHEN -1 THEN false
-  WHEN {READY} THEN flows>0 OR {_STATE.format("DESC")}>{READY} OR {ANY_EXPIRY} ELSE true END"""
-"""Whether a queue has more than lines, where no steps have told."""
+_STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"
+
+
+def _occupied(dialect: Dialect) -> str:
+    """Those of ``:queues`` that have a task, and whether they have something rare."""
+    least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.given('queues')} {_ONCE}"
+    return f"""SELECT n, least_state<{READY} OR {_STATE.format("DESC")}>{READY} OR flows>0 OR {ANY_EXPIRY}
+  FROM ({least}) l CROSS JOIN taskmq_queues q WHERE least_state IS NOT NULL AND q.queue_id=n"""
 
 
 def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
@@ -146,7 +150,7 @@ def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
 competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}", queue)} UNION ALL {_competing(turns, queue)})
 SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {moment} END AS moment,
     coalesce({first_expiry(partial=dialect.steps)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
-  FROM rare {queue} AND {"true" if dialect.steps else _IS_RARE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
+  FROM rare {queue} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}
 """
 
@@ -232,17 +236,21 @@ class Crowd:
         return _newest(rows), some
 
     def _leaf(self, ask: Ask, known: _Numbers) -> tuple[_Newest, dict[str, set[int]]]:
-        """The same by pages, which only tell that a queue has some task."""
+        """The same by pages, which only tell that a queue has some task; where they are too many, each is asked."""
         bounds, met = dict(known.bounds), set[int]()
         for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
             rows = self._ask(ask, f"{_PAGE} UNION ALL {_NEWEST}", **bounds)
             page = {row[1]: row[2] for row in rows if row[0] != "newest"}
             met |= known.queues.keys() & page
             if sum(page.values()) < PAGE:
-                return _newest(rows), {"queues": met, "lines": {line for queue in met for line in known.queues[queue]}}
+                rare = met
+                break
             bounds["queue_id_above"] = max(page)
-        known.rest = max(0, known.rest - 1) if known.rest else REST
-        return _newest(rows), {}
+        else:
+            known.rest = max(0, known.rest - 1) if known.rest else REST
+            occupied = self._ask(ask, _occupied(self._dialect), queues=known.given["queues"])
+            met, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
+        return _newest(rows), {"queues": rare, "lines": {line for queue in met for line in known.queues[queue]}}
 
     def _pack(self, handlers: dict[int, int], some: dict[str, set[int]]) -> dict[str, str]:
         """Numbers of ``queues`` and ``lines`` as parameters."""

@@ -116,10 +116,11 @@ local function refresh(r)
   end
 end
 
-local function store_band(r, band, fresh)
-  local key = key_of(r, band)
+local function store_band(r, band, names)
+  local key, fresh = key_of(r, band), r.fresh[band]
   local gone, come = {'ZREM', key}, {'ZADD', key}
-  for _, name in ipairs(r.names) do
+  for i = 1, #names do
+    local name = names[i]
     if fresh[name] then
       come[#come + 1], come[#come + 2] = real(fresh[name]), name
     elseif not r.anew then
@@ -134,19 +135,24 @@ end
 -- opened: the queues that this call goes on to change, so that the next one must look at them again
 local function store(r, opened)
   if not (r.anew or r.news or r.names[1] or opened[1]) then return end
-  local bands, marks = '', {'MSET'}
+  local bands, marks, is_open, closed = '', {'MSET'}, {}, {}
+  for i = 1, #opened do is_open[opened[i]] = true end
+  for i = 1, #r.names do
+    local name = r.names[i]
+    if not is_open[name] then
+      closed[#closed + 1] = name
+      local state = r.unmarked[name]
+      if state then marks[#marks + 1], marks[#marks + 2] = K('state', name), as_text.ranked(state) end
+    end
+  end
   for band = 0, OPEN do
     if r.anew then write('DEL', key_of(r, band)) end
     if r.fresh[band] then
-      store_band(r, band, r.fresh[band])
+      store_band(r, band, closed)
       if band < OPEN then bands = bands .. idle.digits(band) end
     end
   end
   if r.anew or bands ~= r.bands then write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT) end
-  for i = 1, #opened do r.unmarked[opened[i]] = nil end
-  for name, state in pairs(r.unmarked) do
-    marks[#marks + 1], marks[#marks + 2] = K('state', name), as_text.ranked(state)
-  end
   in_pieces(marks, 1)
   in_pieces(changes.mark_read(r.digest, opened, KEPT), 2)
 end
@@ -191,7 +197,10 @@ local function first_of(r, band, n, least)
       end
     end
   end
-  for name, score in pairs(r.fresh[band]) do offer(name, score) end
+  local names, fresh = r.names, r.fresh[band]
+  for i = 1, #names do -- mostly in order, too
+    if fresh[names[i]] then offer(names[i], fresh[names[i]]) end
+  end
   return first, scores
 end
 
