@@ -24,7 +24,8 @@ ROUNDS = 9
 VIEWERS = 10
 EVERY = 5.0
 """Seconds after which a page renews itself."""
-LOOKING = 20.0
+LOOKING = 60.0
+"""Long enough for all that is renewed from time to time."""
 
 
 class Timed:

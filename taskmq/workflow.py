@@ -13,7 +13,7 @@ from taskmq.ids import is_step, number_of, step_id, workflow_of
 from taskmq.plural import counted
 from taskmq.policy.steps import Stage, fulfils
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Find, Inspect, Store, Workflows
+from taskmq.transport.base import Inspect, Line, Store, Workflows
 
 ROOT = "taskmq.workflow"
 """The handler of a root, which workers have built in; so their rows say that they can advance workflows."""
@@ -174,9 +174,12 @@ def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> N
         workflows.forget_workflow(workflow)
 
 
-def unfinished_starts(store: Inspect, before: int) -> list[TaskInfo]:
-    """Among the newest workflows, those whose caller died before all steps were stored; the first ones come last."""
-    waiting = store.find(Find(handler=ROOT, states=[TaskState.WAITING], limit=PAGE)).tasks
+def unfinished_starts(store: Inspect, queue: str, before: int) -> list[TaskInfo]:
+    """Among the workflows that have waited longest in a queue, those whose caller died before all steps were stored.
+
+    The first steps are stored last.
+    """
+    waiting = store.line(Line(queue=queue, state=TaskState.WAITING, handler=ROOT, limit=PAGE, brief=True)).tasks
     roots = [root for root in waiting if root.created_at < before]
     firsts = store.get([step_id(workflow_of(root.id), 1) for root in roots])
     return [root for root, first in zip(roots, firsts, strict=True) if first is None]

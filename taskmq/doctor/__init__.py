@@ -14,21 +14,22 @@ from itertools import chain
 from taskmq.doctor.checks import CHECKS
 from taskmq.doctor.facts import Patient, read, read_facts, unusable
 from taskmq.errors import TaskMQError
-from taskmq.transport.base import Finding, Store
+from taskmq.transport.base import Finding, QuickCheckup, Store
 from taskmq.transport.outage import check_writable
 
 
-def examine(app: Patient, write: bool = True) -> list[Finding]:
+def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Finding]:
     """Everything found wrong, errors first. Never raises for a fault of the store: that is a finding, too.
 
     ``write=False`` changes nothing at all, and so cannot tell whether the store takes anything.
+    ``quick`` is for those who ask again and again: it leaves out the search for damage in a whole SQLite file.
     """
     try:
         store = app.store
     except TaskMQError as error:
         return [unusable(error)]
     found: list[Finding] = []
-    found += read(store.checkup, found)
+    found += read(store.quick_checkup if quick and isinstance(store, QuickCheckup) else store.checkup, found)
     if write:
         found += _writable(store)
     facts = read_facts(app, store, found)

@@ -23,9 +23,8 @@ from taskmq.transport.base import (
     QueueStats,
     Store,
     WorkerInfo,
-    Workflows,
 )
-from taskmq.workflow import unfinished_starts
+from taskmq.workflow import ROOT, unfinished_starts
 
 SAMPLE = 100
 STARTED = 60_000_000
@@ -123,12 +122,13 @@ def read_facts(app: Patient, store: Store, found: list[Finding]) -> Facts:
         running=find(running),
         rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], found) if rated else [],
         schedules=read(lambda: _schedules(app, store), found),
-        unfinished=read(lambda: _unfinished(store, now[0] - STARTED), found),
+        unfinished=read(lambda: _unfinished(store, queues, now[0] - STARTED), found),
     )
 
 
-def _unfinished(store: Store, before: int) -> list[TaskInfo]:
-    return unfinished_starts(store, before) if isinstance(store, Workflows) else []
+def _unfinished(store: Store, queues: list[QueueStats], before: int) -> list[TaskInfo]:
+    names = [queue.name for queue in queues if queue.by_handler.get(ROOT)]
+    return [root for name in names for root in unfinished_starts(store, name, before)]
 
 
 def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:

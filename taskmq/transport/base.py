@@ -488,6 +488,15 @@ class Transactional(Protocol):
 
 
 @runtime_checkable
+class QuickCheckup(Protocol):
+    """A store whose ``checkup`` may read everything that it holds."""
+
+    def quick_checkup(self) -> list[Finding]:
+        """The part of it that does not grow with the store."""
+        ...
+
+
+@runtime_checkable
 class AsyncWatch(Protocol):
     """A store that knows better than to sleep while a coroutine waits for a task."""
 

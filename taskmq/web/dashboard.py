@@ -13,6 +13,7 @@ from functools import cached_property, partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any
 
+from taskmq.doctor import examine
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
 from taskmq.web import faces
 from taskmq.web.access import Access, Rule, check_origin
@@ -89,7 +90,9 @@ class Dashboard:
         self._patience = Patience()
         call = self._patience.call
         self._snapshots = Shared(lambda: Snapshot.read(app.store), within=partial(call, "queues and workers"))
-        self._findings = Shared(lambda: app.doctor(write=False), FINDINGS_OFTEN, partial(call, "findings"))
+        self._findings = Shared(
+            lambda: examine(app, write=False, quick=True), FINDINGS_OFTEN, partial(call, "findings")
+        )
         self._stopped = Shared(
             lambda: stopped(app.store, self._snapshots.get()), FINDINGS_OFTEN, partial(call, "badge")
         )

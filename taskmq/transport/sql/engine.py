@@ -229,6 +229,10 @@ class Engine(Protocol):
         """What is wrong with the database and its settings."""
         ...
 
+    def damage(self) -> list[Finding]:
+        """What only a look at all of its data shows."""
+        ...
+
     def wake(self) -> None:
         """Make every wait return."""
         ...

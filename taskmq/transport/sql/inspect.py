@@ -137,6 +137,9 @@ class SqlInspect:
         return self._clock.now()
 
     def checkup(self) -> list[Finding]:
+        return [*self._engine.damage(), *self.quick_checkup()]
+
+    def quick_checkup(self) -> list[Finding]:
         return self._engine.checkup()
 
     def keep_sample(self, slot: int, data: str) -> None:

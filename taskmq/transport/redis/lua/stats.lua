@@ -66,7 +66,7 @@ local function tally(what, from, to, by)
   while at < 10000 do
     local got = redis.call('ZRANGEBYSCORE', K(what, name), from, to, 'LIMIT', at, 1000)
     for i = 1, #got do
-      local p = tonumber(priority_of_due(got[i]))
+      local p = priority_of_due(got[i])
       by_priority[p] = by_priority[p] + by
     end
     if #got < 1000 then return end

@@ -21,7 +21,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
 from taskmq.clock import Clock
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
-from taskmq.transport.base import Capabilities
+from taskmq.transport.base import Capabilities, Finding
 from taskmq.transport.outage import RESTART, Mendable, until_back
 from taskmq.transport.sql.codes import SHARED_BATCH
 from taskmq.transport.sql.rows import Found
@@ -339,6 +339,10 @@ class ServerEngine(ABC, Generic[C]):
 
     def wake(self) -> None:
         self._bells.wake()
+
+    def damage(self) -> list[Finding]:
+        """Nothing: a server looks after its files itself."""
+        return []
 
     def close(self) -> None:
         if self._closed:

@@ -46,7 +46,7 @@ DAMAGED_TASKS = f"SELECT count(*), min(id) FROM taskmq_tasks WHERE {' OR '.join(
 
 
 def checkup(path: str, connection: sqlite3.Connection, namespace: str) -> list[Finding]:
-    """Everything found wrong with the file at ``path``, which ``connection`` has open."""
+    """What is wrong with the settings and the place of the file at ``path``, which ``connection`` has open."""
     return [
         *durability(connection),
         *journal(connection),
@@ -54,10 +54,13 @@ def checkup(path: str, connection: sqlite3.Connection, namespace: str) -> list[F
         *filesystem(path),
         *room(path),
         *log_size(path),
-        *integrity(path, connection),
-        *content(connection),
         *promotion(connection, namespace),
     ]
+
+
+def damage(path: str, connection: sqlite3.Connection) -> list[Finding]:
+    """What is wrong inside of it."""
+    return [*integrity(path, connection), *content(connection)]
 
 
 def durability(connection: sqlite3.Connection) -> Iterator[Finding]:

@@ -212,6 +212,12 @@ class SqliteEngine:
         with self.reader() as connection, self._gate:
             return checkup(self.settings.path, connection, self.namespace)
 
+    def damage(self) -> list[Finding]:
+        from taskmq.transport.sql.sqlite.checkup import damage
+
+        with self.reader() as connection, self._gate:
+            return damage(self.settings.path, connection)
+
     def close(self) -> None:
         """Close every connection; the last process to do so folds the log into the file."""
         if self._closed:

@@ -312,7 +312,7 @@ local function is_step(id) return byte(id, 13) == 56 end -- '8'
 local function line_member(t) return t.priority .. t.seq .. t.spec_letters .. t.id end
 local function due_member(t) return t.seq .. t.priority .. t.spec_letters .. t.id end
 local function id_in(member) return sub(member, 12) end -- of a line or due member
-local function priority_of_due(member) return sub(member, 9, 9) end -- of a due member
+local function priority_of_due(member) return byte(member, 9) - 48 end -- of a due member
 -- Of a line member:
 local function priority_in(member) return sub(member, 1, 1) end
 local function seq_in(member) return sub(member, 2, 9) end
