@@ -1,7 +1,8 @@
 """Redis: the table of the source library's article, with its scripts and with ours side by side.
 
 Same server, same kind of connection, same 100 bytes of arguments. Its get is followed by an acknowledgement for each
-task, as its consumer does; ours by one settle. The last row has ordered partitions of one task each.
+task, as its consumer does; ours settles and claims again in one exchange, as our worker does.
+The last row has ordered partitions of one task each.
 
     python -m bench.redis_source CHECKOUT [TASKS]
 
@@ -18,10 +19,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from bench.common import acknowledge, alternate, claim, fill, message, report, seconds
+from bench.common import alternate, fill, message, report, seconds
 from bench.crowd import Work, together
 from bench.source_library import SourceLibrary
 from bench.stores import redis_of
+from taskmq.outcome import Ack
+from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 
 ROUNDS = 3
@@ -48,10 +51,12 @@ class Ours:
         fill(self._store, len(partitions), lambda i: message(partition=partitions[i]), batch)
 
     def work_off(self, prefetch: int, count: int | None = None) -> int:
-        done = 0
-        while (count is None or done < count) and (held := claim(self._store, prefetch)):
-            acknowledge(self._store, held)
+        reserve, ack = Reserve(queues=["q"], limit=prefetch, worker="w"), Ack()
+        done, held = 0, self._store.reserve(reserve).deliveries
+        while held and (count is None or done < count):
             done += len(held)
+            settle = Settle(items=[Settlement(delivery, ack) for delivery in held])
+            held = self._store.settle_and_reserve(settle, reserve)[1].deliveries
         return done
 
 

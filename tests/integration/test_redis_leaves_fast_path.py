@@ -253,8 +253,8 @@ def second_turn(scene: Scene, leaves: bool) -> dict[str, Any]:
 
 @of("reserve")
 def expiry(scene: Scene, leaves: bool) -> dict[str, Any]:
-    scene.publish(message(expires=IN_AN_HOUR if leaves else None))
-    return {}
+    scene.publish(message(expires=IN_AN_HOUR if leaves else None), message("other"))
+    return {"queues": ["q", "other"]}
 
 
 @of("reserve")
@@ -287,6 +287,14 @@ def more_than_1000_results(scene: Scene, leaves: bool) -> list[Settlement]:
     scene.publish(*(message() for _ in range(1000)))
     held = [*scene.claim(), *scene.claim()]
     return [Settlement(delivery, Ack(b"1")) for delivery in held[: 1001 if leaves else 1000]]
+
+
+@of("settle")
+def damaged_record(scene: Scene, leaves: bool) -> list[Settlement]:
+    (held,) = scene.claim()
+    if leaves:
+        scene.redis("SET", f"t:{held.id}", scene.redis("GET", f"t:{held.id}").partition(b"\n\n")[0])
+    return [acked(held)]
 
 
 @of("settle")

@@ -86,11 +86,12 @@ def test_scripts_read_first_and_write_at_the_end() -> None:
     own = ("idle_queue.lua", "fast_partitions.lua", "fast_path.lua")
     text = "".join((include / name).read_text(encoding="utf-8") for name in (*own, "choose.lua"))
     functions = re.findall(r"^(?:local )?function ([\w.]+)\([^\n]*\)\n(.*?)^end$", text, re.MULTILINE | re.DOTALL)
-    bodies = [body for name, body in functions if name.startswith("fast_path.")]
-    assert len(bodies) == 3
+    whole = ("fast_path.", "stored_alone", "claim_line", "acked_alone")
+    bodies = [re.sub(r"(?<![.\w])call\(", "redis.call(", body) for name, body in functions if name.startswith(whole)]
+    assert len(bodies) == 6
     parts: dict[str, str] = defaultdict(str)
     for name, body in functions:
-        parts[name.rpartition(".")[2]] += body if body not in bodies else ""
+        parts[name.rpartition(".")[2]] += "" if name.startswith(whole) else body
     writing = {name for name, body in parts.items() if _writes(body)}
     reading = {name for name, body in parts.items() if _reads(body)}
     while more := {name for name, body in parts.items() if _calls(body) & reading} - reading:
@@ -98,8 +99,7 @@ def test_scripts_read_first_and_write_at_the_end() -> None:
     assert writing
     assert not reading & writing
     for body in bodies:
-        before, _, after = body.partition("redis.call(unpack(sets))")
-        assert after
+        before, after = re.split(r"redis\.call\((?:unpack\(sets\)|'MSET')", body)
         assert not _writes(before)
         assert not _calls(before) & writing
         assert not _reads(after)

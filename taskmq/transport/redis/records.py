@@ -54,17 +54,22 @@ def batch(messages: Sequence[Message]) -> Args:
     specs: dict[tuple[str, str, str, bool], tuple[int, bytes]] = {}
     spec_args: Args = []
     args: Args = []
+    last = None
     for message in messages:
-        limit = message.limit
-        at = (message.queue, message.handler, message.version, limit is not None)
-        known = specs.get(at)
-        if known is None:
-            name, texts = _spec(*at)
-            spec_args += (queues.setdefault(message.queue, len(queues) + 1), name)
-            known = specs[at] = (len(specs) + 1, texts)
-        spec, texts = known
+        shape = (
+            message.queue, message.handler, message.version, message.limit is not None,
+            message.priority, message.retention, message.max_attempts, message.tags,
+        )  # fmt: skip
+        if shape != last:  # neighbours mostly differ only in their ids and bodies
+            last, at = shape, shape[:4]
+            if at not in specs:
+                name, texts = _spec(*at)
+                spec_args += (queues.setdefault(message.queue, len(queues) + 1), name)
+                specs[at] = (len(specs) + 1, texts)
+            spec, texts = specs[at]
+            kind, head = _kind(spec, message.priority), _head(message, texts)
         if _is_plain(message):
-            args += (_kind(spec, message.priority), message.id, _record(message, texts))
+            args += (kind, message.id, head + message.body)
         else:
             args += _special(message, spec, texts)
     return [len(queues), *queues, len(specs), *spec_args, *args]
@@ -85,7 +90,7 @@ def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | 
     if not _is_plain(message):
         return None
     words, texts = _same_words(function, prefix, now, message.queue, message.handler, message.version, message.priority)
-    task_id, record = message.id.encode(), _record(message, texts)
+    task_id, record = message.id.encode(), _head(message, texts) + message.body
     return b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (words, len(task_id), task_id, len(record), record)
 
 
@@ -115,14 +120,14 @@ def _is_plain(message: Message) -> bool:
     )
 
 
-def _record(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
-    """What of a task's record is known at its publish."""
+def _head(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
+    """What of a task's record is known at its publish, up to its body."""
     if message.retention is not None:
         cold = b"t%d%b" % (message.retention, cold)
     if message.max_attempts != DEFAULT_MAX_ATTEMPTS:
         cold = b"m%d%b" % (message.max_attempts, cold)
     tags = b"\tg" + _json(message.tags) if message.tags else b""
-    return cold + texts + tags + b"\n\n\n" + message.body
+    return cold + texts + tags + b"\n\n\n"
 
 
 @lru_cache(maxsize=1024)
@@ -151,7 +156,7 @@ def _special(message: Message, spec: int, texts: bytes) -> Args:
     return [
         f"{spec},{message.priority},x",
         message.id,
-        _record(message, texts, cold),
+        _head(message, texts, cold) + message.body,
         ";".join(map(_moment, (message.run_after, message.expires, message.deadline))) + _origin(message.origin),
         partition.code if partition else "",
         message.key or "",
@@ -172,19 +177,22 @@ def _origin(origin: Origin | None) -> str:
 
 
 def settlements(items: Sequence[Settlement]) -> Args:
-    """Arguments of ``lua/settle.lua``."""
+    """Arguments of ``lua/settle.lua``. Neighbours that end alike share theirs: each argument is dear on both sides."""
     queues: dict[str, int] = {}
-    args: Args = []
+    groups: list[tuple[str, list[str], tuple[bytes | str, ...]]] = []
     outcome = queue = epoch = None
     for item in items:
         delivery, ago = item.delivery, item.started_ago
-        if item.outcome is not outcome or delivery.queue != queue or delivery.epoch != epoch:
+        if item.outcome != outcome or delivery.queue != queue or delivery.epoch != epoch:
             outcome, queue, epoch = item.outcome, delivery.queue, delivery.epoch
             kind, rest = _outcome(outcome)
-            first = f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch},"
-        args += (first if ago is None else first + repr(ago), delivery.id)
-        args += rest
-    return [len(queues), *queues, *args]
+            tasks: list[str] = []
+            groups.append((f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch}", tasks, rest))
+        tasks.append(f"{delivery.id} {'' if ago is None else ago} ")
+    args: Args = [len(queues), *queues]
+    for first, tasks, rest in groups:
+        args += (first, "".join(tasks), *rest)
+    return args
 
 
 def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
@@ -403,12 +411,14 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
     """
     found = []
     last_numbers = last_cold = last_texts = b"\n"
+    where = slice(0)
     for record, task_id in zip(words[::2], words[1::2], strict=True):
         head, cold, texts, _, _, body = record.split(b"\n", 5)
-        if head[_EPOCH : _EPOCH + len(last_numbers)] != last_numbers:
+        if head[where] != last_numbers:
             *numbers, rest = head[_EPOCH:].split(b",", 3)
             epoch, attempts, until = map(int, numbers)
-            last_numbers = head[_EPOCH : -len(rest)]
+            where, attempt = slice(_EPOCH, len(head) - len(rest)), attempts + 1
+            last_numbers = head[where]
         if cold != last_cold:
             last_cold, letters = cold, _letters(cold)
             created_at, max_attempts = letters[b"c"], letters.get(b"m", DEFAULT_MAX_ATTEMPTS)
@@ -420,7 +430,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
             lease, aging = leases[queue]
         found.append(
             Delivery(  # by keywords it would take three times as long
-                task_id.decode(), queue, handler, body, head[1] - 48, attempts + 1, max_attempts, epoch, until, lease,
+                task_id.decode(), queue, handler, body, head[1] - 48, attempt, max_attempts, epoch, until, lease,
                 partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key,
             )
         )  # fmt: skip
@@ -430,8 +440,8 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
 @lru_cache(maxsize=1024)
 def _names(texts: bytes) -> tuple[str, str, str, str | None, str | None]:
     """Queue, handler, version, partition and limit of a record's third line."""
-    words = _words(texts)
-    return words[b"q"], words[b"h"], words.get(b"v", ""), words.get(b"p"), words.get(b"l")
+    words = {part[0]: part[1:] for part in texts[1:].decode().split("\t")}
+    return words["q"], words["h"], words.get("v", ""), words.get("p"), words.get("l")
 
 
 # ── settings ──

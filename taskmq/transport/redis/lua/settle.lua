@@ -1,7 +1,8 @@
 -- Settle: end deliveries, one after another.
 --
 -- ARGV   3 number of queues, then their names
---        then for each delivery "kind,index of its queue,epoch,started_ago", id, and by its kind (texts: JSON or ""):
+--        then for neighbours that end alike "kind,index of their queue,epoch", one word with "id started_ago " of each,
+--        and by their kind (texts: JSON or ""):
 --          A  ack without a result
 --          a  ack            result
 --          r  retry          "delay,whole", error, traceback     whole: the whole partition waits
@@ -110,12 +111,14 @@ end
 
 -- @body
 
-local at, names, ids, ats, n = 4 + ARGV[3], {}, {}, {}, 0
+local at, names, ids, agos, ats, n = 4 + ARGV[3], {}, {}, {}, {}, 0
 for i = 4, at - 1 do names[i - 3] = ARGV[i] end
 load_queues(names)
 while ARGV[at] do
-  n = n + 1
-  ids[n], ats[n] = ARGV[at + 1], at
+  for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
+    n = n + 1
+    ids[n], agos[n], ats[n] = id, ago, at
+  end
   at = at + 2 + ARGUMENTS[sub(ARGV[at], 1, 1)]
 end
 local flows = false
@@ -129,8 +132,8 @@ if flows then load_flows_of(ids) end
 
 local out = {}
 for i = 1, n do
-  local id, first = ids[i], ats[i]
-  local kind, epoch, ago = match(ARGV[first], '^(.),%d+,(%d+),(%d*)$')
+  local id, ago, first = ids[i], agos[i], ats[i]
+  local kind, _, epoch = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
   if (kind == 'A' or kind == 'a') and ack_as_text(id, epoch, ago, kind == 'a' and ARGV[first + 2] or nil) then
     out[i] = '1'
   else

@@ -18,6 +18,7 @@
 -- @include claim            the general path of a claim
 -- @include many_queues      which of very many queues a claim opens
 -- @include idle_queue       the fast path: what it reads and writes of a queue
+-- @include fast_records     the fast path: records after a claim, and after a success
 -- @include fast_partitions  the fast path: partitions
 -- @include fast_path        the fast path: publish, reserve, settle
 --

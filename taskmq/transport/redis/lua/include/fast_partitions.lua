@@ -124,7 +124,7 @@ local function view_of(c, code, score, text)
     if not run or run ~= '' then return nil end
     weight, running = tonumber(weight), tonumber(running)
   end
-  local key = K2('part', c.name, code)
+  local key = c.keys.part .. code
   local line = redis.call('ZRANGE', key, '0', '1')
   if not line[1] then return nil end
   return {
@@ -191,18 +191,19 @@ function fast_partitions.look_at_plain(c)
   if plain and plain.gave then c.tag, c.plain_live = plain.tag, (plain.head or next_in_line(c, 1)) ~= nil end
 end
 
+local function in_run(m) return I(priority_score(m) + number(seq_in(m))) .. ' ' .. m end
+
 -- Write what a claim leaves of a queue's partitions that gave tasks.
 function fast_partitions.write_claim(c)
   local keys, texts, left, entered = c.keys, {'HSET', c.keys.flows, nil, nil}, {}, {}
   for i = 1, #c.views do
     local v = c.views[i]
     local head, behind, run = v.line[1], not v.ordered and v.line[2], ''
-    if v.ordered then
-      local parts = {nil}
-      for j = 1, v.taken do
-        local m = v.line[j]
-        parts[j] = I(priority_score(m) + number(seq_in(m))) .. ' ' .. m
-      end
+    if v.ordered and v.taken == 1 then
+      run = in_run(head)
+    elseif v.ordered then
+      local parts = {}
+      for j = 1, v.taken do parts[j] = in_run(v.line[j]) end
       run = concat(parts, ' ')
     end
     texts[2 * i + 1] = v.code
@@ -240,8 +241,8 @@ function fast_partitions.plan_settle(keys, name, state, codes, members)
       local live, tag, weight, running, run = match(texts[i] or '', pattern.SIMPLE_PARTITION)
       if not live then return nil end
       f = {
-        code = code, ordered = is_ordered(code), live = live == '1', tag = tonumber(tag), weight = tonumber(weight),
-        running = tonumber(running), run = run, head = false, gone = false
+        code = code, ordered = is_ordered(code), live = live == '1', tag = tag + 0, weight = idle.value_of(weight),
+        running = idle.value_of(running), run = run, head = false
       }
       known[code], left.list[#left.list + 1] = f, f
     end
@@ -252,9 +253,9 @@ function fast_partitions.plan_settle(keys, name, state, codes, members)
       f.run = sub(f.run, behind)
     end
     if f.running == 0 and not f.live then
-      f.head = redis.call('ZRANGE', K2('part', name, code), '0', '0')[1]
+      f.head = redis.call('ZRANGE', keys.part .. code, '0', '0')[1]
       if not f.head then
-        f.gone, left.flows = true, left.flows - 1
+        left.flows = left.flows - 1
       elseif f.ordered then
         left.j, f.tag = join(left.j, state.v, f.tag)
         left.joined, f.live = left.joined + 1, true
@@ -270,10 +271,10 @@ function fast_partitions.write_settle(keys, name, left)
   local texts, gone = {'HSET', keys.flows, nil, nil}, {'HDEL', keys.flows, nil}
   for i = 1, #left.list do
     local f = left.list[i]
-    if f.head and not f.gone then
+    if f.head then
       redis.call('ZADD', turns_of(keys, name, f.head), I(priority_score(f.head) + f.tag), f.code)
     end
-    if f.gone or not has_text(f.live, f.running, f.weight) then
+    if (f.running == 0 and not f.live) or not has_text(f.live, f.running, f.weight) then
       gone[#gone + 1] = f.code
     else
       texts[#texts + 1], texts[#texts + 2] = f.code, as_text.simple_partition(f.live, f.tag, f.weight, f.running, f.run)

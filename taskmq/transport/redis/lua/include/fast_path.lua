@@ -48,6 +48,7 @@
 --   settle
 --     more_than_1000_results
 --     no_success              an outcome is not a success
+--     damaged_record          the record of a task is not whole
 --     same_task               a task is named twice
 --     lost_lease              the delivery has ended before
 --     no_retention            the task is deleted at once
@@ -60,7 +61,8 @@
 -- (A look at a queue of a cluster, "peek", has no fast path.)
 --
 -- A table with nil in its constructor is made as large as it will be for one task: to grow it later costs more than all
--- else that is done to it.
+-- else that is done to it. And lists grow by one item a statement: `t[n], t[n + 1] = a, b` sets the second one first,
+-- which lands in the table's hash part and has it rebuilt twice as often.
 --
 -- What is left of a call for one task is some Lua and seven to ten commands, each of which costs the server about 5,000
 -- instructions. Fewer would take another layout of keys, which workers of other versions share. A task in a partition
@@ -121,14 +123,13 @@ function fast_path.publish(ARGV)
   local ids, sets = {nil}, {'MSET', keys.seq, I(seq + n), nil, nil}
   local line = {'ZADD', key_of_spec(keys, name, 'line', value_of(spec)), nil, nil}
   local lines = step == 8 and fast_partitions.new_lines(name)
-  local last, priority, field, base
+  local last, priority, base
   for at = 8, words, step do
     local first, id = ARGV[at], ARGV[at + 1]
     if first ~= last then
       if #first ~= (lines and 5 or 3) then return nil end -- "1,5" or "1,5,x"
       last, priority = first, sub(first, 3, 3)
-      field = 'r' .. priority
-      counts[field] = counts[field] or 0
+      counts[priority] = counts[priority] or 0
       base = aging > 0 and now - priority * aging or (9 - priority) * PB
     end
     if seen then
@@ -144,9 +145,11 @@ function fast_path.publish(ARGV)
     end
     local length = #command
     ids[i] = key
-    sets[2 * i + 2], sets[2 * i + 3] = key, 'W' .. place .. as_new .. ARGV[at + 2]
-    command[length + 1], command[length + 2] = I(aging > 0 and base or base + seq), place .. id
-    counts[field] = counts[field] + 1
+    sets[2 * i + 2] = key
+    sets[2 * i + 3] = 'W' .. place .. as_new .. ARGV[at + 2]
+    command[length + 1] = I(aging > 0 and base or base + seq)
+    command[length + 2] = place .. id
+    counts[priority] = counts[priority] + 1
   end
   if redis.call('EXISTS', unpack(ids)) > 0 then return nil end
   local waiters, s, text = n, state, nil
@@ -192,19 +195,27 @@ function Candidate.take(c) return c.head, c end
 
 function Candidate.take_line(c, n)
   local picks, members = {nil, nil}, n > 0 and read_entries(c.keys, c.name, 'line', #c.state.specs, 0, n) or NONE
-  for i = 1, #members do picks[2 * i - 1], picks[2 * i] = members[i], c end
+  for i = 1, #members do
+    picks[2 * i - 1] = members[i]
+    picks[2 * i] = c
+  end
   return picks
 end
 
--- These queues as candidates; nil: one of them is not for the fast path.
-local function candidates_of(names, page)
+-- Settings, state and service of each of these queues.
+local function read_queues(names)
   local keys = keys_of(names[1])
-  local wanted, candidates = {'MGET', keys.conf, keys.state, keys.served}, {nil}
+  local wanted = {'MGET', keys.conf, keys.state, keys.served}
   for i = 2, #names do
     keys = keys_of(names[i])
     wanted[3 * i - 1], wanted[3 * i], wanted[3 * i + 1] = keys.conf, keys.state, keys.served
   end
-  local got = redis.call(unpack(wanted))
+  return redis.call(unpack(wanted))
+end
+
+-- These queues as candidates; nil: one of them is not for the fast path.
+local function candidates_of(names, got, page)
+  local candidates = {nil}
   for i = 1, #names do
     local settings, state = is_idle(got[3 * i - 2], got[3 * i - 1], true)
     if not state or settings.rate or (state.flows > 0 and settings.aging > 0) then return nil end
@@ -214,7 +225,7 @@ local function candidates_of(names, page)
         served, bucket = match(got[3 * i], pattern.SERVED_AND_REST)
         served = tonumber(served)
       end
-      keys = keys_of(names[i])
+      local keys = keys_of(names[i])
       local c = {
         name = names[i], keys = keys, settings = settings, state = state, page = page,
         weight = settings.weight, served = served, served_before = served, bucket = bucket, taken = 0, band = 0,
@@ -249,8 +260,8 @@ local function givers_of(picks, default_lease)
       if c.views then fast_partitions.look_at_plain(c) end
       local lease = c.settings.lease or value_of(default_lease)
       c.changes = {
-        due = now + lease, lease_until = I(now + lease), leases = {'ZADD', c.keys.leases, nil, nil}, lines = NONE,
-        counts = NONE
+        due = now + lease, lease_until = I(now + lease), leases = {'ZADD', c.keys.leases, nil, nil}, lines = {},
+        counts = {}
       }
       givers[#givers + 1] = c
       out[at], out[at + 1], out[at + 2] = c.name, digits(lease), c.settings.aging > 0 and '1' or '0'
@@ -261,59 +272,48 @@ local function givers_of(picks, default_lease)
   return givers, out
 end
 
--- Note that a task leaves its line and gets a lease.
-local function note_start(c, m, claim, has_view)
-  local changes, field = c.changes, 'r' .. priority_in(m)
-  local leases = changes.leases
-  leases[#leases + 1], leases[#leases + 2] = changes.lease_until, lease_member.of(claim, m)
-  if not has_view then
-    local spec = spec_in(m)
-    local line = changes.lines[spec]
-    if line then
-      line[#line + 1] = m
-    else
-      line = {'ZREM', key_of_spec(c.keys, c.name, 'line', spec), m}
-      if changes.lines == NONE then changes.lines = {[spec] = line} else changes.lines[spec] = line end
-    end
-  end
-  if changes.counts == NONE then
-    changes.counts = {[field] = -1}
-  else
-    changes.counts[field] = (changes.counts[field] or 0) - 1
-  end
-end
-
--- Start the tasks: their records go into the reply, and into the command that is returned. nil: one of them is not
--- plain.
+-- Start the tasks: their records go into the reply, and into the command that is returned; their leases, and that they
+-- leave their lines, into the changes of their queues. nil: one of them is not plain.
 local function start_tasks(picks, out, worker, batch)
   local n, wanted, sets = #picks / 2, {'MGET', nil}, {'MSET', nil, nil, nil, nil, nil, nil}
-  local at = #out
+  local at, of_task, five_digits = #out, H .. 't:', idle.five_digits
   for i = 1, n do
     local id = id_in(picks[2 * i - 1])
     out[at + 2 * i - 1] = '' -- its record, below
-    out[at + 2 * i], wanted[i + 1] = id, H .. 't:' .. id
+    out[at + 2 * i], wanted[i + 1] = id, of_task .. id
   end
   local records, groups = redis.call(unpack(wanted)), 0
   worker = ',0,,' .. worker
   for i = 1, n do
-    local m, v, record = picks[2 * i - 1], picks[2 * i], records[i]
-    local c, group, place, epoch, attempts, behind = v.c or v, '00000', nil, nil, nil, nil
-    if record then place, epoch, attempts, behind = match(record, pattern.PLAIN_WAITING) end
-    if not place then return nil end
+    local v, group = picks[2 * i], '00000'
+    local c = v.c or v
     if v ~= c and v.taken > 1 then -- a run
       if not v.group then
         groups = groups + 1
-        v.group = idle.five_digits(groups)
+        v.group = five_digits(groups)
       end
       group = v.group
     end
-    local claim = batch .. group .. idle.five_digits(i)
-    record = 'R' .. place .. ',' .. idle.one_more(epoch) .. ',' .. attempts .. ',' .. c.changes.lease_until
-      .. ',' .. claim .. worker .. sub(record, behind)
-    out[at + 1] = record
-    sets[2 * i], sets[2 * i + 1] = wanted[i + 1], record
-    at = at + 2
-    note_start(c, m, claim, v ~= c)
+    local changes = c.changes
+    local lease_until, leases, counts = changes.lease_until, changes.leases, changes.counts
+    local claim = batch .. group .. five_digits(i)
+    local record, lease, priority, spec = as_text.started(out[at + 2], records[i], lease_until, claim, worker)
+    if not record then return nil end
+    out[at + 1], at = record, at + 2
+    sets[2 * i] = wanted[i + 1]
+    sets[2 * i + 1] = record
+    local length = #leases
+    leases[length + 1] = lease_until
+    leases[length + 2] = lease
+    counts[priority] = (counts[priority] or 0) - 1
+    if v == c then
+      local line = changes.lines[spec]
+      if line then
+        line[#line + 1] = picks[2 * i - 1]
+      else
+        changes.lines[spec] = {'ZREM', key_of_spec(c.keys, c.name, 'line', number(spec)), picks[2 * i - 1]}
+      end
+    end
   end
   return sets
 end
@@ -337,14 +337,59 @@ local function write_changes(c)
   add_to_counts(c.keys, c.changes.counts)
 end
 
+-- A claim whose tasks are the first n of one line. There is nothing to choose, and without a candidate and its changes
+-- a lone task costs a fifth less.
+local function claim_line(name, settings, s, service, n, ARGV)
+  local keys = keys_of(name)
+  local members = read_entries(keys, name, 'line', #s.specs, 0, n)
+  n = #members
+  if n == 0 then return nil end
+  local lease, wanted = settings.lease or value_of(ARGV[4]), {nil}
+  local out = {'0', '', name, digits(lease), settings.aging > 0 and '1' or '0', '', nil, nil}
+  for i = 1, n do
+    local id = id_in(members[i])
+    out[5 + 2 * i] = '' -- its record, below
+    out[6 + 2 * i], wanted[i] = id, keys.task .. id
+  end
+  local records, sets, leases, counts = redis.call('MGET', unpack(wanted)), {nil, nil}, {nil, nil}, {}
+  local lease_until, group, worker = I(now + lease), ARGV[6] .. '00000', ',0,,' .. ARGV[5]
+  local started, five_digits = as_text.started, idle.five_digits
+  for i = 1, n do
+    local at = 2 * i
+    local record, member, priority = started(out[6 + at], records[i], lease_until, group .. five_digits(i), worker)
+    if not record then return nil end
+    sets[at - 1], leases[at - 1] = wanted[i], lease_until
+    sets[at], leases[at], out[5 + at] = record, member, record
+    counts[priority] = (counts[priority] or 0) - 1
+  end
+  if not s.due or now + lease < s.due then
+    sets[2 * n + 1], sets[2 * n + 2] = keys.state, state_after(s, s.v, s.j, s.tag, s.plain_live, 0, now + lease)
+  end
+  local served, bucket = match(service or '0,,', pattern.SERVED_AND_REST)
+
+  redis.call('MSET', keys.served, real(served + n) .. bucket, unpack(sets))
+  redis.call('ZREM', key_of_spec(keys, name, 'line', spec_in(members[1])), unpack(members))
+  redis.call('ZADD', keys.leases, unpack(leases))
+  add_to_counts(keys, counts)
+  return out
+end
+
 -- The next tasks of these queues, or, of a queue in a cluster, as many as the plan says. ARGV: reserve.lua
 function fast_path.reserve(ARGV)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or ARGV[9] ~= '0' or ARGV[10] == 'peek' then return nil end
   if #ARGV > 10 + MOST then return nil end
-  local plan, names = plans.of(ARGV[10]), distinct(ARGV, 11)
+  local plan, names = home and plans.of(ARGV[10]), distinct(ARGV, 11)
   local n = plan and plan.heads or value_of(ARGV[3])
   if n < 1 or n + (plan and plan.followers or 0) > MOST or not names or not names[1] then return nil end
-  local candidates = candidates_of(names, names[2] and min(n, floor(n / #names) + 2) or n)
+  local got = read_queues(names)
+  if not names[2] and not plan then
+    local settings, s = is_idle(got[1], got[2])
+    local is_line = s and s.flows == 0 and (n == 1 or #s.specs == 1)
+    if is_line and not (settings.paused or settings.rate or settings.max_running) then
+      return claim_line(names[1], settings, s, got[3], n, ARGV)
+    end
+  end
+  local candidates = candidates_of(names, got, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
   local picks = choose(candidates, n, ARGV[10] ~= 'heads', plan)
   if halted or not picks[1] then
@@ -365,26 +410,6 @@ end
 
 do -- settle
 
--- When a task is deleted that ends at till_at with the retention till_of, as text, and both times as its record has them.
--- They are mostly the same.
-local till_at, till_of, till, end_times
-
--- A running task's record after its success; nil if more depends on it than its lease, partition and limit. Returns
--- also its lease member, its spec, when it will be deleted, and its texts.
-local function succeeded(id, record, epoch, ago, result)
-  local priority, seq, spec, had, attempts, claim, flags, started_at, behind, retention, line_2_ends, line_3, line_5,
-    body = match(record, pattern.PLAIN_RUNNING)
-  if had ~= epoch or retention == '0' then return nil end
-  if till_at ~= now or till_of ~= retention then
-    till_at, till_of, till = now, retention, I(now + (tonumber(retention) or DAY))
-    end_times = 'f' .. I(now) .. 'z' .. till
-  end
-  return 'S' .. priority .. seq .. spec .. ',' .. epoch .. ',' .. idle.one_more(attempts) .. ',,' .. claim .. ','
-    .. flags .. (ago == '' and started_at or I(now - ago)) .. sub(record, behind, line_2_ends - 1) .. end_times
-    .. sub(record, line_2_ends, line_5 - 1) .. (result and '"result":' .. result or '') .. sub(record, body),
-    claim .. ':' .. seq .. priority .. spec .. id, spec, till, texts_in(line_3)
-end
-
 -- What ends in each queue of a call. partitions, members: of the tasks in partitions, the code, and the member as it
 -- stood in line. The tables serve all calls: to make one costs as much as an end itself.
 local ends = {}
@@ -403,32 +428,54 @@ local function begin_ends(i, name)
   return keys
 end
 
+-- A lone success needs no tables. Returns whether it was stored; if not, also what was read, for a batch of one.
+local function acked_alone(name, first, task, result)
+  local id, ago = match(task, pattern.ONE_ID_AND_AGO)
+  local kind, _, epoch = match(first, pattern.KIND_QUEUE_EPOCH)
+  if not id or kind ~= (result and 'a' or 'A') or is_step(id) then return false end
+  local keys, call = keys_of(name), redis.call
+  local key = keys.task .. id
+  local got = call('MGET', keys.conf, keys.state, key)
+  local settings, s = is_idle(got[1], got[2])
+  if not s or s.flows > 0 or settings.max_running or not got[3] then return false, got end
+  local text, lease, spec, deleted_at, texts = as_text.succeeded(id, got[3], epoch, ago, result)
+  if not text or texts.queue ~= name or texts.partition then return false, got end
+
+  call('MSET', key, text)
+  call('ZREM', keys.leases, lease)
+  call('ZADD', keys.done, deleted_at, id)
+  call('HINCRBY', keys.counts, 'h' .. digits(number(spec)), '-1')
+  return true
+end
+
 -- Successes. ARGV: settle.lua
 function fast_path.settle(ARGV)
   local words, queues = #ARGV, value_of(ARGV[3])
-  if words > 4 + 3 * MOST then return nil end
-  local wanted, ats, seen = {'MGET', nil, nil, nil}, {nil}, words > 6 + queues and {}
+  local acked, got
+  if words <= 7 then acked, got = acked_alone(ARGV[4], ARGV[5], ARGV[6], ARGV[7]) end
+  if acked then return '1' end
+  local wanted, ids, agos, ats, of_task = {'MGET', nil, nil, nil}, {nil}, {}, {nil}, H .. 't:'
   for i = 1, queues do
     local of = begin_ends(i, ARGV[3 + i])
     wanted[2 * i], wanted[2 * i + 1] = of.conf, of.state
   end
   local at, n, before_tasks, ended_steps = 4 + queues, 0, 2 * queues, nil
   while at <= words do
-    local kind, id = byte(ARGV[at]), ARGV[at + 1]
+    local kind = byte(ARGV[at])
     if kind ~= 65 and kind ~= 97 then return nil end -- A, a
-    if seen then
-      if seen[id] then return nil end
-      seen[id] = true
+    ats[n + 1] = at
+    for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
+      if agos[id] or n == MOST then return nil end
+      if is_step(id) then
+        ended_steps = ended_steps or {}
+        ended_steps[#ended_steps + 1] = id
+      end
+      n = n + 1
+      ids[n], agos[id], wanted[before_tasks + n + 1] = id, ago, of_task .. id
     end
-    if is_step(id) then
-      ended_steps = ended_steps or {}
-      ended_steps[#ended_steps + 1] = id
-    end
-    n = n + 1
-    ats[n], wanted[before_tasks + n + 1] = at, H .. 't:' .. id
     at = at + (kind == 65 and 2 or 3)
   end
-  local got = redis.call(unpack(wanted))
+  got = got or redis.call(unpack(wanted))
   for i = 1, queues do
     local e = ends[i]
     e.settings, e.state = is_idle(got[2 * i - 1], got[2 * i])
@@ -436,13 +483,16 @@ function fast_path.settle(ARGV)
   end
 
   local sets, lives = {'MSET', nil, nil}, home and ended_steps and {}
+  local e, epoch, result
   for i = 1, n do
-    local record, first, id = got[before_tasks + i], ats[i], ARGV[ats[i] + 1]
-    local kind, queue_at, epoch, ago = match(ARGV[first], '^(.),(%d+),(%d+),(%d*)$')
+    local record, first, id = got[before_tasks + i], ats[i], ids[i]
+    if first then
+      local kind, queue_at, of_all = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
+      e, epoch, result = ends[value_of(queue_at)], of_all, kind == 'a' and ARGV[first + 2]
+    end
     if not record then return nil end
-    local text, lease, spec, deleted_at, texts = succeeded(id, record, epoch, ago, kind == 'a' and ARGV[first + 2])
+    local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, agos[id], result)
     if lives and is_step(id) then lives[#lives + 1] = match(match(record, pattern.LINES_2_AND_3), 'y(%d+)') or '0' end
-    local e = ends[value_of(queue_at)]
     if not text or texts.queue ~= e.name then return nil end
     if texts.partition then
       if e.settings.aging > 0 then return nil end
@@ -450,9 +500,11 @@ function fast_path.settle(ARGV)
       local partitions, members = e.partitions, e.members
       partitions[#partitions + 1], members[#members + 1] = texts.partition, lease_member.line_member(lease)
     end
-    sets[2 * i], sets[2 * i + 1] = wanted[before_tasks + i + 1], text
+    sets[2 * i] = wanted[before_tasks + i + 1]
+    sets[2 * i + 1] = text
     local m, done, counts = e.n + 1, e.done, e.counts
-    e.n, e.leases[m + 2], done[2 * m + 1], done[2 * m + 2] = m, lease, deleted_at, id
+    e.n, e.leases[m + 2], done[2 * m + 1] = m, lease, deleted_at
+    done[2 * m + 2] = id
     counts[spec] = (counts[spec] or 0) - 1
   end
   for i = 1, queues do
@@ -490,7 +542,7 @@ end
 function ack_as_text(id, epoch, ago, result)
   local record = T[id] == nil and raw[id]
   if not record then return false end
-  local text, lease, spec, deleted_at, texts = succeeded(id, record, epoch, ago, result)
+  local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, ago, result)
   if not text or texts.partition or texts.limit or (home and is_step(id)) then return false end
   if is_step(id) then steps.ended[#steps.ended + 1] = {id = id, succeeded = true} end
   local q = queue(texts.queue)

@@ -82,15 +82,24 @@ pattern.TASK = '^(.)(%d)(........)(..),(%d+),(%d+),(%d*),([^,]*),(%d),(%d*),([^\
 pattern.MAYBE_PARTITIONED = '\tp'
 pattern.LINES_2_AND_3 = '^[^\n]*\n([^\n]*)\n([^\n]*)\n'
 
--- A task that waits in line, with no expiry, no retry and no progress: "priority seq spec", epoch, attempts, where line
--- 2 begins with the end of line 1.
-pattern.PLAIN_WAITING = '^W(...........),(%d+),(%d+),,[^,]*,[01],[^\n]*()\nc[^\ner]*\n[^\n]*\n\n'
+-- A task that waits in line, with no expiry, no retry and no progress: priority, seq, spec, epoch, attempts, where line
+-- 1 ends. And the same of most that were never claimed, without the two zeros, in half the time.
+pattern.PLAIN_WAITING = '^W(.)(........)(..),(%d+),(%d+),,[^,]*,[01],[^\n]*()\nc[^\ner]*\n[^\n]*\n\n'
+pattern.PLAIN_NEW = '^W(.)(........)(..),0,0,,,0,,()\nc%d+m?%d*\n'
 
--- A task that runs, whose success changes nothing but itself, its lease and its partition: priority, seq, spec, epoch,
--- attempts, claim, flags with the comma, started_at, where the worker begins, retention, where line 2 ends, line 3,
--- where line 5 begins and where it ends.
-pattern.PLAIN_RUNNING = '^R(.)(........)(..),(%d+),(%d+),%d+,([^,]*),(%d,)(%d*)(),[^\n]*\n'
-  .. 'c[^\nfkzt]*t?(%d*)()\n([^\n]*)\n[^\n]*\n()[^\n]*()'
+-- Line 1 of a task that runs. What tasks of one claim have in common stands before and behind the 22 letters of `claim`:
+-- that with epoch and attempts in it; and that with flags, started_at and worker.
+pattern.RUNNING = '^R...........(,(%d+),(%d+),%d+,)......................((,%d,)(%d*)(,[^\n]*\n))'
+pattern.PLACE_OF_RUNNING = '^R(.)(........)(..)'
+-- Line 2 of a task whose success changes nothing but itself, its lease and its partition, with its retention.
+pattern.PLAIN_LINE_2 = '^(c[^\nfkzt]*t?(%d*))\n'
+-- From the end of line 2 to the end of line 5: all of it, the same without line 5, line 3.
+pattern.LINES_3_TO_5 = '^((\n([^\n]*)\n[^\n]*\n)[^\n]*\n)'
+
+-- Arguments of settle.lua.
+pattern.KIND_QUEUE_EPOCH = '^(.),(%d+),(%d+)$'
+pattern.ID_AND_AGO = '(%S+) (%d*) '
+pattern.ONE_ID_AND_AGO = '^' .. pattern.ID_AND_AGO .. '$'
 
 -- What a publisher wrote of a task whose partition keeps its weight and max_running, and which has no key and no limit.
 pattern.NO_PARTITION_SETTINGS = '^[mt%d]*\n'
@@ -126,8 +135,11 @@ function number(letters)
   local n = numbers_of[letters]
   if n then return n end
   if #letters > 2 then
-    if sub(letters, 1, 6) == first_six then return upper_of * 4096 + number(sub(letters, 7)) end
-    return number(sub(letters, 1, -3)) * 4096 + number(sub(letters, -2))
+    local six = sub(letters, 1, 6)
+    if six ~= first_six then
+      first_six, upper_of = six, (number(sub(six, 1, 2)) * 4096 + number(sub(six, 3, 4))) * 4096 + number(sub(six, 5))
+    end
+    return upper_of * 4096 + number(sub(letters, 7))
   end
   n = 0
   for i = 1, #letters do
@@ -270,7 +282,8 @@ function as_text.partition(f)
 end
 
 function as_text.simple_partition(live, tag, weight, running, run)
-  return (live and '1,' or '0,') .. I(tag) .. ',' .. I(weight) .. ',,0,,,0,' .. I(running) .. ';;;' .. run
+  return (live and '1,' or '0,') .. I(tag) .. ',' .. (weight == 1 and '1' or I(weight)) .. ',,0,,,0,'
+    .. (running == 1 and '1' or I(running)) .. ';;;' .. run
 end
 
 -- ── a queue: state:<q>, conf:<q> and served:<q> (queue.lua says what these are) ──
@@ -324,9 +337,6 @@ local function code_in_turn(aging, member) return aging and sub(member, 10) or m
 
 local lease_member = {}
 function lease_member.of_task(t) return t.claim .. ':' .. due_member(t) end
-function lease_member.of(claim, in_line)
-  return claim .. ':' .. sub(in_line, 2, 9) .. sub(in_line, 1, 1) .. sub(in_line, 10)
-end
 function lease_member.line_member(lease) return sub(lease, 32, 32) .. sub(lease, 24, 31) .. sub(lease, 33) end
 function lease_member.due_member(lease) return sub(lease, 24) end
 function lease_member.id(lease) return sub(lease, 35) end

@@ -35,7 +35,8 @@ local function keys_of(name)
   return keys_by_name(name) or remember_keys(name, {
     conf = K('conf', name), state = K('state', name), served = K('served', name), specs = K('specs', name),
     counts = K('counts', name), leases = K('leases', name), done = K('done', name), flows = K('flows', name),
-    wake = not home and K('wake', name), seq = H .. 'seq', task = H .. 't:', line = {}, turns = {}
+    wake = not home and K('wake', name), seq = H .. 'seq', task = H .. 't:', part = K2('part', name, ''),
+    line = {}, turns = {}
   })
 end
 
@@ -59,6 +60,12 @@ end
 local function read_entries(keys, name, what, specs, from, n)
   if specs == 1 and what == 'line' then
     return redis.call('ZRANGE', key_of_spec(keys, name, what, 1), digits(from), digits(from + n - 1))
+  end
+  if specs == 1 then
+    local got = redis.call('ZRANGE', key_of_spec(keys, name, what, 1), digits(from), digits(from + n - 1), 'WITHSCORES')
+    local members, scores = {nil}, {nil}
+    for i = 1, #got / 2 do members[i], scores[i] = got[2 * i - 1], got[2 * i] + 0 end
+    return members, scores
   end
   local sets, at, members, scores = {}, {}, {}, {}
   for spec = 1, specs do
@@ -102,8 +109,9 @@ local function wake_up(keys, n)
   end
 end
 
+-- counts: by priority, how many more are ready.
 local function add_to_counts(keys, counts)
-  for field, by in pairs(counts) do redis.call('HINCRBY', keys.counts, field, digits(by)) end
+  for priority, by in pairs(counts) do redis.call('HINCRBY', keys.counts, 'r' .. priority, digits(by)) end
 end
 
 idle.keys_of, idle.key_of_spec, idle.is_idle, idle.read_entries = keys_of, key_of_spec, is_idle, read_entries

@@ -77,7 +77,7 @@ local function score(q, t)
   if q.aging > 0 then return available_at(t) - t.priority * q.aging end
   return (9 - t.priority) * PB + number(t.seq)
 end
-local function priority_score(member) return (9 - tonumber(priority_in(member))) * PB end
+local function priority_score(member) return (57 - byte(member)) * PB end -- '9'
 local function stands_before(as, am, bs, bm) return as < bs or (as == bs and before(am, bm)) end
 
 -- The next seq, in letters. Queues of a single server share it.
