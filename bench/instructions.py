@@ -1,7 +1,9 @@
 """What a plain task costs client and server: thousands of instructions, whatever else the machine does.
 
 Two stretches: ``enqueue`` one by one, and a worker of eight threads that starts, claims, runs and settles what waits,
-and stops. Instructions are counted by callgrind (``bench.callgrind``). It cannot count a PostgreSQL or MariaDB server:
+and stops. On Redis a third one, ``backlog``, is the same with twenty times as many tasks.
+
+Instructions are counted by callgrind (``bench.callgrind``). It cannot count a PostgreSQL or MariaDB server:
 that row is processor time, in microseconds, whose ratio a busy machine moves by some hundredths.
 
 What disturbs a round only adds to it: a wait that lasts longer asks more often. So a figure is the lower quartile of
@@ -37,7 +39,7 @@ ACCEPTED = HERE / "bench/accepted.json"
 """Thousands of instructions a task, by store, stretch, and whose they are."""
 SQL = ("postgresql", "mariadb")
 STORES = ("memory", "sqlite", "redis", "redis-nolua", *SQL)
-ENQUEUED, WORKED = 100, 500
+ENQUEUED, WORKED, BACKLOG = 100, 500, 10_000
 """Tasks of a stretch."""
 COUNTED, TIMED = 3, 25
 """Rounds: instructions vary little, processor time much."""
@@ -74,6 +76,11 @@ class Client:
         self._measure(f"enqueue {ENQUEUED}", ENQUEUED)
         self.tell(f"fill {WORKED - ENQUEUED}")
         self._measure("work", WORKED)
+
+    def backlog(self) -> None:
+        """Measure so much work that the worker's start and stop hardly count."""
+        self.tell(f"fill {BACKLOG}")
+        self._measure("backlog", BACKLOG)
 
     def _measure(self, line: str, tasks: int) -> None:
         for meter in self.meters.values():
@@ -129,6 +136,8 @@ def measure(store: str, checkouts: list[Path], *, timed: bool) -> list[Figures]:
         for number in range(TIMED if timed else COUNTED):
             for client in clients[:: -1 if number % 2 else 1]:
                 client.round()
+                if store == "redis":
+                    client.backlog()
         return [client.figures for client in clients]
 
 

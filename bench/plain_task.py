@@ -2,7 +2,7 @@
 
 It is run with the taskmq of any checkout, so it uses nothing but what every version has.
 
-    python plain_task.py URL    then: enqueue N | fill N | work
+    python plain_task.py URL    then: enqueue N | fill N | work | backlog
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def main(url: str) -> None:
 
     # Under valgrind everything takes fifty times as long, and threads would interrupt each other fifty times as often.
     sys.setswitchinterval(0.25)
-    verbs: dict[str, Callable[..., None]] = {"enqueue": enqueue, "fill": fill, "work": work}
+    verbs: dict[str, Callable[..., None]] = {"enqueue": enqueue, "fill": fill, "work": work, "backlog": work}
     for line in sys.stdin:
         verb, *counts = line.split()
         verbs[verb](*map(int, counts))

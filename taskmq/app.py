@@ -292,7 +292,8 @@ class App:
                 f"connection is for stores in a SQL database; {store.name} has no transactions of yours"
             )
 
-        return list(map(self._handle, messages, keyed.publish(store, messages, send)))
+        published, typed = zip(messages, keyed.publish(store, messages, send)), self._typed  # noqa: B905  # strict is slow
+        return [Handle(store, receipt.id, message.queue, receipt.duplicate, typed) for message, receipt in published]
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
         """Start the workflow that makes this value: a step, or a list, tuple or dict with steps in it.
@@ -422,9 +423,6 @@ class App:
                 "give one of them another name, @app.task(name=…)"
             )
         return task
-
-    def _handle(self, message: Message, receipt: Receipt) -> Handle[Any]:
-        return Handle(self.store, receipt.id, message.queue, receipt.duplicate, self._typed)
 
     # ── for coroutines ───────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -9,7 +9,9 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
-from taskmq.codec import Envelope
+import msgspec
+
+from taskmq.codec import Envelope, decode
 from taskmq.durations import as_datetime
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
@@ -43,7 +45,7 @@ MAX_NOTE = 256
 """Characters of a note."""
 
 
-class Context:
+class Context(msgspec.Struct, eq=False):
     """The running task, as its handler sees it.
 
     ``cancelled``  the task is to stop: it was cancelled, it has run longer than its timeout, or the worker is shutting
@@ -52,17 +54,21 @@ class Context:
     """
 
     # Made for every task, so it copies nothing: the properties read the delivery and the envelope.
-    __slots__ = ("_delivery", "_envelope", "_host", "_log", "_report", "cancelled")
+    _delivery: Delivery
+    _opened: Envelope | None = None
+    _report: Report | None = None
+    _host: Host | None = None
+    _log: _Adapter | None = None
+    cancelled: bool = False
 
-    def __init__(
-        self, delivery: Delivery, envelope: Envelope, report: Report | None = None, host: Host | None = None
-    ) -> None:
-        self._delivery = delivery
-        self._envelope = envelope
-        self._log: _Adapter | None = None
-        self._report = report
-        self._host = host
-        self.cancelled = False
+    def __repr__(self) -> str:
+        return f"<Context of task {self.task_id}>"
+
+    @property
+    def _envelope(self) -> Envelope:
+        if self._opened is None:
+            self._opened = decode(self._delivery.body)
+        return self._opened
 
     @property
     def task_id(self) -> str:

@@ -46,7 +46,7 @@ HERE = Origin(created_at=0)
 """That of a task which was accepted where it is: its time is the acceptance."""
 
 
-class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task to be published. Built and checked by the app; a store takes it as it is.
 
     ``body`` is the encoded Envelope (codec.py): opaque to stores. ``version`` belongs to the handler's name where

@@ -122,6 +122,10 @@ class _Movable:
         """It takes all that encode lets through."""
 
 
+_PLAIN_ENDS = frozenset(b"]{")
+"""What stands before the last brace of a body with positional arguments alone, or with none."""
+
+
 class Signature:
     """The compiled signature of one handler. All that does not fit raises InvalidArgument with the handler's name.
 
@@ -150,16 +154,23 @@ class Signature:
         self._after = _names_after(self._signature, len(self._positional))
         self._atoms = [parameter.atoms for parameter in self._positional]
         self._complete = next((n for n, (missing, _) in enumerate(self._after) if not missing), sys.maxsize)
-        self._decode_all = self._decoder_of_all(hints) if self._complete == len(self._positional) else None
+        self._decode_all: Callable[[msgspec.Raw], tuple[Any, ...]] | None = None
+        self._decode_plain: Callable[[bytes], Any] | None = None
+        if self._complete == len(self._positional) and self._rest is None:
+            self._make_decoders(hints)
         self._result = Converter(hints.get("return", Any))
 
-    def _decoder_of_all(self, hints: Mapping[str, Any]) -> Callable[[msgspec.Raw], tuple[Any, ...]] | None:
-        """Decodes the arguments of a call that gives all of them by position, in one step."""
-        if self._rest is not None:
-            return None
+    def _make_decoders(self, hints: Mapping[str, Any]) -> None:
+        """For calls that give all arguments by position: to decode these in one step, alone or with their envelope."""
         named = [hints.get(name, Any) for name in self._signature.parameters][: len(self._positional)]
-        together = Converter(tuple[*[Any if hint is object else hint for hint in named]])  # type: ignore[misc]
-        return together.decode if together.named is None else None
+        row: Any = tuple[*[Any if hint is object else hint for hint in named]]  # type: ignore[misc]
+        together = Converter(row)
+        if together.named is None:
+            self._decode_all = together.decode
+            plain = msgspec.defstruct(
+                "Plain", [("args", row) if named else ("args", row, ())], forbid_unknown_fields=True, gc=False
+            )
+            self._decode_plain = Converter(plain).decode
 
     @cached_property
     def mark(self) -> str:
@@ -175,9 +186,11 @@ class Signature:
         """The body of a task for a call with these arguments alone; None: only ``encode`` can tell whether they fit."""
         if not self._complete <= len(args) <= len(self._atoms):
             return None
-        for value, atoms in zip(args, self._atoms):  # noqa: B905  # as in _pairs
-            if type(value) not in atoms:
+        at = 0
+        for value in args:
+            if type(value) not in self._atoms[at]:
                 return None
+            at += 1  # noqa: SIM113  # to make an enumerate or a zip takes longer than the rest
         try:
             return _encode({"args": args}) if args else b"{}"
         except _ENCODE_ERRORS:  # a text may have no UTF-8 form
@@ -207,6 +220,15 @@ class Signature:
             for name, value in kwargs.items()
         ]
         return msgspec.Raw(b"[%b]" % b",".join(by_place)), msgspec.Raw(b"{%b}" % b",".join(by_name))
+
+    def plain_args(self, body: bytes) -> tuple[Any, ...] | None:
+        """The arguments in a body that has all of them by position, and nothing else; None: ask ``decode``."""
+        if self._decode_plain is None:
+            return None
+        try:  # how a body ends shows most other cases, and costs less than an error
+            return self._decode_plain(body).args if body[-2] in _PLAIN_ENDS else None
+        except Exception:  # the longer way has words for it
+            return None
 
     def decode(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         """What to call the handler with."""

@@ -13,6 +13,7 @@ from taskmq.app import App
 from taskmq.clock import SystemClock
 from taskmq.durations import TEN_YEARS, Duration, microseconds
 from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.handle import Handle
 from taskmq.message import Delivery
 from taskmq.names import short
 from taskmq.task import BoundTask
@@ -20,7 +21,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.enqueued import LISTED, Enqueued, Published, call_text, check_task
 from taskmq.testing.inline import InlineWorker, Work, on_loop
 from taskmq.testing.sandbox_store import SandboxStore
-from taskmq.transport.base import Maintain, Receipt, Store
+from taskmq.transport.base import Maintain, Store
 from taskmq.workflow import ROOT
 
 P = ParamSpec("P")
@@ -130,7 +131,7 @@ class Sandbox:
         if task is not None:
             check_task(task)
         return [
-            self._published.record(message, self._app._handle(message, Receipt(message.id, duplicate=False)))
+            self._published.record(message, Handle(self._app.store, message.id, message.queue, False, self._app._typed))
             for message in self._store.published
             if message.handler != ROOT and (task is None or self._published.matches(message, task))
         ]

@@ -52,7 +52,7 @@ class Publish(msgspec.Struct, frozen=True, kw_only=True):
     messages: Sequence[Message]
 
 
-class Receipt(msgspec.Struct, frozen=True):
+class Receipt(msgspec.Struct, frozen=True, gc=False):
     """One published message: its task's id, and whether the key had been published before (then the first id)."""
 
     id: str
@@ -106,7 +106,7 @@ class Reserved(msgspec.Struct, frozen=True, kw_only=True):
 # ── settle, extend ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Settlement(msgspec.Struct, frozen=True):
+class Settlement(msgspec.Struct, frozen=True, gc=False):
     """One delivery and how it ended.
 
     ``started_ago``: microseconds since its handler was started, by the worker's clock; None when it never was.

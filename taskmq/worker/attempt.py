@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -27,9 +27,8 @@ class Execution(msgspec.Struct, eq=False):
 
     task: Task[..., Any]
     delivery: Delivery
-    envelope: Envelope
     context: Context
-    args: list[Any]
+    args: Sequence[Any]
     kwargs: dict[str, Any]
     timeout: float | None = None
     ends_at: float = math.inf
@@ -38,6 +37,11 @@ class Execution(msgspec.Struct, eq=False):
     failure: BaseException | None = None
     coroutine: Any = None
     """What can cancel a handler that is awaited: its CoroutineRun or Drive."""
+
+    @property
+    def envelope(self) -> Envelope:
+        """What the task was published with; that of a plain call is decoded only when somebody asks."""
+        return self.context._envelope
 
     @property
     def must_not_begin(self) -> bool:

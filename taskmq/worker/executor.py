@@ -59,8 +59,8 @@ MAX_MISFIT = 1000
 """Characters that a task keeps of why a worker could not call its handler."""
 
 _NOTHING = outcome.Ack()
-_DATA = frozenset({type(None), bool, int, float, str, list, tuple, dict})
-"""Types of most results: none of them can be awaited."""
+_DATA = frozenset({bool, int, float, str, list, tuple, dict})
+"""Types of most results: none of them can be awaited. To ask ``inspect.isawaitable`` takes ten times as long."""
 
 
 class RunnableApp(Publisher, Protocol):
@@ -206,13 +206,17 @@ class Executor:
 
     def start(self, delivery: Delivery) -> Outcome | Pause:
         """Begin an attempt, in a context made for it, and go as far as that is possible without awaiting anything."""
+        task = self._handlers.get(delivery.handler)
+        if task is not None and not task.timeout and (args := task.signature.plain_args(delivery.body)) is not None:
+            return self._run(Execution(task, delivery, Context(delivery, None, self._report, self._host), args, {}))
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
-        if attempt.envelope.places or attempt.envelope.returned is not None:
-            asked = workflows.in_thread(workflows.look, self._app, delivery, attempt.envelope)
+        envelope = attempt.envelope
+        if envelope.places or envelope.returned is not None:
+            asked = workflows.in_thread(workflows.look, self._app, delivery, envelope)
             return Pause(self._looked, attempt, asked, handler=False)
-        return self._enter(attempt)
+        return self._run(attempt)
 
     def _looked(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
         """What other steps have made is known: arguments, or how the task ends without being run."""
@@ -231,15 +235,6 @@ class Executor:
             attempt.args, attempt.kwargs = attempt.task.signature.decode(found.args, found.kwargs)
         except InvalidArgument as misfit:
             return self._misfit(attempt.task, delivery, attempt.envelope, misfit)
-        return self._enter(attempt)
-
-    def _enter(self, attempt: Execution) -> Outcome | Pause:
-        """Call the hooks, and the handler."""
-        enter(attempt.context)
-        if self._hooks.before_run:
-            waits = self._hooks.call(("before_run", attempt.context))
-            if waits is not None:
-                return Pause(self._run, attempt, waits, handler=False)
         return self._run(attempt)
 
     def _prepare(self, delivery: Delivery) -> Execution | Outcome | Pause:
@@ -262,37 +257,45 @@ class Executor:
                 args, kwargs = task.signature.decode(envelope.args, envelope.kwargs)
             except InvalidArgument as error:
                 return self._misfit(task, delivery, envelope, error)
-        return Execution(task, delivery, envelope, Context(delivery, envelope, self._report, self._host), args, kwargs)
+        context = Context(delivery, envelope, self._report, self._host)
+        return Execution(task, delivery, context, args, kwargs, _timeout(envelope, task))
 
-    def _run(self, attempt: Execution, _: Any = None, __: Any = None) -> Outcome | Pause:
-        """Call the handler; from now on it can be cancelled."""
+    def _run(self, attempt: Execution, hooked: bool = False) -> Outcome | Pause:
+        """Call the hooks, unless that has been done, and the handler; from then on it can be cancelled."""
+        enter(attempt.context)
+        if self._hooks.before_run and not hooked:
+            waits = self._hooks.call(("before_run", attempt.context))
+            if waits is not None:
+                return Pause(self._hooked, attempt, waits, handler=False)
         self._running[id(attempt.delivery)] = attempt
         task = attempt.task
-        timeout = attempt.envelope.timeout or task.timeout
-        if timeout:
-            attempt.timeout = timeout / SECOND
+        if attempt.timeout:
             attempt.ends_at = monotonic() + attempt.timeout
         if task.is_coroutine:
             return Pause(self._ended, attempt)
         attempt.overdue_at = attempt.ends_at
         try:
-            result = task.function(*attempt.args, **attempt.kwargs)
+            result = task.function(*attempt.args, **attempt.kwargs) if attempt.kwargs else task.function(*attempt.args)
         except BaseException as error:  # a SystemExit, too, ends this task and not the worker
             return self._ended(attempt, None, error)
         return self._ended(attempt, result, None)
 
+    def _hooked(self, attempt: Execution, *_: Any) -> Outcome | Pause:
+        return self._run(attempt, hooked=True)
+
     def _ended(self, attempt: Execution, result: Any, error: BaseException | None) -> Outcome | Pause:
         """The handler has returned this, or raised that; what is to be awaited is awaited first."""
-        kind = type(result)
-        if kind not in _DATA and hasattr(kind, "__await__"):  # inspect.isawaitable takes ten times as long
+        if result is not None and type(result) not in _DATA and hasattr(type(result), "__await__"):
             attempt.overdue_at = math.inf  # what is awaited can be stopped
             return Pause(self._ended, attempt, result)
         self._running.pop(id(attempt.delivery), None)
         ended: Outcome | Pause
         if error is not None:
             ended = self._raised(attempt, error)
+        elif result is not None:
+            ended = self._success(attempt, result)
         else:
-            ended = _NOTHING if result is None else self._success(attempt, result)
+            return self._tell(attempt, _NOTHING) if self._hooks.after_run else _NOTHING
         if self._hooks.after_run or type(ended) is outcome.Dead or attempt.failure is not None:
             return self._tell(attempt, ended)
         return ended

@@ -10,7 +10,7 @@ One turn of the loop, ``step``::
 Why one loop. Settling and reserving in one exchange halves the round trips, and batches form by themselves: while
 the exchange is under way, handlers end. A thread per handler that fetches for itself needs a connection each and holds
 tasks nobody else in the process can start; a second thread that only settles gained nothing (70.8k against 70.9k
-tasks a second).
+tasks a second), nor did claims of half the room, so that handlers work while the store does (41k against 43k).
 
 When it reserves. ``_hungry`` says whether another reserve may bring something. It is true at the start, after a
 reserve that filled its room or stopped early, after the waiter has seen work, and when something falls due. A reserve
@@ -52,7 +52,7 @@ from taskmq.transport.base import Extend, Renewal, Reserve, Reserved, Settle, St
 from taskmq.worker import prefetch
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Outage, Trouble
-from taskmq.worker.jobs import NEVER, Job, job_of, settlement
+from taskmq.worker.jobs import NEVER, Job, jobs_of, settlements
 from taskmq.worker.local_queue import OUT_OF_REACH, LocalQueue
 from taskmq.worker.news import News
 from taskmq.worker.options import Options
@@ -206,7 +206,7 @@ class Fetch:
         if jobs and self._news:
             self._news.send_last(self._store, jobs)
         sent = monotonic()
-        settle = Settle(items=[settlement(job, sent) for job in jobs])
+        settle = Settle(items=settlements(jobs, sent))
         reserve = self._claim(room)
         reserved: Reserved | None = None
         if jobs and room:
@@ -255,7 +255,7 @@ class Fetch:
         """Put deliveries on the queue."""
         now = monotonic()
         deliveries = reserved.deliveries
-        jobs = [job_of(delivery, sent, now) for delivery in deliveries]
+        jobs = jobs_of(deliveries, sent, now)
         heads, early = _heads(jobs)
         self._settling.ledger.update(jobs)
         self._settling.give_back(early)
@@ -333,19 +333,15 @@ def _see_nothing(task_ids: Sequence[str]) -> list[TaskInfo | None]:
 
 def _heads(jobs: list[Job]) -> tuple[list[Job], list[Job]]:
     """What may start, and what came too early, last first: followers, from a store that does not know ``runs``."""
-    heads: list[Job] = []
-    early: list[Job] = []
+    early: dict[Job, None] = {}
     flows: set[tuple[str, str]] = set()
     for job in jobs:
-        delivery = job.delivery
-        if delivery.partition is not None and delivery.ordered:
-            flow = delivery.queue, delivery.partition
+        if job.delivery.partition is not None and job.delivery.ordered:
+            flow = job.delivery.queue, job.delivery.partition
             if flow in flows:
-                early.append(job)
-                continue
+                early[job] = None
             flows.add(flow)
-        heads.append(job)
-    return heads, early[::-1]
+    return [job for job in jobs if job not in early] if early else jobs, list(reversed(early))
 
 
 __all__ = ["Fetch"]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from math import trunc
+from collections.abc import Iterable
+from math import floor
 from typing import Protocol
 
 import msgspec
@@ -68,25 +69,33 @@ class Job(msgspec.Struct, eq=False, gc=False):
         self.usable_until = self.start_by = NEVER
 
 
-def job_of(delivery: Delivery, sent: float, received: float) -> Job:
-    """A fresh delivery as a job; ``sent`` and ``received`` enclose the reserve that brought it.
+def jobs_of(deliveries: Iterable[Delivery], sent: float, received: float) -> list[Job]:
+    """Fresh deliveries as jobs; ``sent`` and ``received`` enclose the reserve that brought them.
 
     The lease counts from ``sent``, which is never later than the store's own moment of claiming. The store's clock
     at the claim is in the lease, as long as nobody has renewed it, so the time left to start needs no clock of ours.
     """
-    at = delivery.lease_until - delivery.lease
-    usable_until = sent + delivery.lease / 1e6
-    start_by = FOREVER
-    if delivery.expires_at is not None:
-        start_by = sent + (delivery.expires_at - at) / 1e6
-        usable_until = min(usable_until, start_by)
-    band = 0 if delivery.aging else delivery.priority
-    return Job(delivery, band, at, received, usable_until, start_by, delivery.attempt < delivery.max_attempts)
+    jobs = []
+    lease = until = None
+    for delivery in deliveries:
+        if delivery.lease_until != until or delivery.lease != lease:
+            lease, until = delivery.lease, delivery.lease_until
+            at, usable_until = until - lease, sent + lease / 1e6
+        band = 0 if delivery.aging else delivery.priority
+        job = Job(delivery, band, at, received, usable_until, FOREVER, delivery.attempt < delivery.max_attempts)
+        if delivery.expires_at is not None:
+            job.start_by = sent + (delivery.expires_at - at) / 1e6
+            job.usable_until = min(usable_until, job.start_by)
+        jobs.append(job)
+    return jobs
 
 
-def settlement(job: Job, now: float) -> Settlement:
-    """What the store is told of an ended job. Its start is told as an age: the store's clock is not ours."""
-    return Settlement(job.delivery, job.outcome or Yield(), trunc((now - job.started) * 1e6) if job.started else None)
+def settlements(jobs: Iterable[Job], now: float) -> list[Settlement]:
+    """What the store is told of ended jobs. A start is told as an age: the store's clock is not ours."""
+    return [
+        Settlement(job.delivery, job.outcome or Yield(), floor((now - job.started) * 1e6) if job.started else None)
+        for job in jobs
+    ]
 
 
-__all__ = ["NEVER", "Job", "Wakeable", "job_of", "settlement"]
+__all__ = ["NEVER", "Job", "Wakeable", "jobs_of", "settlements"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
+from math import inf
 
 from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.jobs import Job
@@ -20,6 +21,7 @@ OTHERS = ""
 ENDS = ("succeeded", "failed", "dead", "deferred", "handed_back", "lost")
 SUCCEEDED, FAILED, DEAD, DEFERRED, HANDED_BACK, LOST = range(len(ENDS))
 BOUNDS = tuple(bound / 1e6 for bound in WAITS)
+_EDGES = (-inf, *map(float, WAITS), inf)
 
 
 class Counts:
@@ -53,24 +55,29 @@ class Meter:
     def ended(self, jobs: Iterable[Job], how: int) -> None:
         """Attempts have ended in this way, and the store knows. What neighbours have in common is looked up once."""
         queue = handler = priority = None
+        shortest, above, up_to = BOUNDS[0], 0.0, 0.0  # the last two: of the last wait's bucket
+        waiting_attempt = 1 if how <= DEAD else None
         for job in jobs:
-            delivery = job.delivery
+            delivery, started = job.delivery, job.started
             if delivery.handler != handler or delivery.queue != queue:
                 pair = queue, handler = delivery.queue, delivery.handler
                 counts, priority = self.handlers.get(pair) or self._begin(pair), None
             counts.ends[how] += 1
-            if not job.started:
+            if not started:
                 continue
-            ran = job.ended - job.started
-            counts.runs[0 if ran <= BOUNDS[0] else bisect_left(BOUNDS, ran)] += 1
+            ran = job.ended - started
+            counts.runs[0 if ran <= shortest else bisect_left(BOUNDS, ran)] += 1
             counts.seconds += ran
-            if delivery.attempt == 1 and how <= DEAD:
+            if delivery.attempt == waiting_attempt:
                 if delivery.priority != priority:
                     priority = delivery.priority
                     line = delivery.queue if pair in self.handlers else OTHERS, priority
                     waits = self.waits.get(line) or self.waits.setdefault(line, Waited())
-                waited = (job.started - job.claimed) * 1e6 + (job.at - delivery.available_at)
-                waits.counts[bisect_left(BOUNDS, waited / 1e6)] += 1
+                waited = (started - job.claimed) * 1e6 + (job.at - delivery.available_at)
+                if waited <= above or waited > up_to:
+                    bucket = bisect_left(WAITS, waited)
+                    above, up_to = _EDGES[bucket], _EDGES[bucket + 1]
+                waits.counts[bucket] += 1
                 waits.microseconds += waited
 
     def _begin(self, pair: tuple[str, str]) -> Counts:

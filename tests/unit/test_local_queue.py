@@ -12,7 +12,7 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Defer, Outcome, Retry
 from taskmq.testing.signals import Record
-from taskmq.worker.jobs import Job, job_of
+from taskmq.worker.jobs import Job, jobs_of
 from taskmq.worker.local_queue import LocalQueue
 
 _ids = count()
@@ -36,7 +36,7 @@ def delivery(priority: int = 0, *, name: str = "", aging: bool = False, partitio
 
 
 def job(priority: int = 0, *, name: str = "", aging: bool = False, partition: str | None = None) -> Job:
-    return job_of(delivery(priority, name=name, aging=aging, partition=partition), 0.0, 0.0)
+    return jobs_of([delivery(priority, name=name, aging=aging, partition=partition)], 0.0, 0.0)[0]
 
 
 def names(jobs: list[Job]) -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.transport.base import Totals
-from taskmq.worker.jobs import NEVER, Job, job_of
+from taskmq.worker.jobs import NEVER, Job, jobs_of
 from taskmq.worker.left import Left
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.meter import DEAD, FAILED, SUCCEEDED, Meter
@@ -56,7 +56,7 @@ class Bench:
         self.settling = Settling(self.queue, self.stats, Left("w", {}))
 
     def job(self, name: str = "", *, partition: str | None = None) -> Job:
-        job = job_of(delivery(name=name, partition=partition), SENT, RECEIVED)
+        job = jobs_of([delivery(name=name, partition=partition)], SENT, RECEIVED)[0]
         self.settling.ledger.add(job)
         return job
 
@@ -177,30 +177,30 @@ def test_run_times_and_gaps_are_learned(bench: Bench) -> None:
 
 def test_a_started_job_is_given_up_to_be_retried_at_once_or_dead_on_its_last_attempt() -> None:
     """The end of grace never gives a task one execution more than its budget."""
-    early = job_of(delivery(attempt=2, max_attempts=3), SENT, RECEIVED)
-    last = job_of(delivery(attempt=3, max_attempts=3), SENT, RECEIVED)
+    early = jobs_of([delivery(attempt=2, max_attempts=3)], SENT, RECEIVED)[0]
+    last = jobs_of([delivery(attempt=3, max_attempts=3)], SENT, RECEIVED)[0]
     assert given_up(early) == Retry(0, error="the worker stopped before the task had ended")
     assert given_up(last) == Dead("max_attempts", error="the worker stopped before the task had ended")
 
 
 def test_a_lease_counts_from_the_sending_of_the_reserve() -> None:
     """A job is startable until its lease must be over, by our monotonic clock alone."""
-    job = job_of(delivery(lease=30_000_000), SENT, RECEIVED)
+    job = jobs_of([delivery(lease=30_000_000)], SENT, RECEIVED)[0]
     assert job.startable(SENT + 29.9)
     assert not job.startable(SENT + 30.0)
 
 
 def test_an_expired_job_is_not_started() -> None:
     """``expires`` is judged by the store's clock at the claim and the time gone since, whatever our wall clock says."""
-    job = job_of(delivery(expires_in=2_000_000), SENT, RECEIVED)
+    job = jobs_of([delivery(expires_in=2_000_000)], SENT, RECEIVED)[0]
     assert job.startable(SENT + 1.9)
     assert not job.startable(SENT + 2.0)
 
 
 def test_only_a_last_attempt_must_be_marked() -> None:
     """Nothing but the last attempt waits for the store before it starts."""
-    assert job_of(delivery(attempt=2, max_attempts=3), SENT, RECEIVED).cleared
-    assert not job_of(delivery(attempt=3, max_attempts=3), SENT, RECEIVED).cleared
+    assert jobs_of([delivery(attempt=2, max_attempts=3)], SENT, RECEIVED)[0].cleared
+    assert not jobs_of([delivery(attempt=3, max_attempts=3)], SENT, RECEIVED)[0].cleared
 
 
 def test_yield_is_one_value() -> None:
@@ -212,14 +212,14 @@ def test_the_meter_counts_ends_and_waits_by_queue() -> None:
     """Each confirmed end is counted for its queue, with the wait of first attempts; beyond 200 pairs together."""
     meter = Meter()
     for queue, attempt, waited, how in (("q", 1, 0, SUCCEEDED), ("q", 2, 9, FAILED), ("q", 1, 7200, DEAD)):
-        job = job_of(delivery(attempt=attempt), SENT, RECEIVED)
+        job = jobs_of([delivery(attempt=attempt)], SENT, RECEIVED)[0]
         job.delivery.queue, job.delivery.available_at = queue, job.at - waited * 1_000_000
         job.delivery.lease_until += 60_000_000  # a heartbeat's: it runs long, and has not waited for that
         job.started = RECEIVED + 0.02
         meter.ended([job], how)
     assert meter.totals() == {"q": Totals(succeeded=1, failed=1, dead=1, waits={0: [0, 1, *[0] * 8, 1]})}
     for number in range(300):
-        job = job_of(delivery(), SENT, RECEIVED)
+        job = jobs_of([delivery()], SENT, RECEIVED)[0]
         job.delivery.queue, job.started = f"q{number}", RECEIVED
         meter.ended([job], SUCCEEDED)
     totals = meter.totals()

@@ -30,19 +30,17 @@ class ThreadsPool(Pool):
         """The life of a handler thread."""
         own = Lock()
         own.acquire()
-        queue = self._queue
-        job = queue.take(own)
-        while job is not None:
+        queue, executor = self._queue, self._executor
+        while (job := queue.take(own)) is not None:
             if not job.cleared:
                 queue.ask_mark(job, own)
-            run(job, queue, self._executor, place)
-            job = queue.take(own)
+            run(job, queue, executor, place)
 
 
 def run(job: Job, queue: LocalQueue, executor: Executor, place: int) -> None:
     """Run one job unless it is too late for it."""
     now = monotonic()
-    if not job.startable(now):
+    if now >= job.usable_until:
         queue.done(job, YIELD)
         return
     job.started = now
