@@ -57,7 +57,7 @@ format: $(VENV)/ready  ## rewrite the sources in the one format, and fix what ca
 	$(BIN)/ruff check --fix $(SOURCES)
 	$(BIN)/ruff format $(SOURCES)
 
-bench: packages $(VENV)/ready  ## measure everything on this machine and write docs/benchmarks.md; ARGS=--try tries it out
+bench: packages $(VENV)/ready  ## measure everything on this machine and write docs/benchmarks.md; ARGS="worker server" renews those tables
 	$(BIN)/python -m bench.page $(ARGS)
 
 docs: $(VENV)/ready  ## the manual as a site: build/manual/index.html

@@ -1,10 +1,13 @@
-"""Asks the questions of ``docs/benchmarks.md`` and writes the page, from one run, so that nobody copies figures.
+"""Asks the questions of ``docs/benchmarks.md`` and writes the page, so that nobody copies figures.
 
 Each question has commands that answer it: scripts of this folder with a store and a size, which are chosen so that all
 together take about an hour on two cores. What a script prints between ``|`` is a cell of the question's table; what
 fails, or is left out (``!``), is named below it. What taskmq cannot do well stands at the end, in words.
 
-python -m bench.page [--try]    ``--try``: with next to no tasks, to see whether everything works; prints the page
+    python -m bench.page [--try | SCRIPT …]
+
+``--try``: with next to no tasks, to see whether everything works; prints the page. With names of scripts only their
+questions are asked again, and each new answer says when and where it was measured.
 """
 
 from __future__ import annotations
@@ -210,12 +213,18 @@ def versions() -> str:
     return ", ".join(found)
 
 
+def commit() -> str:
+    """What is measured."""
+    return subprocess.run(
+        ["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True
+    ).stdout.strip()
+
+
 def head(began: str, minutes: float) -> str:
     """What all figures have in common."""
-    commit = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True).stdout
     run_of_today = (
         f"`make bench` wrote this page on {datetime.now(UTC):%Y-%m-%d} in {minutes:.0f} minutes at commit "
-        f"`{commit.strip()}`: {began}; {versions()}. Everything ran on this machine. SQLite and the database servers "
+        f"`{commit()}`: {began}; {versions()}. Everything ran on this machine. SQLite and the database servers "
         "wait for the disk at each commit; the servers' disk is in memory."
     )
     return "\n\n".join(textwrap.fill(paragraph, 150) for paragraph in (run_of_today, LEGEND))
@@ -238,6 +247,24 @@ def main(trial: bool) -> None:
         PAGE.write_text(text)
 
 
+def renew(scripts: Sequence[str]) -> None:
+    """Ask the questions of these scripts again, and leave the other answers as they are."""
+    questions = {command.split()[0]: question for question in QUESTIONS for command in question.commands}
+    if unknown := set(scripts) - questions.keys():
+        sys.exit(f"unknown script {', '.join(sorted(unknown))}: there are {', '.join(questions)}")
+    when = f"Measured on {datetime.now(UTC):%Y-%m-%d} at commit `{commit()}`: {machine()}."
+    for question in map(questions.__getitem__, scripts):
+        part = answer(question, [cell for command in question.commands for cell in run(command)])
+        page = with_part(PAGE.read_text(), f"{part}\n\n{when}\n")
+        PAGE.write_text(with_part(page, f"## Known limits\n\n{LIMITS}"))
+
+
+def with_part(page: str, part: str) -> str:
+    """The page with this part instead of the one that has the same heading."""
+    heading = part.partition("\n")[0]
+    return "\n".join(part if old.startswith(f"{heading}\n") else old for old in re.split(r"\n(?=## )", page))
+
+
 def small(command: str) -> str:
     """The same with next to no tasks."""
     *words, size = command.split()
@@ -245,4 +272,7 @@ def small(command: str) -> str:
 
 
 if __name__ == "__main__":
-    main("--try" in sys.argv[1:])
+    if sys.argv[1:] in ([], ["--try"]):
+        main(trial=bool(sys.argv[1:]))
+    else:
+        renew(sys.argv[1:])

@@ -6,7 +6,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from bench.page import QUESTIONS, Question, answer, run
+from bench.page import QUESTIONS, Question, answer, run, with_part
 from bench.stores import NAMES
 
 
@@ -24,3 +24,9 @@ def test_a_command_that_fails_is_named_on_the_page() -> None:
     page = answer(Question("How far?", "", ["nowhere 1"]), list(run("nowhere 1")))
     assert "* `python -m bench.nowhere 1` failed: " in page
     assert "No module named bench.nowhere" in page
+
+
+def test_a_renewed_answer_leaves_the_others() -> None:
+    """A new part takes the place of the one with its heading, and nothing else changes."""
+    page = "# All\n\n## One\n\nold\n\n## One more\n\nkept\n"
+    assert with_part(page, "## One\n\nnew\n") == page.replace("old", "new")
