@@ -20,6 +20,7 @@ from taskmq.transport.base import Totals
 from taskmq.web import Access, Dashboard
 from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
+from taskmq.web.pages.task import NARROWEST, WIDTH, stretches
 from taskmq.web.pages.workflows import COUNTED
 from taskmq.web.rendering import HERE
 from taskmq.web.snapshot import Shared, Snapshot
@@ -70,6 +71,15 @@ def test_users_text_stays_text(app: App) -> None:
         pages = [page for page in every_page(visitor).values() if page.kind.startswith("text/html")]
     assert any("<script>alert" in text(page) and "\\u202e" in text(page) for page in pages)
     assert not any(b"<script>alert" in page.body or "\u202e" in text(page) for page in pages)
+
+
+def test_a_short_last_attempt_is_on_the_timeline(app: App) -> None:
+    """An attempt of a millisecond after a wait of a day is drawn wide enough to be seen, and inside the picture."""
+    handle = app.ref("late", queue="late").enqueue()
+    end(app, "late", Dead("failed"), 1)
+    task = handle.info()
+    last = list(stretches(replace(task, created_at=task.created_at - 86_400_000_000), app.store.now()))[-1]
+    assert (last.kind, last.at, last.width) == ("ran", WIDTH - NARROWEST, NARROWEST)
 
 
 def test_no_template_marks_text_as_safe() -> None:

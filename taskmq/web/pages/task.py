@@ -17,6 +17,8 @@ from taskmq.web.pages.remedies import remedies
 from taskmq.web.words import clock, count, sentence
 from taskmq.why import reasons
 
+NARROWEST = 4.0
+"""Of an attempt on the timeline, however short it was."""
 WIDTH = 1000
 GONE = "there is no such task: it was never published, or its retention is over"
 
@@ -120,7 +122,8 @@ def stretches(found: TaskInfo, now: int) -> Iterator[Stretch]:
 
     def stretch(kind: str, since: int, until: int) -> Stretch:
         since, until = (min(max(moment, begin), end) for moment in (since, until))
-        return Stretch(kind, (since - begin) / length * WIDTH, max(0.0, (until - since) / length * WIDTH))
+        width = max(0.0 if kind in ("wait", "delay") else NARROWEST, (until - since) / length * WIDTH)
+        return Stretch(kind, min((since - begin) / length * WIDTH, WIDTH - width), width)
 
     at = begin
     for attempt in found.attempts:
