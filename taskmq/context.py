@@ -9,8 +9,6 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
-import msgspec
-
 from taskmq.codec import Envelope, decode
 from taskmq.durations import as_datetime
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -45,7 +43,7 @@ MAX_NOTE = 256
 """Characters of a note."""
 
 
-class Context(msgspec.Struct, eq=False):
+class Context:
     """The running task, as its handler sees it.
 
     ``cancelled``  the task is to stop: it was cancelled, it has run longer than its timeout, or the worker is shutting
@@ -54,15 +52,17 @@ class Context(msgspec.Struct, eq=False):
     """
 
     # Made for every task, so it copies nothing: the properties read the delivery and the envelope.
-    _delivery: Delivery
-    _opened: Envelope | None = None
-    _report: Report | None = None
-    _host: Host | None = None
-    _log: _Adapter | None = None
-    cancelled: bool = False
+    __slots__ = ("_delivery", "_host", "_log", "_opened", "_report", "cancelled")
 
-    def __repr__(self) -> str:
-        return f"<Context of task {self.task_id}>"
+    def __init__(
+        self, delivery: Delivery, envelope: Envelope | None, report: Report | None = None, host: Host | None = None
+    ) -> None:
+        self._delivery = delivery
+        self._opened = envelope
+        self._log: _Adapter | None = None
+        self._report = report
+        self._host = host
+        self.cancelled = False
 
     @property
     def _envelope(self) -> Envelope:

@@ -122,10 +122,6 @@ class _Movable:
         """It takes all that encode lets through."""
 
 
-_PLAIN_ENDS = frozenset(b"]{")
-"""What stands before the last brace of a body with positional arguments alone, or with none."""
-
-
 class Signature:
     """The compiled signature of one handler. All that does not fit raises InvalidArgument with the handler's name.
 
@@ -223,10 +219,11 @@ class Signature:
 
     def plain_args(self, body: bytes) -> tuple[Any, ...] | None:
         """The arguments in a body that has all of them by position, and nothing else; None: ask ``decode``."""
-        if self._decode_plain is None:
+        # To fail at another field would cost an error, and build the arguments twice.
+        if self._decode_plain is None or body[-2:] not in (b"]}", b"{}") or body.find(b'],"') >= 0:
             return None
-        try:  # how a body ends shows most other cases, and costs less than an error
-            return self._decode_plain(body).args if body[-2] in _PLAIN_ENDS else None
+        try:
+            return self._decode_plain(body).args  # type: ignore[no-any-return]
         except Exception:  # the longer way has words for it
             return None
 

@@ -174,15 +174,22 @@ def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> N
         workflows.forget_workflow(workflow)
 
 
-def unfinished_starts(store: Inspect, queue: str, before: int) -> list[TaskInfo]:
-    """Among the workflows that have waited longest in a queue, those whose caller died before all steps were stored.
+def unfinished_starts(store: Inspect, queue: str, before: int, *, quick: bool = False) -> Iterator[TaskInfo]:
+    """The workflows of a queue whose caller died before all steps were stored; the first steps are stored last.
 
-    The first steps are stored last.
+    ``quick``: only on the first page of what has waited longest.
     """
-    waiting = store.line(Line(queue=queue, state=TaskState.WAITING, handler=ROOT, limit=PAGE, brief=True)).tasks
-    roots = [root for root in waiting if root.created_at < before]
-    firsts = store.get([step_id(workflow_of(root.id), 1) for root in roots])
-    return [root for root, first in zip(roots, firsts, strict=True) if first is None]
+    after = None
+    while True:
+        found = store.line(
+            Line(queue=queue, state=TaskState.WAITING, handler=ROOT, after=after, limit=PAGE, brief=True)
+        )
+        roots = [root for root in found.tasks if root.created_at < before]
+        firsts = store.get([step_id(workflow_of(root.id), 1) for root in roots])
+        yield from (root for root, first in zip(roots, firsts, strict=True) if first is None)
+        after = found.cursor
+        if after is None or quick:
+            return
 
 
 # ── why ──

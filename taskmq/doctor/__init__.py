@@ -22,7 +22,8 @@ def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Findi
     """Everything found wrong, errors first. Never raises for a fault of the store: that is a finding, too.
 
     ``write=False`` changes nothing at all, and so cannot tell whether the store takes anything.
-    ``quick`` is for those who ask again and again: it leaves out the search for damage in a whole SQLite file.
+    ``quick`` is for those who ask again and again: it does not search a whole SQLite file for damage, nor all
+    waiting steps for workflows whose start broke off.
     """
     try:
         store = app.store
@@ -32,7 +33,7 @@ def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Findi
     found += read(store.quick_checkup if quick and isinstance(store, QuickCheckup) else store.checkup, found)
     if write:
         found += _writable(store)
-    facts = read_facts(app, store, found)
+    facts = read_facts(app, store, found, quick)
     found += chain.from_iterable(check(facts) for check in CHECKS)
     return sorted(dict.fromkeys(found), key=lambda finding: finding.level != "error")  # stable: in order of the checks
 

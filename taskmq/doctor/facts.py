@@ -90,7 +90,7 @@ class Facts:
         return [worker for worker in self.workers if covers(worker.queues, queue)]
 
 
-def read_facts(app: Patient, store: Store, found: list[Finding]) -> Facts:
+def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = False) -> Facts:
     """The snapshot; what cannot be read becomes a finding and is taken for empty."""
     queues = read(store.stats, found)
     before = _clock()
@@ -122,13 +122,13 @@ def read_facts(app: Patient, store: Store, found: list[Finding]) -> Facts:
         running=find(running),
         rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], found) if rated else [],
         schedules=read(lambda: _schedules(app, store), found),
-        unfinished=read(lambda: _unfinished(store, queues, now[0] - STARTED), found),
+        unfinished=read(lambda: _unfinished(store, queues, now[0] - STARTED, quick), found),
     )
 
 
-def _unfinished(store: Store, queues: list[QueueStats], before: int) -> list[TaskInfo]:
+def _unfinished(store: Store, queues: list[QueueStats], before: int, quick: bool) -> list[TaskInfo]:
     names = [queue.name for queue in queues if queue.by_handler.get(ROOT)]
-    return [root for name in names for root in unfinished_starts(store, name, before)]
+    return [root for name in names for root in unfinished_starts(store, name, before, quick=quick)]
 
 
 def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:

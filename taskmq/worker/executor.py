@@ -208,7 +208,7 @@ class Executor:
         """Begin an attempt, in a context made for it, and go as far as that is possible without awaiting anything."""
         task = self._handlers.get(delivery.handler)
         if task is not None and not task.timeout and (args := task.signature.plain_args(delivery.body)) is not None:
-            return self._run(Execution(task, delivery, Context(delivery, None, self._report, self._host), args, {}))
+            return self._enter(Execution(task, delivery, Context(delivery, None, self._report, self._host), args, {}))
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
@@ -216,7 +216,7 @@ class Executor:
         if envelope.places or envelope.returned is not None:
             asked = workflows.in_thread(workflows.look, self._app, delivery, envelope)
             return Pause(self._looked, attempt, asked, handler=False)
-        return self._run(attempt)
+        return self._enter(attempt)
 
     def _looked(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
         """What other steps have made is known: arguments, or how the task ends without being run."""
@@ -235,6 +235,15 @@ class Executor:
             attempt.args, attempt.kwargs = attempt.task.signature.decode(found.args, found.kwargs)
         except InvalidArgument as misfit:
             return self._misfit(attempt.task, delivery, attempt.envelope, misfit)
+        return self._enter(attempt)
+
+    def _enter(self, attempt: Execution) -> Outcome | Pause:
+        """Call the hooks, and the handler."""
+        enter(attempt.context)
+        if self._hooks.before_run:
+            waits = self._hooks.call(("before_run", attempt.context))
+            if waits is not None:
+                return Pause(self._run, attempt, waits, handler=False)
         return self._run(attempt)
 
     def _prepare(self, delivery: Delivery) -> Execution | Outcome | Pause:
@@ -260,13 +269,8 @@ class Executor:
         context = Context(delivery, envelope, self._report, self._host)
         return Execution(task, delivery, context, args, kwargs, _timeout(envelope, task))
 
-    def _run(self, attempt: Execution, hooked: bool = False) -> Outcome | Pause:
-        """Call the hooks, unless that has been done, and the handler; from then on it can be cancelled."""
-        enter(attempt.context)
-        if self._hooks.before_run and not hooked:
-            waits = self._hooks.call(("before_run", attempt.context))
-            if waits is not None:
-                return Pause(self._hooked, attempt, waits, handler=False)
+    def _run(self, attempt: Execution, _: Any = None, __: Any = None) -> Outcome | Pause:
+        """Call the handler; from now on it can be cancelled."""
         self._running[id(attempt.delivery)] = attempt
         task = attempt.task
         if attempt.timeout:
@@ -279,9 +283,6 @@ class Executor:
         except BaseException as error:  # a SystemExit, too, ends this task and not the worker
             return self._ended(attempt, None, error)
         return self._ended(attempt, result, None)
-
-    def _hooked(self, attempt: Execution, *_: Any) -> Outcome | Pause:
-        return self._run(attempt, hooked=True)
 
     def _ended(self, attempt: Execution, result: Any, error: BaseException | None) -> Outcome | Pause:
         """The handler has returned this, or raised that; what is to be awaited is awaited first."""

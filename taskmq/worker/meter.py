@@ -56,7 +56,6 @@ class Meter:
         """Attempts have ended in this way, and the store knows. What neighbours have in common is looked up once."""
         queue = handler = priority = None
         shortest, above, up_to = BOUNDS[0], 0.0, 0.0  # the last two: of the last wait's bucket
-        waiting_attempt = 1 if how <= DEAD else None
         for job in jobs:
             delivery, started = job.delivery, job.started
             if delivery.handler != handler or delivery.queue != queue:
@@ -68,7 +67,7 @@ class Meter:
             ran = job.ended - started
             counts.runs[0 if ran <= shortest else bisect_left(BOUNDS, ran)] += 1
             counts.seconds += ran
-            if delivery.attempt == waiting_attempt:
+            if delivery.attempt == 1 and how <= DEAD:
                 if delivery.priority != priority:
                     priority = delivery.priority
                     line = delivery.queue if pair in self.handlers else OTHERS, priority

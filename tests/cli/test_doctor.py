@@ -30,6 +30,7 @@ from taskmq.schedules import put
 from taskmq.steps import Plan
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import (
+    MOST_LOOKED_AT,
     PUBLISH_BATCH,
     Finding,
     Publish,
@@ -565,3 +566,14 @@ def test_a_late_moment_is_published_as_it_is(place: Place) -> None:
     store.publish(Publish(messages=[message]))
     with App(URL) as app:
         assert app.doctor() == []
+
+
+def test_a_broken_start_is_found_behind_many_steps(place: Place) -> None:
+    """Doctor finds a start that broke off behind more waiting steps than a page has; the quick look stops before."""
+    step = App("memory://").ref("shop.send", queue="mail").step
+    first = step()
+    Plan([step(first) for _ in range(MOST_LOOKED_AT)]).start(place.store(ago=2 * HOUR), {}, Hooks())
+    broken_start(place)
+    with App(URL) as app:
+        found = [[one.check for one in examine(app, quick=quick)].count("workflows") for quick in (False, True)]
+    assert found == [1, 0]

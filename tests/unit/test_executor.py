@@ -673,3 +673,27 @@ def test_a_fault_of_the_worker_itself_is_an_outcome(
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "ZeroDivisionError: division by zero"
     assert caplog.records[0].levelno == logging.CRITICAL
+
+
+@dataclasses.dataclass
+class Counted:
+    number: int
+    made = 0
+
+    def __post_init__(self) -> None:
+        Counted.made += 1
+
+
+@pytest.mark.parametrize("options", [{}, {"tags": ["x"]}, {"headers": {"a": "b"}}, {"timeout": 60, "tags": ["x"]}])
+def test_arguments_are_built_once(app: App, executor: Executor, options: dict[str, Any]) -> None:
+    """Whatever else a task carries, the worker builds its arguments once, and the handler sees the rest."""
+    seen = []
+
+    @app.task
+    def handler(value: Counted) -> None:
+        seen.append((value.number, current().tags, current().headers))
+
+    message = handler.using(**options).message(Counted(7))
+    Counted.made = 0
+    assert executor.run(deliver(message)) == outcome.Ack()
+    assert (Counted.made, seen) == (1, [(7, options.get("tags", []), options.get("headers", {}))])

@@ -9,7 +9,7 @@ import pytest
 
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
-from taskmq.transport.base import Totals
+from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.jobs import NEVER, Job, jobs_of
 from taskmq.worker.left import Left
 from taskmq.worker.local_queue import LocalQueue
@@ -225,3 +225,20 @@ def test_the_meter_counts_ends_and_waits_by_queue() -> None:
     totals = meter.totals()
     assert (len(totals), totals["q198"].succeeded, totals[""].succeeded) == (201, 1, 101)
     assert (len(meter.waits), sum(totals[""].waits[0])) == (201, 101)
+
+
+def test_each_job_of_a_claim_has_its_own_lease() -> None:
+    """Neither the lease nor the expiry of a job passes to its neighbour."""
+    jobs = jobs_of([delivery(expires_in=2_000_000), delivery(), delivery(lease=5_000_000), delivery()], SENT, RECEIVED)
+    assert [job.usable_until - SENT for job in jobs] == [2, 30, 5, 30]
+
+
+def test_neighbours_are_counted_by_their_own_waits() -> None:
+    """In one batch, a wait that equals a bound counts below it, and a microsecond more counts above it."""
+    waits = [WAITS[1], WAITS[1] + 1, WAITS[1], 0, WAITS[-1] + 1]
+    jobs, meter = jobs_of([delivery() for _ in waits], SENT, RECEIVED), Meter()
+    for job, wait in zip(jobs, waits, strict=True):
+        job.started = job.ended = RECEIVED
+        job.delivery.available_at = job.at - wait
+    meter.ended(jobs, SUCCEEDED)
+    assert meter.waits["q", 0].counts == [1, 2, 1, *[0] * (len(WAITS) - 3), 1]

@@ -121,7 +121,7 @@ def _is_plain(message: Message) -> bool:
 
 
 def _head(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
-    """What of a task's record is known at its publish, up to its body."""
+    """What of a task's record is known at its publish, up to its body. ``batch`` compares each field read here."""
     if message.retention is not None:
         cold = b"t%d%b" % (message.retention, cold)
     if message.max_attempts != DEFAULT_MAX_ATTEMPTS:

@@ -40,7 +40,7 @@ class ThreadsPool(Pool):
 def run(job: Job, queue: LocalQueue, executor: Executor, place: int) -> None:
     """Run one job unless it is too late for it."""
     now = monotonic()
-    if now >= job.usable_until:
+    if not job.startable(now):
         queue.done(job, YIELD)
         return
     job.started = now

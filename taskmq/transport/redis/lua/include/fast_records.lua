@@ -22,33 +22,33 @@ end
 local till_at, till_of, till, end_times
 
 -- Parts of the last record, and what was read from them. Its neighbours mostly have the same, and to find that out takes
--- a fraction of the time that a pattern needs.
-local before_claim, had, attempts, behind_claim, flags, started_at, worker
-local lines_3_to_5, lines_3_and_4, texts
+-- a fraction of the time that a pattern needs. (A plain `find` is quicker still, but searches the whole body when it fails.)
+local before_claim, had, attempts, counters, behind_claim, flags, started_at, worker
+local lines_3_to_5, lines_3_and_4, line_3, texts
 
 -- A running task's record after its success; nil if more depends on it than its lease, partition and limit. Returns
 -- also its lease member, its spec, when it will be deleted, and its texts.
 function as_text.succeeded(id, record, epoch, ago, result)
   local priority, seq, spec = match(record, pattern.PLACE_OF_RUNNING)
-  local at = priority and before_claim and 35 + #before_claim -- behind the claim
-  if not (at and record:find(before_claim, 13, true) == 13 and record:find(behind_claim, at, true) == at) then
+  local at = priority and before_claim and 35 + #before_claim -- behind the claim, which has 22 letters; 12 come before these
+  if not at or sub(record, 13, at - 23) ~= before_claim or sub(record, at, at + #behind_claim - 1) ~= behind_claim then
     before_claim, had, attempts, behind_claim, flags, started_at, worker = match(record, pattern.RUNNING)
     if not before_claim then return nil end
-    at, attempts = 35 + #before_claim, ',' .. had .. ',' .. idle.one_more(attempts) .. ',,'
+    at, counters = 35 + #before_claim, ',' .. had .. ',' .. idle.one_more(attempts) .. ',,'
   end
   local claim, line_2, retention = sub(record, at - 22, at - 1), match(record, pattern.PLAIN_LINE_2, at + #behind_claim)
   if had ~= epoch or not line_2 or retention == '0' then return nil end
   at = at + #behind_claim + #line_2
-  if not (lines_3_to_5 and record:find(lines_3_to_5, at, true) == at) then
-    lines_3_to_5, lines_3_and_4, texts = match(record, pattern.LINES_3_TO_5, at)
-    if not texts then return nil end
-    texts = texts_in(texts)
+  if not lines_3_to_5 or sub(record, at, at + #lines_3_to_5 - 1) ~= lines_3_to_5 then
+    lines_3_to_5, lines_3_and_4, line_3 = match(record, pattern.LINES_3_TO_5, at)
+    if not line_3 then return nil end
+    texts = texts_in(line_3)
   end
   if till_at ~= now or till_of ~= retention then
     till_at, till_of, till = now, retention, I(now + (tonumber(retention) or DAY))
     end_times = 'f' .. I(now) .. 'z' .. till
   end
-  return 'S' .. priority .. seq .. spec .. attempts .. claim .. flags .. (ago == '' and started_at or I(now - ago))
+  return 'S' .. priority .. seq .. spec .. counters .. claim .. flags .. (ago == '' and started_at or I(now - ago))
     .. worker .. line_2 .. end_times .. lines_3_and_4 .. (result and '"result":' .. result or '')
     .. sub(record, at + #lines_3_to_5 - 1), claim .. ':' .. seq .. priority .. spec .. id, spec, till, texts
 end

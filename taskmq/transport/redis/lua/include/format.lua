@@ -1,5 +1,6 @@
 -- The text formats: how Redis holds a task, a partition and a queue. Only this file knows where something stands in a
--- text; the others use its patterns and functions. Workers of other versions read and write the same texts at the same
+-- text; the others use its patterns and functions (fast_records.lua also counts the letters of line 1).
+-- Workers of other versions read and write the same texts at the same
 -- time.
 --
 -- ── a task: t:<id> ──
@@ -98,7 +99,7 @@ pattern.LINES_3_TO_5 = '^((\n([^\n]*)\n[^\n]*\n)[^\n]*\n)'
 
 -- Arguments of settle.lua.
 pattern.KIND_QUEUE_EPOCH = '^(.),(%d+),(%d+)$'
-pattern.ID_AND_AGO = '(%S+) (%d*) '
+pattern.ID_AND_AGO = '(%S+) (%S*) '
 pattern.ONE_ID_AND_AGO = '^' .. pattern.ID_AND_AGO .. '$'
 
 -- What a publisher wrote of a task whose partition keeps its weight and max_running, and which has no key and no limit.
