@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
-from taskmq.codec import Envelope
+from taskmq.codec import Envelope, decode
 from taskmq.durations import as_datetime
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
@@ -52,17 +52,23 @@ class Context:
     """
 
     # Made for every task, so it copies nothing: the properties read the delivery and the envelope.
-    __slots__ = ("_delivery", "_envelope", "_host", "_log", "_report", "cancelled")
+    __slots__ = ("_delivery", "_host", "_log", "_opened", "_report", "cancelled")
 
     def __init__(
-        self, delivery: Delivery, envelope: Envelope, report: Report | None = None, host: Host | None = None
+        self, delivery: Delivery, envelope: Envelope | None, report: Report | None = None, host: Host | None = None
     ) -> None:
         self._delivery = delivery
-        self._envelope = envelope
+        self._opened = envelope
         self._log: _Adapter | None = None
         self._report = report
         self._host = host
         self.cancelled = False
+
+    @property
+    def _envelope(self) -> Envelope:
+        if self._opened is None:
+            self._opened = decode(self._delivery.body)
+        return self._opened
 
     @property
     def task_id(self) -> str:
