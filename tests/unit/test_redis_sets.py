@@ -55,7 +55,7 @@ def test_a_set_finds_what_comes_into_any_of_its_queues(store: RedisTransport) ->
 
 
 def test_queues_whose_tasks_have_ended_are_not_looked_at(store: RedisTransport) -> None:
-    """Claims that find nothing forget them, though their leases would last; one with a running task stays."""
+    """One claim that finds nothing forgets them, though their leases would last; one with a running task stays."""
     for queue in QUEUES:
         publish(store, queue)
     while held := store.reserve(Reserve(queues=QUEUES, limit=10, worker="w")).deliveries:
@@ -65,7 +65,7 @@ def test_queues_whose_tasks_have_ended_are_not_looked_at(store: RedisTransport) 
             assert store.settle(Settle(items=[Settlement(running, Ack())])) == [True]
     publish(store, "q7")
     assert len(claim(store)) == 1
-    assert claim(store) == claim(store) == []
+    assert claim(store) == []
     assert store._runner.command("SMEMBERS", f"{store._prefix}live") in ([b"q7"], {b"q7"})
 
 

@@ -223,10 +223,10 @@ local function first_in_turn(r, n)
 end
 
 -- Add the queues that tell when something falls due: their moments may be early, since a lease that was settled leaves
--- its end behind. If a batch of them does not tell, returns the next moment.
+-- its end behind. If two batches of them do not tell, returns the next moment.
 local function add_next_due(r, names)
-  local first, moments = first_of(r, OPEN, #names + HALF + 1, -1)
-  local last, soonest = #names + HALF + 1, math.huge
+  local last, soonest = #names + 2 * BATCH + 1, math.huge
+  local first, moments = first_of(r, OPEN, last, -1)
   for i = #names + 1, #first do
     local name = first[i]
     if moments[name] >= soonest then return nil end
