@@ -5,6 +5,7 @@ And its first: a job in the background ignores SIGINT, and so would the workers 
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 from collections import Counter
@@ -14,6 +15,12 @@ import pytest
 
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from going through all the tests again and again."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)
