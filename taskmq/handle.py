@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -10,7 +11,7 @@ from uuid import UUID
 
 from taskmq.context import about_to_block, about_to_wait
 from taskmq.durations import TEN_YEARS, Duration, seconds
-from taskmq.errors import ResultTimeout, TaskFailed, TaskNotFound
+from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskNotFound, TransportUnavailable
 from taskmq.names import check_id
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import AsyncWatch, Store
@@ -18,10 +19,12 @@ from taskmq.twins import StoreUser, twin, twin_of_iterator
 from taskmq.workflow import cancel_steps, filled, steps_of
 
 R = TypeVar("R")
+log = logging.getLogger("taskmq")
 
 FIRST_PAUSE = 0.010
 LONGEST_PAUSE = 0.250
 _GROWTH = 1.5
+_BLOCKING = ("result()", "write await handle.aresult()")
 WATCH = 5.0
 """Most seconds in one watch: a driver that blocks in C sees an interrupt at its end, if not earlier."""
 
@@ -111,16 +114,23 @@ class Handle(StoreUser, Generic[R]):
         Raises TaskFailed if the task ended FAILED, CANCELLED or EXPIRED, and ResultTimeout if the time is over; then
         the task goes on. In an ``async def`` handler it would stop the worker's event loop: there it raises TaskMQError
         instead of waiting; write ``await handle.aresult()``.
+
+        It waits through an outage of the store, and raises its TransportError only if it outlasts the timeout.
         """
         end = _end(timeout)
-        while (info := self._known()) is None or not info.state.terminal:
-            left = end - time.monotonic()
-            if left <= 0:
-                raise self._timed_out(timeout)
-            about_to_block("result()", "write await handle.aresult()")
-            about_to_wait(info.queue if info else self._queue or "")
-            self._store.watch(self.id, min(left, WATCH))  # whatever it says: it may be woken early, so look again
-        return self._result(info)
+        outage, pauses = _Outage(self.id, end), _pauses(end)
+        while True:
+            with outage:
+                while (info := self._known()) is None or not info.state.terminal:
+                    left = end - time.monotonic()
+                    if left <= 0:
+                        raise self._timed_out(timeout)
+                    about_to_block(*_BLOCKING)
+                    about_to_wait(info.queue if info else self._queue or "")
+                    self._store.watch(self.id, min(left, WATCH))  # it may be woken early, so look again
+                return self._result(info)
+            about_to_block(*_BLOCKING)
+            time.sleep(next(pauses, 0.0))
 
     async def aresult(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # the twin of result(timeout)
         """``result`` for coroutines; between its looks, every 10 ms at first and 250 ms later, it holds no thread.
@@ -130,15 +140,19 @@ class Handle(StoreUser, Generic[R]):
         """
         import asyncio  # not at the top: it would cost every import of taskmq 35 ms
 
-        pauses = _pauses(_end(timeout))
-        while (info := await asyncio.to_thread(self._known)) is None or not info.state.terminal:
-            pause = next(pauses, None)
-            if pause is None:
-                raise self._timed_out(timeout)
-            about_to_wait(info.queue if info else self._queue or "")
-            store = self._store
-            await (store.awatch(self.id, pause) if isinstance(store, AsyncWatch) else asyncio.sleep(pause))
-        return self._result(info)
+        end = _end(timeout)
+        outage, pauses = _Outage(self.id, end), _pauses(end)
+        while True:
+            with outage:
+                while (info := await asyncio.to_thread(self._known)) is None or not info.state.terminal:
+                    pause = next(pauses, None)
+                    if pause is None:
+                        raise self._timed_out(timeout)
+                    about_to_wait(info.queue if info else self._queue or "")
+                    store = self._store
+                    await (store.awatch(self.id, pause) if isinstance(store, AsyncWatch) else asyncio.sleep(pause))
+                return self._result(info)
+            await asyncio.sleep(next(pauses, 0.0))
 
     def _timed_out(self, timeout: Duration | None) -> ResultTimeout:
         waited = timeout if isinstance(timeout, str) else f"{timeout} s"
@@ -161,6 +175,26 @@ class Handle(StoreUser, Generic[R]):
     acancel = twin(cancel)
     aretry = twin(retry)
     asteps = twin_of_iterator(steps)
+
+
+class _Outage:
+    """Swallows the errors of a store that is away, until the waiting ends; the first one is logged."""
+
+    def __init__(self, task_id: str, end: float) -> None:
+        self._task_id = task_id
+        self._end = end
+        self._logged = False
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if not isinstance(error, TransportUnavailable | OutcomeUnknown) or time.monotonic() >= self._end:
+            return False
+        if not self._logged:
+            self._logged = True
+            log.warning("still waiting for task %s while its store is away: %s", self._task_id, error)
+        return True
 
 
 class Decoding(Protocol):

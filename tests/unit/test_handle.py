@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Handle, InvalidArgument, ResultTimeout, TaskFailed, TaskInfo, TaskNotFound, TaskState, handle
+from taskmq.errors import OutcomeUnknown, TransportError, TransportUnavailable
 from taskmq.outcome import Ack, Dead
 from taskmq.transport.base import Capabilities, Reserve, Settle, Settlement
 
@@ -20,11 +21,11 @@ ID = "0" * 32
 
 
 class Script:
-    """A store whose task is in one state after another."""
+    """A store whose task is in one state after another; an error among them is raised."""
 
     capabilities = Capabilities(durable=False, shared=False)
 
-    def __init__(self, *states: TaskState, **last: Any) -> None:
+    def __init__(self, *states: TaskState | Exception, **last: Any) -> None:
         self.states = list(states)
         self.last = last
         self.looks = 0
@@ -34,6 +35,8 @@ class Script:
     def get(self, _ids: list[str]) -> list[TaskInfo]:
         self.looks += 1
         state = self.states[min(self.looks, len(self.states)) - 1]
+        if isinstance(state, Exception):
+            raise state
         fields: dict[str, Any] = {"priority": 0, "seq": 1, "attempt": 1, "max_attempts": 3, "epoch": 1, **self.last}
         return [TaskInfo(id=ID, queue="q", handler="h", state=state, **fields)]
 
@@ -54,6 +57,9 @@ class FakeTime:
     def monotonic(self) -> float:
         return self.now
 
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
@@ -68,7 +74,7 @@ def app() -> Iterator[App]:
         yield app
 
 
-def scripted(*states: TaskState, **last: Any) -> Handle[Any]:
+def scripted(*states: TaskState | Exception, **last: Any) -> Handle[Any]:
     return Handle(Script(*states, **last), ID, "q", duplicate=False)  # type: ignore[arg-type]
 
 
@@ -160,6 +166,22 @@ def test_aresult_waits_without_a_thread() -> None:
     assert asyncio.run(scripted(TaskState.RUNNING, TaskState.SUCCEEDED, result=7).aresult()) == 7
     with pytest.raises(ResultTimeout):
         asyncio.run(scripted(TaskState.RUNNING).aresult(timeout=0))
+
+
+@pytest.mark.parametrize("awaited", [False, True])
+def test_it_waits_through_an_outage(clock: FakeTime, caplog: pytest.LogCaptureFixture, awaited: bool) -> None:
+    """A store that loses an answer, is away and comes back gives the result, after one warning."""
+    waited = scripted(OutcomeUnknown("lost"), TransportUnavailable("away"), TaskState.SUCCEEDED, result=7)
+    assert (asyncio.run(waited.aresult()) if awaited else waited.result()) == 7
+    assert caplog.text.count("its store is away") == 1
+
+
+@pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 60), (TransportError("closed"), 0)])
+def test_a_store_that_stays_away_raises_its_own_error(clock: FakeTime, error: Exception, waited: int) -> None:
+    """An outage is raised when the timeout is over, any other error of the store at once."""
+    with pytest.raises(type(error)):
+        scripted(error).result(timeout=60)
+    assert clock.now == pytest.approx(waited)
 
 
 def test_the_result_is_of_the_annotated_type(app: App) -> None:
