@@ -115,7 +115,10 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
     """
     message: dict[str, Any] = {"type": "finish", "task_id": task.task_id, "epoch": task.epoch}
     try:
-        data = dumps(run())
+        returned = run()
+        if returned is None:
+            return message | {"outcome": "success"}
+        data = dumps(returned)
     except RetryLater as signal:
         return message | {"outcome": "retry", **_delay(signal)}
     except Defer as signal:
@@ -128,7 +131,7 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
         result = _readable(data)
     except NotStrict as error:
         return message | unkept(str(error))
-    return message | {"outcome": "success"} | ({} if result is None else {"result": result})
+    return message | {"outcome": "success", "result": result}
 
 
 def unkept(why: str) -> dict[str, Any]:

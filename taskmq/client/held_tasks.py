@@ -54,6 +54,8 @@ class HeldTasks:
         self._starts, self._ends = Batches(send), Batches(send)
         self.unsaid = 0
         """Ends that wait for others that are about to come."""
+        self.unbegun = 0
+        """Those that were put on ``queue``, and for which no slot has asked ``may_begin`` yet."""
 
     def __len__(self) -> int:
         return len(self._held) + len(self._stray)
@@ -84,6 +86,7 @@ class HeldTasks:
 
     def may_begin(self, held: Held) -> bool:
         """Whether its handler may be called now: a lease can be over before that, when the server's answer was late."""
+        self.unbegun -= 1
         if held.execution.lease_lost:
             self.lose(_token(held))
         return self.stands(held)
@@ -193,6 +196,7 @@ class HeldTasks:
             held.running = True
             if held.execution.task.timeout_ms is not None:
                 held.execution.ends = sent + held.execution.task.timeout_ms / 1000
+            self.unbegun += 1
             self.queue.put(held)
 
     def _confirmed(self, token: Token) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 import random
 import ssl
@@ -83,6 +84,10 @@ class Line:
         """Send a message after those before it."""
         self._unsent.append(data)
         self._call(self._filled.set)
+
+    def later(self, seconds: float, what: Callable[[], object]) -> None:
+        """Call this on the thread that reads, if the connection lasts that long."""
+        self._call(lambda: self._loop.call_later(seconds, what))
 
     def close(self) -> None:
         """Leave."""
@@ -211,7 +216,7 @@ class Link:
                 self._welcomed(welcome, sent)
             try:
                 async for data in link:
-                    message = strict.loads(data.encode() if isinstance(data, str) else data)
+                    message = json.loads(data)
                     self._heard(message, self._sent.pop(message.get("ref", 0), monotonic()))
                     if over():
                         return

@@ -41,6 +41,8 @@ REFUSED_PAUSE = 1.0
 """Seconds before the next claim after one that was refused for good."""
 FASTEST_BEAT = 0.25
 """Seconds between two heartbeats however short a lease is: one that a deadline cuts is not made longer by renewing."""
+STRAGGLER = 0.002
+"""Seconds that the ends of a burst wait for its last task, which would otherwise cost transactions of its own."""
 
 Handler = Callable[[Execution], Any]
 H = TypeVar("H", bound=Callable[..., Any])
@@ -273,22 +275,23 @@ class Worker:
             held = self._held.queue.get()
             if held is None or self._stopping.is_set():
                 return
-            self._speak()
             task = held.execution.task
             function = self._handlers.get((task.handler, task.handler_version))
             message = {}
             with self._lock:
                 begins = self._held.may_begin(held)
+                if self._held.unsaid and not self._held.unbegun and self._link.socket is not None:
+                    self._link.socket.later(STRAGGLER, self._speak)
             if begins:
                 message = finish(task, lambda f=function, e=held.execution: self._call(f, e))  # type: ignore[misc]
             with self._lock:
                 self._held.ended(held, message, alone=False)
-            self._speak()
+                self._speak()
 
     def _speak(self) -> None:
-        """Say what has ended and claim anew, unless more is about to end: of a burst of short tasks nobody waits."""
-        if self._held.unsaid and (self._held.queue.empty() or self._stopping.is_set()):
-            with self._lock:
+        """Say what has ended and claim anew, unless more is about to end: a burst of short tasks stays together."""
+        with self._lock:
+            if self._held.unsaid and (not self._held.unbegun or self._stopping.is_set()):
                 self._held.say()
                 self._claim_more()
 

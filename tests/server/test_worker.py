@@ -57,6 +57,17 @@ def test_a_worker_goes_on_after_a_graceful_restart_of_its_server(
             worker.raise_failure()
 
 
+def test_the_ends_of_a_burst_do_not_wait_for_its_slow_task(own: Running) -> None:
+    """A short task succeeds while the last one of the same claim is still running."""
+    go = threading.Event()
+    with Client(own.url, own.credentials()) as api:
+        quick, _ = (api.submit_task(name, queue="initial", handler=name) for name in ("quick", "slow"))
+        with Worker(api, ["initial"], 2, handlers={"quick": lambda _: None, "slow": lambda _: go.wait(60)}):
+            state = api.get_task(quick.task_id, wait=15).state
+            go.set()
+    assert state == "SUCCEEDED"
+
+
 def test_a_pattern_finds_queues_that_appear_later(own: Running) -> None:
     """Also where it covers none at first. Of other queues it takes nothing."""
     with working(own, "api.*", where=lambda execution: execution.task.queue) as (api, _):
