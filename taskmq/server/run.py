@@ -10,6 +10,7 @@ workers to come back elsewhere with what they still run, and uvicorn is let go. 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import signal
 import socket
@@ -119,6 +120,7 @@ def serve(settings: Settings, listening: socket.socket) -> None:
     """Serve on this socket until a signal; raises what keeps it from starting."""
     application = Application(settings)
     server = Server(configured(application, settings), application)
+    gc.freeze()  # or each full collection looks through all that was imported, and every request waits 40 ms
     server.run(sockets=[listening])
 
 

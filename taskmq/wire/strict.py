@@ -24,6 +24,7 @@ OUTER_DEPTH = 6
 MAX_DIGITS = 4300
 """Of an integer: what Python turns into a number without being asked twice."""
 
+_NESTING = (dict, list)
 _ESCAPED_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]")
 
 
@@ -60,12 +61,12 @@ def loads(data: bytes) -> Any:
 
 def check_depth(value: Any, field: str | None, most: int = MAX_DEPTH) -> None:
     """Raise NotStrict if a decoded value has more levels than it may have."""
-    level, values = 0, [value]
-    while values := [v for v in values if isinstance(v, (dict, list))]:
+    level, values = 0, [value] if isinstance(value, _NESTING) else []
+    while values:
         level += 1
         if level > most:
             raise NotStrict(f"nested more than {MAX_DEPTH} levels deep", field)
-        values = [inner for v in values for inner in (v.values() if isinstance(v, dict) else v)]
+        values = [w for v in values for w in (v.values() if isinstance(v, dict) else v) if isinstance(w, _NESTING)]
 
 
 def dumps(value: Any) -> bytes:

@@ -39,6 +39,7 @@ def parse_time(text: str) -> int:
 MAX_TIME = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 
 
+@lru_cache(256)  # the tasks of a batch have the same times
 def format_time(us: int) -> str:
     """``2026-11-29T21:47:15.123456Z``."""
     seconds, fraction = divmod(us, 1_000_000)

@@ -163,6 +163,8 @@ KINDS: dict[str, type[Any]] = {
     "drain": Drain,
 }
 _SINGLE_FINISH = ("task_id", "epoch", "outcome", "error", "delay_ms", "reason")
+_ABSENT = (("block_partition", False), ("delay_ms", UNSET), ("error", UNSET), ("reason", UNSET), ("result", None))
+"""What the fields of a finish are where they are not given."""
 ALLOWED = {
     "success": {"result", "reason"},
     "retry": {"error", "delay_ms", "block_partition", "reason"},
@@ -208,11 +210,8 @@ def finished_items(message: Finish) -> list[FinishItem]:
 
 def check_finish(item: FinishItem) -> None:
     """Whether its fields are those of its outcome; raises ApiError."""
-    given = {name for name in ("error", "delay_ms", "reason") if getattr(item, name) is not UNSET}
-    given |= {"result"} if item.result is not None else set()
-    given |= {"block_partition"} if item.block_partition else set()
-    wrong = sorted(given - ALLOWED[item.outcome])
-    if wrong:
-        raise invalid(f"{wrong[0]} is not for the outcome {item.outcome}", wrong[0])
+    for name, absent in _ABSENT:
+        if getattr(item, name) is not absent and name not in ALLOWED[item.outcome]:
+            raise invalid(f"{name} is not for the outcome {item.outcome}", name)
     if item.reason is not UNSET and len(item.reason.encode()) > 256:
         raise invalid("longer than 256 bytes", "reason")
