@@ -18,18 +18,23 @@ RATE, ROUNDS = 50.0, 5
 
 
 def beside_a_flood(at: Served, elsewhere: Served, tasks: int) -> None:
-    """From submit to start, alone and beside the flood in turns."""
+    """From submit to start, alone and beside the flood in turns; and what the flood pays for it."""
     alone: list[tuple[float, float]] = []
     beside: list[tuple[float, float]] = []
+    free: list[float] = []
+    yielding: list[float] = []
     with at.client() as api:
         for _ in range(ROUNDS):
-            for flooded, found in ((elsewhere, alone), (at, beside)):
-                with Flood(flooded, "flood"):
+            for flooded, found, rates in ((elsewhere, alone, free), (at, beside, yielding)):
+                with Flood(flooded, "flood") as flood:
                     found.append(_quantiles(waits(api, tasks, RATE)))
+                rates.append(flood.rate)
     for number, name in enumerate(("", ", the slowest hundredth")):
         quiet, busy = (Median([one[number] for one in side]) for side in (alone, beside))
         what = f"a task of a light application{name}, beside alone"
         report(what, at.name, busy, duration, busy.over(quiet))
+    shared = Median(yielding)
+    report("the flood meanwhile, beside on a server of its own", at.name, shared, ratio=shared.over(Median(free)))
 
 
 def _quantiles(found: list[float]) -> tuple[float, float]:

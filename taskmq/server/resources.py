@@ -21,6 +21,7 @@ from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import not_found
 from taskmq.server.metrics import Metrics
+from taskmq.server.precedence import Precedence
 from taskmq.server.quotas import KnownQuotas
 from taskmq.server.settings import Settings
 from taskmq.server.stores import Stores, apply
@@ -57,6 +58,7 @@ class Resources:
         self.stores = Stores(settings.database_url)
         self.quotas = KnownQuotas(self.database, self.stores)
         self.metrics = Metrics()
+        self.precedence = Precedence()
         self._pools = {name: Threads(size, share, f"taskmq-{name}") for name, size, share in POOLS}
         self._queues: dict[tuple[str, str], tuple[float, QueueRecord]] = {}
         self._lists: dict[str, tuple[float, list[QueueRecord]]] = {}

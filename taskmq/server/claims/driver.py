@@ -121,11 +121,12 @@ class Claims:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def exchange(self, environment: str) -> Exchange:
+    def exchange(self, application: str, environment: str) -> Exchange:
         """Where all that this node's workers say to an environment's store goes."""
         found = self._exchanges.get(environment)
         if found is None:
-            found = self._exchanges[environment] = Exchange(self._resources, environment, self._steps_ended)
+            found = Exchange(self._resources, application, environment, self._steps_ended)
+            self._exchanges[environment] = found
         return found
 
     async def claim(self, claim: Claim) -> list[Delivery]:
@@ -271,8 +272,9 @@ class Claims:
             together.extend(self.pool.company(request))
             return [self._wish(self._claims[each]) for each in together]
 
-        environment = self._claims[request].environment
-        self.exchange(environment).claim(wishes, lambda answer: self._ended(together, started, answer))
+        first = self._claims[request]
+        exchange = self.exchange(first.application, first.environment)
+        exchange.claim(wishes, lambda answer: self._ended(together, started, answer))
 
     def _ended(self, together: list[int], started: float, answer: list[Found] | Exception) -> None:
         """A statement has ended: what the pool makes of the answer to each of its claims."""

@@ -41,6 +41,8 @@ log = logging.getLogger("taskmq.server")
 
 MOST_STEPS = 500
 """In one exchange."""
+GATHERING = 4
+"""Rounds of the loop in which a claim that was sent right after a finish is read, and passes the pool."""
 LOST = Refusal("lost")
 
 Result = tuple[StepResult, TaskInfo | None]
@@ -67,11 +69,16 @@ class Exchange:
     Answers are given by calls: who is told of the end of a claim can put the next one into the next exchange.
     """
 
-    def __init__(self, resources: Resources, environment_id: str, steps_ended: Callable[[str], None]) -> None:
+    def __init__(
+        self, resources: Resources, application_id: str, environment_id: str, steps_ended: Callable[[str], None]
+    ) -> None:
         self._resources = resources
+        self._application = application_id
         self._environment = environment_id
         self._steps_ended = steps_ended
         self._waiting: deque[_Wish] = deque()
+        self._brought = 0
+        """Tasks of the last claims: as many are expected of the next ones, whatever they ask for."""
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         """Runs while somebody waits for the exchange that is under way."""
@@ -99,7 +106,8 @@ class Exchange:
             _tell(wish, TimeoutError())
 
     async def _run(self) -> None:
-        await asyncio.sleep(0)  # what was read from the same socket comes along
+        for _ in range(GATHERING):
+            await asyncio.sleep(0)
         while self._waiting:
             if self._timer is not None:
                 self._timer.cancel()
@@ -115,8 +123,11 @@ class Exchange:
         store = self._resources.stores.of(self._environment)
         calls = [(wish.session, wish.steps) for wish in wishes if wish.claims is None]
         claims = [(wish, wish.claims()) for wish in wishes if wish.claims is not None]
+        tasks = sum(len(steps) for _, steps in calls) + (self._brought if claims else 0)
+        work = (store, calls, claims)
         try:
-            done, found = await self._resources.on_behalf(self._environment, "steps", _exchange, store, calls, claims)
+            async with self._resources.precedence.turn(self._application, "steps", tasks):
+                done, found = await self._resources.on_behalf(self._environment, "steps", _exchange, *work)
         except (TransportError, TimeoutError, RuntimeError) as error:
             for wish in wishes:
                 wish.given_up = True
@@ -128,6 +139,8 @@ class Exchange:
             for wish in wishes:  # whose fault it is must bear it alone
                 await self._together([wish])
         else:
+            if claims:
+                self._brought = sum(len(got.deliveries) for answers in found for got, _ in answers)
             if any(isinstance(step, End) and is_step(step.task_id) for _, steps in calls for step in steps):
                 self._steps_ended(self._environment)
             answers = iter(done), iter(found)

@@ -71,6 +71,11 @@ class Call:
         """Run blocking work for the caller."""
         return await self.node.on_behalf(self.identity.environment_id, "http", work, *args, **kwargs)
 
+    async def submit(self, tasks: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """The same for work that stores so many tasks, in its turn."""
+        async with self.node.precedence.turn(self.identity.application_id, "submits", tasks):
+            return await self.on_thread(work, *args, **kwargs)
+
     async def make(self, work: Callable[[], T]) -> T:
         """The same for what somebody else may be making at this moment: then it is there, and found."""
         try:

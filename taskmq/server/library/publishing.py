@@ -40,7 +40,7 @@ async def publish(call: Call) -> Reply:
     for message in messages:
         check_message(message, call.node.settings.max_payload)
     queues = {name: await queue_of(call, name, SUBMIT) for name in {message.queue for message in messages}}
-    return await call.on_thread(_publish, call, messages, queues)
+    return await call.submit(len(messages), _publish, call, messages, queues)
 
 
 def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRecord]) -> Reply:

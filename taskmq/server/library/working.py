@@ -66,7 +66,8 @@ async def _settle(call: Call, ended: Sequence[verbs.Ended]) -> list[bool]:
     items = [Settlement(one.delivery(), _checked(call, told.outcome), told.started_ago) for one, told in pairs]
     node, environment = call.node, call.identity.environment_id
     store = node.store_of(call.identity)
-    done = await node.on_behalf(environment, "steps", store.settle, Settle(items=items)) if items else []
+    async with node.precedence.turn(call.identity.application_id, "steps", len(items)):
+        done = await node.on_behalf(environment, "steps", store.settle, Settle(items=items)) if items else []
     node.changes.tell(item.delivery.id for item in items)
     node.claims.freed(environment, {item.delivery.queue for item in items})
     if any(is_step(item.delivery.id) for item in items):

@@ -311,7 +311,8 @@ class Connection:
             return
         session.leave(wanted)
         done = partial(self._did, session, message, work, wanted)
-        self.node.claims.exchange(session.environment_id).steps(session.session_id, wanted, done)
+        exchange = self.node.claims.exchange(session.identity.application_id, session.environment_id)
+        exchange.steps(session.session_id, wanted, done)
 
     def _did(
         self,
@@ -333,6 +334,7 @@ class Connection:
         queues = {held.queue_id for held in news if held is not None and not held.bound}
         pairs = iter(zip(wanted, results, strict=True))
         replies = [step if isinstance(step, dict) else self._answer(session, *next(pairs)) for step in work]
+        steps.count(self.node.metrics, wanted, [result for result, _ in results])
         session.stay(wanted)
         self._reply(message, replies)
         self.node.changes.tell(step.task_id for step in wanted)

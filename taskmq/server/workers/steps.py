@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import random
 import time
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -50,6 +51,8 @@ from taskmq.wire.times import format_time, parse_time
 DEFAULT_LEASE = 30_000_000
 SUCCEEDED, FAILED = TaskState.SUCCEEDED, TaskState.FAILED
 LONGEST_RESERVATION = 60_000_000
+BARE_SUCCESS = settle_digest("success", {})
+"""The digest of the most common finish."""
 Reply = dict[str, Any]
 
 
@@ -63,6 +66,10 @@ def begin(session: Session, item: Item) -> Begin:
 
 def end(session: Session, item: FinishItem, max_result: int) -> End:
     """The store's step of a finish; raises ApiError where the result is too large or too deep."""
+    held = session.held.get((item.task_id, item.epoch))
+    news = held.news if held is not None else None
+    if item.outcome == "success" and item.result is None:
+        return End(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, news)
     result = strict.pack(item.result)
     if len(result) > max_result:
         raise too_large("result", max_result, "result")
@@ -77,14 +84,12 @@ def end(session: Session, item: FinishItem, max_result: int) -> End:
         "reason": None if item.reason is UNSET or item.outcome == "success" else item.reason,  # it is not kept of one
         "block_partition": item.block_partition,
     }
-    digest = settle_digest(item.outcome, fields)
-    held = session.held.get((item.task_id, item.epoch))
-    return End(item.task_id, item.epoch, _outcome(item, held, result), digest, held.news if held is not None else None)
+    return End(item.task_id, item.epoch, _outcome(item, held, result), settle_digest(item.outcome, fields), news)
 
 
 def _outcome(item: FinishItem, held: HeldTask | None, result: bytes) -> Ack | Retry | Defer | Dead:
     if item.outcome == "success":
-        return Ack(None if item.result is None else result)
+        return Ack(result)
     error, traceback = _error(item)
     if item.outcome == "dead":
         return Dead("failed" if item.reason is UNSET or not item.reason else item.reason, error, traceback)
@@ -136,17 +141,26 @@ def frees(resources: Resources, session: Session, step: Step, result: StepResult
     return queue is None or queue.settings.max_running is not None or result.state not in (SUCCEEDED, FAILED)
 
 
+def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]) -> None:
+    """Count the starts and ends of one message."""
+    metrics.started.inc(sum(isinstance(result, Begun) and not result.repeated for result in results))
+    pairs = zip(steps, results, strict=True)
+    ends = Counter(type(step.outcome) for step, result in pairs if isinstance(step, End) and isinstance(result, Ended))
+    for outcome, number in ends.items():
+        metrics.finished.labels(outcome.__name__.lower()).inc(number)
+
+
 def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, info: TaskInfo | None) -> Reply:
     """The fields of a step's reply; with an ``error`` in them, those of its error."""
     token = (step.task_id, step.epoch)
     shown: Reply = {"task_id": step.task_id, "epoch": step.epoch}
     if isinstance(result, Begun):
-        return shown | _started(metrics, session, token, result)
+        return shown | _started(session, token, result)
     if isinstance(result, Ended):
         session.drop(token)
         for released in result.released:
             session.drop(released)
-        return shown | _ended(metrics, step, result)
+        return shown | _ended(result)
     if result.why == "lost":
         session.drop(token)
         repeated = None
@@ -157,7 +171,7 @@ def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, i
     return _refused(metrics, step, result)
 
 
-def _started(metrics: Metrics, session: Session, token: tuple[str, int], begun: Begun) -> Reply:
+def _started(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
     left = max(0, begun.lease_until - begun.now)
     held = session.held.get(token)
     if held is None:
@@ -168,18 +182,15 @@ def _started(metrics: Metrics, session: Session, token: tuple[str, int], begun: 
         shown["repeated"] = True
     else:
         held.begun(0, begun.now)
-        metrics.started.inc()
     return shown
 
 
-def _ended(metrics: Metrics, step: Step, ended: Ended) -> Reply:
+def _ended(ended: Ended) -> Reply:
     shown: Reply = {"state": ended.state.value}
     if ended.available_at is not None:
         shown["available_at"] = format_time(ended.available_at)
     if ended.released:
         shown["released"] = [{"task_id": task_id, "epoch": epoch} for task_id, epoch in ended.released]
-    if isinstance(step, End):
-        metrics.finished.labels(type(step.outcome).__name__.lower()).inc()
     return shown
 
 

@@ -50,7 +50,7 @@ async def submit_batch(call: Call) -> Reply:
         except ApiError as error:
             answers[index] = _refused(error.at(f"items[{index}]"))
     if wanted:
-        await call.on_thread(_submit, call, wanted, answers)
+        await call.submit(len(wanted), _submit, call, wanted, answers)
     for answer in answers:
         if answer is not None and "error" in answer:
             answer["error"]["request_id"] = call.request_id

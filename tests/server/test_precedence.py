@@ -1,0 +1,85 @@
+"""When bulk calls begin beside light ones, on a loop whose clock the test holds."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+from taskmq.server.precedence import Precedence
+
+
+class Call(NamedTuple):
+    """Times are milliseconds."""
+
+    application: str
+    tasks: int
+    comes: int
+    takes: int
+    kind: str = "submits"
+    cancelled: int | None = None
+
+
+class HeldLoop(asyncio.SelectorEventLoop):
+    ms = 0
+
+    def time(self) -> float:
+        return self.ms * 0.001_000_1  # a little fast, so that rounding never puts a timer into the next millisecond
+
+
+def begins(*calls: Call) -> list[int | None]:
+    """When each call begins."""
+    precedence, loop = Precedence(), HeldLoop()
+    began: list[int | None] = [None] * len(calls)
+
+    async def make(index: int, call: Call) -> None:
+        async with asyncio.timeout(call.cancelled and call.cancelled / 1000):
+            await asyncio.sleep(call.comes / 1000)
+            async with precedence.turn(call.application, call.kind, call.tasks):
+                began[index] = loop.ms
+                await asyncio.sleep(call.takes / 1000)
+
+    async def tick() -> None:
+        made = asyncio.gather(*(make(*pair) for pair in enumerate(calls)), return_exceptions=True)
+        while not made.done():
+            for _ in range(6):
+                await asyncio.sleep(0)
+            loop.ms += 1
+        assert all(isinstance(end, TimeoutError | None) for end in made.result())
+
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(tick())
+    return began
+
+
+def test_without_a_light_application_nobody_waits() -> None:
+    """Bulk calls do not give way to each other, to their own application's small calls, or to empty claims."""
+    small = [Call("idle", 0, 0, 9), Call("a", 1, 1, 9), Call("a", 1, 3, 9)]
+    assert begins(*small, Call("a", 100, 2, 9), Call("b", 100, 4, 9)) == [0, 1, 3, 2, 4]
+
+
+def test_bulk_waits_for_all_steps_of_a_light_task() -> None:
+    """It does not slip in between two light calls that follow each other, and no light call waits for it."""
+    light = [Call("light", 1, comes, 2) for comes in (0, 4, 10)]
+    assert begins(*light, Call("flood", 100, 1, 9)) == [0, 4, 10, 9]
+
+
+def test_bulk_calls_take_turns() -> None:
+    """Beside a light application they go one at a time, round the applications and their kinds of work."""
+    bulk = [Call("a", 100, 1, 5), Call("a", 100, 2, 5), Call("a", 100, 3, 5, "steps"), Call("b", 100, 4, 5)]
+    assert begins(Call("light", 1, 0, 7), *bulk) == [0, 10, 25, 15, 20]
+
+
+def test_nothing_that_hangs_holds_up_bulk_for_long() -> None:
+    """The next call waits in proportion to its size, and none for more than a second."""
+    bulk = [Call("a", 100, 1, 100), Call("a", 50, 2, 1), Call("a", 5000, 3, 1)]
+    assert begins(Call("light", 1, 0, 1010), *bulk) == [0, 41, 61, 1003]
+
+
+def test_a_light_application_is_forgotten() -> None:
+    """Two seconds after its last task, bulk calls run side by side again."""
+    assert begins(Call("light", 1, 0, 1), Call("a", 100, 2001, 9), Call("a", 100, 2002, 9)) == [0, 2001, 2002]
+
+
+def test_a_cancelled_call_leaves_its_line() -> None:
+    """The one behind it gets its turn."""
+    assert begins(Call("light", 1, 0, 7), Call("a", 100, 1, 5, cancelled=4), Call("a", 100, 2, 5)) == [0, None, 10]
