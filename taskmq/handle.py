@@ -15,6 +15,7 @@ from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskNotFoun
 from taskmq.names import check_id
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import AsyncWatch, Store
+from taskmq.transport.outage import RESTART
 from taskmq.twins import StoreUser, twin, twin_of_iterator
 from taskmq.workflow import cancel_steps, filled, steps_of
 
@@ -116,12 +117,14 @@ class Handle(StoreUser, Generic[R]):
         instead of waiting; write ``await handle.aresult()``.
 
         It waits through an outage of the store, and raises its TransportError only if it outlasts the timeout.
+        A handle that was made of an id waits ten seconds at most for the first answer: the URL may be wrong.
         """
         end = _end(timeout)
-        outage, pauses = _Outage(self.id, end), _pauses(end)
+        outage, pauses = _Outage(self.id, end, reached=self._queue is not None), _pauses(end)
         while True:
             with outage:
                 while (info := self._known()) is None or not info.state.terminal:
+                    outage.reached = True
                     left = end - time.monotonic()
                     if left <= 0:
                         raise self._timed_out(timeout)
@@ -141,10 +144,11 @@ class Handle(StoreUser, Generic[R]):
         import asyncio  # not at the top: it would cost every import of taskmq 35 ms
 
         end = _end(timeout)
-        outage, pauses = _Outage(self.id, end), _pauses(end)
+        outage, pauses = _Outage(self.id, end, reached=self._queue is not None), _pauses(end)
         while True:
             with outage:
                 while (info := await asyncio.to_thread(self._known)) is None or not info.state.terminal:
+                    outage.reached = True
                     pause = next(pauses, None)
                     if pause is None:
                         raise self._timed_out(timeout)
@@ -180,7 +184,10 @@ class Handle(StoreUser, Generic[R]):
 class _Outage:
     """Swallows the errors of a store that is away, until the waiting ends; the first one is logged."""
 
-    def __init__(self, task_id: str, end: float) -> None:
+    def __init__(self, task_id: str, end: float, *, reached: bool) -> None:
+        self.reached = reached
+        """Whether the store has ever answered; if not, it gets no more time than a restart takes."""
+        self._first_end = min(end, time.monotonic() + RESTART)
         self._task_id = task_id
         self._end = end
         self._logged = False
@@ -189,7 +196,8 @@ class _Outage:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
-        if not isinstance(error, TransportUnavailable | OutcomeUnknown) or time.monotonic() >= self._end:
+        end = self._end if self.reached else self._first_end
+        if not isinstance(error, TransportUnavailable | OutcomeUnknown) or time.monotonic() >= end:
             return False
         if not self._logged:
             self._logged = True

@@ -184,6 +184,22 @@ def test_a_store_that_stays_away_raises_its_own_error(clock: FakeTime, error: Ex
     assert clock.now == pytest.approx(waited)
 
 
+@pytest.mark.parametrize("awaited", [False, True])
+def test_a_wrong_url_is_not_waited_for(clock: FakeTime, monkeypatch: pytest.MonkeyPatch, awaited: bool) -> None:
+    """A handle made of an id waits longer than a restart takes only for a store that has answered."""
+    monkeypatch.setattr(handle, "RESTART", 0.0)
+
+    def result(*first: TaskState) -> Any:
+        store: Any = Script(*first, TransportUnavailable("away"), TaskState.SUCCEEDED, result=7)
+        store.clock = clock
+        waited: Handle[Any] = Handle(store, ID, None, duplicate=False)
+        return asyncio.run(waited.aresult()) if awaited else waited.result()
+
+    assert result(TaskState.RUNNING) == 7
+    with pytest.raises(TransportUnavailable):
+        result()
+
+
 def test_the_result_is_of_the_annotated_type(app: App) -> None:
     """The handler's return annotation says what comes out."""
 
