@@ -12,7 +12,8 @@ without a light application nobody does.
 
 Nobody starves, and nothing that hangs holds up others: the bulk call whose turn it is waits no longer than its size
 allows, and none for more than a second in all. The turn goes round the applications, and their kinds of work, so that
-many producers do not crowd out their own workers.
+many producers do not crowd out their own workers. What is *urgent* does not wait at all: the start or the end of a task
+whose time is limited, which would fail for having waited here.
 """
 
 from __future__ import annotations
@@ -58,13 +59,16 @@ class Precedence:
         self._timer: asyncio.TimerHandle | None = None
 
     @asynccontextmanager
-    async def turn(self, application: str, kind: str, tasks: int) -> AsyncIterator[None]:
+    async def turn(self, application: str, kind: str, tasks: int, *, urgent: bool = False) -> AsyncIterator[None]:
         """Around a call that moves about so many tasks."""
         clock = asyncio.get_running_loop().time
         if tasks >= BULK:
             self._heavy[application] = clock()
             self._light.pop(application, None)
             line, call = (application, kind), _Waiting(tasks, clock(), asyncio.Event())
+            self._lines.setdefault(line, deque()).append(call)
+            if urgent:
+                self._begin(line, call)
             try:
                 await self._wait(line, call)
                 yield
@@ -84,8 +88,13 @@ class Precedence:
                 self._light_ended = clock()
                 self._end()
 
+    def hurry(self, application: str, kind: str) -> None:
+        """Let these calls begin now: something urgent waits for the end of one."""
+        line = (application, kind)
+        for call in tuple(self._lines.get(line, ())):
+            self._begin(line, call)
+
     async def _wait(self, line: tuple[str, str], call: _Waiting) -> None:
-        self._lines.setdefault(line, deque()).append(call)
         self._admit()
         latest = asyncio.get_running_loop().call_later(LONGEST, self._begin, line, call)
         try:

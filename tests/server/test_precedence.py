@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from typing import NamedTuple
 
-from taskmq.server.precedence import Precedence
+import pytest
+
+from taskmq.server.precedence import BULK, Precedence
+from tests.server.kit import Running, Socket, token
 
 
 class Call(NamedTuple):
@@ -83,3 +87,21 @@ def test_a_light_application_is_forgotten() -> None:
 def test_a_cancelled_call_leaves_its_line() -> None:
     """The one behind it gets its turn."""
     assert begins(Call("light", 1, 0, 7), Call("a", 100, 1, 5, cancelled=4), Call("a", 100, 2, 5)) == [0, None, 10]
+
+
+def test_tasks_with_a_timeout_do_not_give_way(alone: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are started and finished while bulk gets no turn, even behind a call that is already waiting."""
+    waits = threading.Event()
+    for number in range(2 * BULK):
+        alone.submit(str(number), **({"timeout_ms": 60_000} if number < BULK else {}))
+    with Socket(alone) as worker:
+        worker.hello(capacity=2 * BULK)
+        limited, others = ([token(task) for task in worker.claim(BULK)] for _ in range(2))
+        monkeypatch.setattr("taskmq.server.precedence.LONGEST", 60.0)
+        monkeypatch.setattr(Precedence, "_admit", lambda self: self._lines and waits.set())
+        assert worker.ask("start", items=limited)["type"] == "started"
+        worker.ref += 1
+        worker.say(type="start", ref=worker.ref, items=others)
+        assert waits.wait(20)
+        finished = worker.ask("finish", items=[item | {"outcome": "success"} for item in limited])
+    assert [item["state"] for item in finished["items"]] == ["SUCCEEDED"] * BULK

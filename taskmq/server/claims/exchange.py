@@ -59,6 +59,8 @@ class _Wish:
     session: str = ""
     steps: Sequence[Step] = ()
     claims: Callable[[], Sequence[Reserve]] | None = None
+    urgent: bool = False
+    """It is about a task with a timeout or a deadline."""
     given_up: bool = False
     """Nobody waits for it any more; what is claimed all the same goes back."""
 
@@ -83,9 +85,13 @@ class Exchange:
         self._timer: asyncio.TimerHandle | None = None
         """Runs while somebody waits for the exchange that is under way."""
 
-    def steps(self, session_id: str, steps: Sequence[Step], done: Callable[[list[Result] | Exception], None]) -> None:
+    def steps(
+        self, session_id: str, steps: Sequence[Step], done: Callable[[list[Result] | Exception], None], *, urgent: bool
+    ) -> None:
         """Do these steps of a session. ``done`` gets what the store raised, or TimeoutError, in place of an answer."""
-        self._ask(_Wish(done, session_id, steps))
+        self._ask(_Wish(done, session_id, steps, urgent=urgent))
+        if urgent:
+            self._resources.precedence.hurry(self._application, "steps")
 
     def claim(self, claims: Callable[[], Sequence[Reserve]], done: Callable[[list[Found] | Exception], None]) -> None:
         """Claim what ``claims`` says when the exchange begins."""
@@ -124,9 +130,10 @@ class Exchange:
         calls = [(wish.session, wish.steps) for wish in wishes if wish.claims is None]
         claims = [(wish, wish.claims()) for wish in wishes if wish.claims is not None]
         tasks = sum(len(steps) for _, steps in calls) + (self._brought if claims else 0)
+        urgent = any(wish.urgent for wish in (*wishes, *self._waiting))
         work = (store, calls, claims)
         try:
-            async with self._resources.precedence.turn(self._application, "steps", tasks):
+            async with self._resources.precedence.turn(self._application, "steps", tasks, urgent=urgent):
                 done, found = await self._resources.on_behalf(self._environment, "steps", _exchange, *work)
         except (TransportError, TimeoutError, RuntimeError) as error:
             for wish in wishes:

@@ -312,7 +312,7 @@ class Connection:
         session.leave(wanted)
         done = partial(self._did, session, message, work, wanted)
         exchange = self.node.claims.exchange(session.identity.application_id, session.environment_id)
-        exchange.steps(session.session_id, wanted, done)
+        exchange.steps(session.session_id, wanted, done, urgent=steps.are_urgent(session, wanted))
 
     def _did(
         self,

@@ -141,6 +141,12 @@ def frees(resources: Resources, session: Session, step: Step, result: StepResult
     return queue is None or queue.settings.max_running is not None or result.state not in (SUCCEEDED, FAILED)
 
 
+def are_urgent(session: Session, steps: Sequence[Step]) -> bool:
+    """Whether the time of one of their tasks is limited."""
+    tasks = (session.held.get((step.task_id, step.epoch)) for step in steps)
+    return any(held is not None and (held.timeout or held.deadline) for held in tasks)
+
+
 def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]) -> None:
     """Count the starts and ends of one message."""
     metrics.started.inc(sum(isinstance(result, Begun) and not result.repeated for result in results))
