@@ -116,21 +116,20 @@ class Handle(StoreUser, Generic[R]):
         the task goes on. In an ``async def`` handler it would stop the worker's event loop: there it raises TaskMQError
         instead of waiting; write ``await handle.aresult()``.
 
-        It waits through an outage of the store, and raises its TransportError only if it outlasts the timeout.
-        A handle that was made of an id waits ten seconds at most for the first answer: the URL may be wrong.
+        It waits through a restart of the store, and raises its TransportError ten seconds after the first one.
         """
         end = _end(timeout)
-        outage, pauses = _Outage(self.id, end, reached=self._queue is not None), _pauses(end)
+        outage, pauses = _Outage(self.id, end), _pauses(end)
         while True:
             with outage:
                 while (info := self._known()) is None or not info.state.terminal:
-                    outage.reached = True
                     left = end - time.monotonic()
                     if left <= 0:
                         raise self._timed_out(timeout)
                     about_to_block(*_BLOCKING)
                     about_to_wait(info.queue if info else self._queue or "")
                     self._store.watch(self.id, min(left, WATCH))  # it may be woken early, so look again
+                    outage.over()
                 return self._result(info)
             about_to_block(*_BLOCKING)
             time.sleep(next(pauses, 0.0))
@@ -144,17 +143,17 @@ class Handle(StoreUser, Generic[R]):
         import asyncio  # not at the top: it would cost every import of taskmq 35 ms
 
         end = _end(timeout)
-        outage, pauses = _Outage(self.id, end, reached=self._queue is not None), _pauses(end)
+        outage, pauses = _Outage(self.id, end), _pauses(end)
         while True:
             with outage:
                 while (info := await asyncio.to_thread(self._known)) is None or not info.state.terminal:
-                    outage.reached = True
                     pause = next(pauses, None)
                     if pause is None:
                         raise self._timed_out(timeout)
                     about_to_wait(info.queue if info else self._queue or "")
                     store = self._store
                     await (store.awatch(self.id, pause) if isinstance(store, AsyncWatch) else asyncio.sleep(pause))
+                    outage.over()
                 return self._result(info)
             await asyncio.sleep(next(pauses, 0.0))
 
@@ -182,27 +181,28 @@ class Handle(StoreUser, Generic[R]):
 
 
 class _Outage:
-    """Swallows the errors of a store that is away, until the waiting ends; the first one is logged."""
+    """Swallows the errors of a store that is away, for as long as a restart may take; the first one is logged."""
 
-    def __init__(self, task_id: str, end: float, *, reached: bool) -> None:
-        self.reached = reached
-        """Whether the store has ever answered; if not, it gets no more time than a restart takes."""
-        self._first_end = min(end, time.monotonic() + RESTART)
+    def __init__(self, task_id: str, end: float) -> None:
         self._task_id = task_id
         self._end = end
-        self._logged = False
+        self._since: float | None = None
+
+    def over(self) -> None:
+        """The store has answered."""
+        self._since = None
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
-        end = self._end if self.reached else self._first_end
-        if not isinstance(error, TransportUnavailable | OutcomeUnknown) or time.monotonic() >= end:
+        now = time.monotonic()
+        if not isinstance(error, TransportUnavailable | OutcomeUnknown) or now >= self._end:
             return False
-        if not self._logged:
-            self._logged = True
+        if self._since is None:
+            self._since = now
             log.warning("still waiting for task %s while its store is away: %s", self._task_id, error)
-        return True
+        return now < self._since + RESTART
 
 
 class Decoding(Protocol):

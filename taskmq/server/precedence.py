@@ -32,6 +32,8 @@ NEXT_STEP = 0.003
 """Seconds after a light call in which the next one is expected."""
 PATIENCE = 0.0004
 """Seconds for each of its tasks that a bulk call waits once it is the next."""
+COUNTED = 100
+"""Most tasks that count for that: all other bulk calls wait behind it."""
 LONGEST = 1.0
 """Seconds that it waits in all."""
 NEVER = float("-inf")
@@ -134,5 +136,5 @@ class Precedence:
     def _due(self, call: _Waiting) -> float:
         """When the next call begins, as things stand."""
         nobody_light = next(reversed(self._light.values()), NEVER) + LATELY
-        latest = min(nobody_light, max(call.since, self._bulk_began) + call.tasks * PATIENCE)
+        latest = min(nobody_light, max(call.since, self._bulk_began) + min(call.tasks, COUNTED) * PATIENCE)
         return latest if self._under_way else min(latest, self._light_ended + NEXT_STEP)

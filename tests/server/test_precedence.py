@@ -74,9 +74,10 @@ def test_bulk_calls_take_turns() -> None:
 
 
 def test_nothing_that_hangs_holds_up_bulk_for_long() -> None:
-    """The next call waits in proportion to its size, and none for more than a second."""
+    """The next call waits in proportion to its size, up to 40 ms, and none for more than a second."""
     bulk = [Call("a", 100, 1, 100), Call("a", 50, 2, 1), Call("a", 5000, 3, 1)]
-    assert begins(Call("light", 1, 0, 1010), *bulk) == [0, 41, 61, 1003]
+    assert begins(Call("light", 1, 0, 1010), *bulk) == [0, 41, 61, 101]
+    assert begins(Call("light", 1, 0, 1040), *[Call("a", 100, at, 1) for at in range(1, 31)])[-1] == 1030
 
 
 def test_a_light_application_is_forgotten() -> None:

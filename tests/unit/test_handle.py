@@ -176,28 +176,20 @@ def test_it_waits_through_an_outage(clock: FakeTime, caplog: pytest.LogCaptureFi
     assert caplog.text.count("its store is away") == 1
 
 
-@pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 60), (TransportError("closed"), 0)])
+@pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 10), (TransportError("closed"), 0)])
 def test_a_store_that_stays_away_raises_its_own_error(clock: FakeTime, error: Exception, waited: int) -> None:
-    """An outage is raised when the timeout is over, any other error of the store at once."""
+    """An outage is raised after ten seconds, any other error of the store at once."""
     with pytest.raises(type(error)):
-        scripted(error).result(timeout=60)
-    assert clock.now == pytest.approx(waited)
+        scripted(error).result()
+    assert clock.now == pytest.approx(waited, abs=handle.LONGEST_PAUSE)
 
 
-@pytest.mark.parametrize("awaited", [False, True])
-def test_a_wrong_url_is_not_waited_for(clock: FakeTime, monkeypatch: pytest.MonkeyPatch, awaited: bool) -> None:
-    """A handle made of an id waits longer than a restart takes only for a store that has answered."""
-    monkeypatch.setattr(handle, "RESTART", 0.0)
-
-    def result(*first: TaskState) -> Any:
-        store: Any = Script(*first, TransportUnavailable("away"), TaskState.SUCCEEDED, result=7)
-        store.clock = clock
-        waited: Handle[Any] = Handle(store, ID, None, duplicate=False)
-        return asyncio.run(waited.aresult()) if awaited else waited.result()
-
-    assert result(TaskState.RUNNING) == 7
-    with pytest.raises(TransportUnavailable):
-        result()
+def test_each_outage_has_its_own_time(clock: FakeTime) -> None:
+    """Two outages of some seconds each are waited through, though together they last longer than one may."""
+    away = [TransportUnavailable("away")] * 30
+    store: Any = Script(*away, TaskState.RUNNING, *away, TaskState.SUCCEEDED, result=7)
+    store.clock = clock
+    assert Handle(store, ID, "q", duplicate=False).result() == 7
 
 
 def test_the_result_is_of_the_annotated_type(app: App) -> None:
