@@ -98,7 +98,7 @@ def test_one_call_may_name_more_than_lua_can_unpack(store: RedisTransport) -> No
 
 
 def test_a_set_that_is_gone_is_told_again(store: RedisTransport) -> None:
-    """After a flush, a failover or a day the server knows no set; then a claim costs two round trips more."""
+    """After a flush, a failover or a long pause the server knows no set; then a claim costs two round trips more."""
     for _ in range(3):
         claim(store)
     for key in store._runner.command("KEYS", f"{store._prefix}set:*"):
@@ -149,6 +149,23 @@ def test_what_an_earlier_version_publishes_is_found() -> None:
         assert claim(store) == [second]
         store.flush()
         assert store._runner.command("KEYS", f"{store._prefix}*") == []
+
+
+def test_a_set_is_kept_only_while_it_is_used() -> None:
+    """A set and its ranking expire within five minutes, and claims give the set its lifetime anew."""
+    clock = FakeClock()
+    with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
+        command = store._runner.command
+        claim(store)
+        (names,) = command("KEYS", f"{store._prefix}set:*")
+        command("PERSIST", names)
+        for queue in QUEUES[:12]:
+            publish(store, queue)
+        clock.advance(5)
+        claim(store)
+        keys = [names, *command("KEYS", f"{store._prefix}rank*")]
+        assert [0 < command("TTL", key) <= 300 for key in keys] == [True] * 3
+        store.flush()
 
 
 def test_a_purge_leaves_what_a_cancel_leaves() -> None:

@@ -19,7 +19,7 @@ do
 local CATCH_UP = 10 -- policy/claim.py
 local OPEN = 10 -- beside the bands
 local LIFE = 5000000
-local KEPT = '3600' -- seconds; workers that subscribe by pattern have other sets from time to time
+local KEPT = '300' -- seconds; workers that subscribe by pattern leave a set behind whenever a queue appears
 local MOST = 4000 -- changes; after more it is quicker to begin anew
 
 function many.subscribe(digest, names)
@@ -153,6 +153,7 @@ local function store(r, opened)
     end
   end
   if r.anew or bands ~= r.bands then write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT) end
+  if r.anew then write('EXPIRE', P .. 'set:' .. r.digest, KEPT) end
   in_pieces(marks, 1)
   in_pieces(changes.mark_read(r.digest, opened, KEPT), 2)
 end
