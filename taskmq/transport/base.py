@@ -95,7 +95,8 @@ class Reserved(msgspec.Struct, frozen=True, kw_only=True):
 
     ``more``      the claim stopped early; reserve again before waiting
     ``next_due``  when the next task, blocked partition or lease of these queues falls due, or a rate lets one start;
-                  None: nothing pending, or as many came as were asked for (then nobody is about to sleep)
+                  None: nothing pending, or as many came as were asked for (then nobody is about to sleep).
+                  The rate of a queue that is paused or has nothing in line may be left out: it lets nothing start
     """
 
     deliveries: list[Delivery]

@@ -12,6 +12,7 @@ import pytest
 
 from taskmq.control import PartitionControl, QueueControl
 from taskmq.outcome import Dead
+from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.sql_fill import SqliteFile, fill_queues
@@ -177,6 +178,20 @@ def test_servers_read_no_other_queues(kind: str, work: Callable[[Store], None]) 
         server.execute("ANALYZE", place)
     read = rows_read(server, place, work, (*OF_QUEUES, "taskmq_tasks"))
     assert 10 < sum(read.values()) < QUEUES, read
+
+
+def test_a_rate_is_due_once_a_task_waits_for_it(tmp_path: Path) -> None:
+    """A claim from many queues passes over the rate of an empty one, and names its next token when a task has come."""
+    clock, params = FakeClock(), Reserve(queues=[f"q{number}" for number in range(60)], limit=1, worker="w")
+    with closing(STORES["sqlite"](clock, tmp_path)) as store:
+        store.configure_queues({"q1": QueueConfig(rate=Rate(count=1, per=5.0))})
+        publish(store, 1, "q1")
+        assert acknowledge(store, store.reserve(params).deliveries) == [True]
+        assert store.reserve(params).next_due is None
+        publish(store, 1, "q1")
+        assert store.reserve(params).next_due == clock.now() + 5_000_000
+        clock.advance(5)
+        assert len(store.reserve(params).deliveries) == 1
 
 
 def test_a_ranking_follows_what_others_do_to_a_file(tmp_path: Path) -> None:
