@@ -129,7 +129,7 @@ the 99th percentile. *0.97 ×* is the ratio to what the row names after "beside"
 In the corner of each table is its command, which also takes the names of stores, and a size."""
 LIMITS = """\
 * SQLite: a lone `enqueue()` waits for the disk, and one process writes at a time, so more workers on a file add little.
-* A claim compares all of its queues. Thousands of them cost much, even idle ones: give
+* PostgreSQL and MariaDB: a claim compares all of its queues that have work. Thousands of busy ones cost much: give
   customers partitions of one queue instead.
 * MariaDB plans every statement anew, and has no notices: an idle worker asks every 40 ms whether there is work.
 * Redis Cluster: a claim runs a script for each queue that it takes from. Give a worker few queues.
