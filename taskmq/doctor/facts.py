@@ -23,6 +23,7 @@ from taskmq.transport.base import (
     QueueStats,
     Store,
     WorkerInfo,
+    Workflows,
 )
 from taskmq.workflow import ROOT, unfinished_starts
 
@@ -127,7 +128,7 @@ def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = F
 
 
 def _unfinished(store: Store, queues: list[QueueStats], before: int, quick: bool) -> list[TaskInfo]:
-    names = [queue.name for queue in queues if queue.by_handler.get(ROOT)]
+    names = [queue.name for queue in queues if queue.by_handler.get(ROOT)] if isinstance(store, Workflows) else []
     return [root for name in names for root in unfinished_starts(store, name, before, quick=quick)]
 
 

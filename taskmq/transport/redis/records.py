@@ -440,8 +440,8 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
 @lru_cache(maxsize=1024)
 def _names(texts: bytes) -> tuple[str, str, str, str | None, str | None]:
     """Queue, handler, version, partition and limit of a record's third line."""
-    words = {part[0]: part[1:] for part in texts[1:].decode().split("\t")}
-    return words["q"], words["h"], words.get("v", ""), words.get("p"), words.get("l")
+    words = _words(texts)
+    return words[b"q"], words[b"h"], words.get(b"v", ""), words.get(b"p"), words.get(b"l")
 
 
 # ── settings ──

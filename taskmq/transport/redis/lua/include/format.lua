@@ -1,7 +1,6 @@
 -- The text formats: how Redis holds a task, a partition and a queue. Only this file knows where something stands in a
 -- text; the others use its patterns and functions (fast_records.lua also counts the letters of line 1).
--- Workers of other versions read and write the same texts at the same
--- time.
+-- Workers of other versions read and write the same texts at the same time.
 --
 -- ── a task: t:<id> ──
 --
@@ -84,7 +83,7 @@ pattern.MAYBE_PARTITIONED = '\tp'
 pattern.LINES_2_AND_3 = '^[^\n]*\n([^\n]*)\n([^\n]*)\n'
 
 -- A task that waits in line, with no expiry, no retry and no progress: priority, seq, spec, epoch, attempts, where line
--- 1 ends. And the same of most that were never claimed, without the two zeros, in half the time.
+-- 1 ends. And the same of most that were never claimed, without the two zeros.
 pattern.PLAIN_WAITING = '^W(.)(........)(..),(%d+),(%d+),,[^,]*,[01],[^\n]*()\nc[^\ner]*\n[^\n]*\n\n'
 pattern.PLAIN_NEW = '^W(.)(........)(..),0,0,,,0,,()\nc%d+m?%d*\n'
 
