@@ -11,7 +11,11 @@ ADDED_TO_FILES = ("taskmq_changes",)
 """Those that only SQLite has."""
 ADDED_INDEXES = ("ix_taskmq_history_died", "ix_taskmq_flows_stopped", "ix_taskmq_tasks_again")
 """Indexes that it may lack, for operators' listings: without them these take longer. Not every engine needs each."""
+SHORTLIST_INDEXES = ("ix_taskmq_tasks_urgent", "ix_taskmq_tasks_moment", "ix_taskmq_flows_moment")
+"""Those that a database server may lack, for claims from very many busy queues (statements/shortlist.py)."""
 
+URGENT, MOMENT, BLOCK_END = "state=1 AND s1<9", "least(due_at, expires_at)", "(blocked_until+0)"
+"""What these hold on PostgreSQL: tasks in line above priority 0; when a task is due or expires; when a block ends."""
 STOPPED = "held_by IS NOT NULL OR paused=1 OR blocked_until IS NOT NULL"
 """Of a partition: nothing of it can be claimed. An index holds just these, for queries that say it in these words."""
 

@@ -206,8 +206,11 @@ class Engine(Protocol):
         """Run ``work`` on what is committed. ``long``: it may take its time."""
         ...
 
-    def standing(self, queues: Sequence[str], most: int, *, sure: bool) -> Found:
-        """How very many queues stand, with the first ``most`` in turn; ``sure``: for who takes whatever comes."""
+    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+        """How very many queues stand, with the first ``most`` in turn; ``sure``: for who takes whatever comes.
+
+        Where there are as many, what is not due ``now`` may be left out.
+        """
         ...
 
     def signal(self, queues: Iterable[str] | None = None) -> None:

@@ -29,6 +29,7 @@ from taskmq.transport.sql.mysql.errors import (
 )
 from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
+from taskmq.transport.sql.mysql.shortlist import MysqlCrowd
 from taskmq.transport.sql.mysql.user_transaction import GuestSession, within
 from taskmq.transport.sql.servers.away import HEARD, Lookout, stands_still, waits
 from taskmq.transport.sql.servers.engine import ServerEngine
@@ -123,6 +124,9 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
 
     def _schema_version(self) -> int:
         return int(self._look(lambda connection: self._rows(connection, VERSION, {}))[0][0] or 0)
+
+    def _new_crowd(self, namespace: str) -> MysqlCrowd:
+        return MysqlCrowd(namespace)
 
     def _pause(self) -> float:
         return POLLED

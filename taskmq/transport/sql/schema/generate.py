@@ -121,6 +121,7 @@ INDEXES = {
         "INDEX ix_taskmq_flows_turn (queue_id, elig, h1, k2, k3, code)",
         "INDEX ix_taskmq_flows_of_handler (hhandler, elig, h1, k2, k3, code)",
         "INDEX ix_taskmq_flows_due (queue_id, blocked_until, blocked_seq)",
+        "INDEX ix_taskmq_flows_moment (paused, blocked_until, queue_id)",
     ),
     "taskmq_tasks": (
         "UNIQUE INDEX ix_taskmq_tasks_id (id)",
@@ -132,6 +133,8 @@ INDEXES = {
         "INDEX ix_taskmq_tasks_parked (handler_id, limit_key, limit_n, state, s1, s2, rtag, seq)",
         "INDEX ix_taskmq_tasks_parked_first (lane, state, handler_id, limit_key, limit_n, s1, s2, seq)",
         "INDEX ix_taskmq_tasks_parked_last (lane, state, handler_id, limit_key, limit_n, rtag)",
+        "INDEX ix_taskmq_tasks_urgent (s2, due_at, s1, queue_id)",
+        "INDEX ix_taskmq_tasks_moment (s2, expires_at, queue_id)",
     ),
     "taskmq_parked": ("INDEX ix_taskmq_parked_owed (handler_id, owed)",),
     "taskmq_history": (

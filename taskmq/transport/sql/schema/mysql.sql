@@ -101,7 +101,8 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code),
     INDEX ix_taskmq_flows_turn (queue_id, elig, h1, k2, k3, code),
     INDEX ix_taskmq_flows_of_handler (hhandler, elig, h1, k2, k3, code),
-    INDEX ix_taskmq_flows_due (queue_id, blocked_until, blocked_seq)
+    INDEX ix_taskmq_flows_due (queue_id, blocked_until, blocked_seq),
+    INDEX ix_taskmq_flows_moment (paused, blocked_until, queue_id)
 ) COMMENT='partitions with something in line, running, retrying or blocked' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_tasks (
@@ -162,7 +163,9 @@ CREATE TABLE IF NOT EXISTS taskmq_tasks (
     INDEX ix_taskmq_tasks_expiry (queue_id, expires_at),
     INDEX ix_taskmq_tasks_parked (handler_id, limit_key, limit_n, state, s1, s2, rtag, seq),
     INDEX ix_taskmq_tasks_parked_first (lane, state, handler_id, limit_key, limit_n, s1, s2, seq),
-    INDEX ix_taskmq_tasks_parked_last (lane, state, handler_id, limit_key, limit_n, rtag)
+    INDEX ix_taskmq_tasks_parked_last (lane, state, handler_id, limit_key, limit_n, rtag),
+    INDEX ix_taskmq_tasks_urgent (s2, due_at, s1, queue_id),
+    INDEX ix_taskmq_tasks_moment (s2, expires_at, queue_id)
 ) COMMENT='unfinished tasks' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_history (

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from taskmq.transport.sql.codes import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, SCHEMA_VERSION
+from taskmq.transport.sql.codes import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, SCHEMA_VERSION, SHORTLIST_INDEXES
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
@@ -26,7 +26,7 @@ def store_plan(engine: str, collation: str = "") -> Plan:
         undone=lambda step: f"UPDATE taskmq_schema SET version={step.version - 1}",
         steps=STEPS,
         added=ADDED_TABLES + (ADDED_TO_FILES if engine == "sqlite" else ()),
-        indexes={name: made for name in ADDED_INDEXES if (made := _index(engine, tables, name))},
+        indexes={name: made for name in ADDED_INDEXES + SHORTLIST_INDEXES if (made := _index(engine, tables, name))},
     )
 
 

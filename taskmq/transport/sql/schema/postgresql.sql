@@ -167,6 +167,7 @@ COMMENT ON COLUMN taskmq_flows.blocked_seq IS 'seq of the task that blocked it';
 COMMENT ON COLUMN taskmq_flows.held_by IS 'the dead task that stops it';
 COMMENT ON COLUMN taskmq_flows.paused IS 'an operator stopped it';
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_due ON taskmq_flows (queue_id, blocked_until, blocked_seq) WHERE blocked_until IS NOT NULL;
+CREATE INDEX IF NOT EXISTS ix_taskmq_flows_moment ON taskmq_flows ((blocked_until+0), queue_id) WHERE (blocked_until+0) IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_of_handler ON taskmq_flows (hhandler, h1, k2, k3, code) WHERE elig=1;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_stopped ON taskmq_flows (queue_id, code, flow_id) WHERE held_by IS NOT NULL OR paused=1 OR blocked_until IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_turn ON taskmq_flows (queue_id, h1, k2, k3, code) WHERE elig=1;
@@ -269,11 +270,13 @@ CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_expiry ON taskmq_tasks (queue_id, exp
 CREATE UNIQUE INDEX IF NOT EXISTS ix_taskmq_tasks_id ON taskmq_tasks (id);
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_lease ON taskmq_tasks (queue_id, due_at) WHERE state=2;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_line ON taskmq_tasks (lane, s1, s2, seq, handler_id) WHERE state=1;
+CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_moment ON taskmq_tasks (least(due_at, expires_at), queue_id) WHERE state<>2 AND least(due_at, expires_at) IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_parked ON taskmq_tasks (handler_id, limit_key, limit_n, s1, s2, rtag, seq) WHERE state=3;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_parked_first ON taskmq_tasks (lane, handler_id, limit_key, limit_n, s1, s2, seq) WHERE state=3;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_parked_last ON taskmq_tasks (lane, handler_id, limit_key, limit_n, rtag) WHERE state=3;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_retry ON taskmq_tasks (queue_id, retry_at) WHERE retry_at IS NOT NULL AND state=1;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_run ON taskmq_tasks (run_lane) WHERE run_lane IS NOT NULL;
+CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_urgent ON taskmq_tasks (s1, queue_id) WHERE state=1 AND s1<9;
 ALTER TABLE taskmq_tasks SET (fillfactor=85, autovacuum_vacuum_threshold=10000, autovacuum_vacuum_insert_scale_factor=0.1, autovacuum_analyze_scale_factor=0.2, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
 CREATE TABLE IF NOT EXISTS taskmq_history (

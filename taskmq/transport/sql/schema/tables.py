@@ -55,11 +55,12 @@ from sqlalchemy import (
     Table,
     Text,
     UniqueConstraint,
+    literal_column,
     text,
 )
 from sqlalchemy.types import TypeEngine
 
-from taskmq.transport.sql.codes import ADDED_TABLES, STOPPED
+from taskmq.transport.sql.codes import ADDED_TABLES, BLOCK_END, MOMENT, STOPPED, URGENT
 
 SERVERS = ("postgresql", "mysql")
 ENGINES = ("sqlite", *SERVERS)
@@ -276,6 +277,13 @@ _index(
     engines=("sqlite", "postgresql"),
 )
 _index(
+    "ix_taskmq_flows_moment",
+    literal_column(BLOCK_END),
+    flows.c.queue_id,
+    where=f"{BLOCK_END} IS NOT NULL",
+    engines=("postgresql",),
+)
+_index(
     "ix_taskmq_flows_due",
     flows.c.queue_id,
     flows.c.blocked_until,
@@ -383,6 +391,14 @@ _index(
 )
 _index("ix_taskmq_tasks_due", tasks.c.queue_id, tasks.c.due_at, tasks.c.seq, where="state=0")
 _index("ix_taskmq_tasks_lease", tasks.c.queue_id, tasks.c.due_at, where="state=2")
+_index("ix_taskmq_tasks_urgent", tasks.c.s1, tasks.c.queue_id, where=URGENT, engines=("postgresql",))
+_index(
+    "ix_taskmq_tasks_moment",
+    literal_column(MOMENT),
+    tasks.c.queue_id,
+    where=f"state<>2 AND {MOMENT} IS NOT NULL",
+    engines=("postgresql",),
+)
 _index("ix_taskmq_tasks_run", tasks.c.run_lane, where="run_lane IS NOT NULL")
 _index(
     "ix_taskmq_tasks_expiry",

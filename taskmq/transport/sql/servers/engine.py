@@ -29,12 +29,12 @@ from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.servers.away import ASKED, LONG, RESTED
 from taskmq.transport.sql.servers.clock import ServerClock, Told
 from taskmq.transport.sql.servers.pool import Closable, Pool
+from taskmq.transport.sql.servers.shortlist import ShortlistedCrowd
 from taskmq.transport.sql.servers.wakeup import FOUND, Bells
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
 from taskmq.transport.sql.statements.queries import Queries
-from taskmq.transport.sql.statements.standing import Crowd
 
 T = TypeVar("T")
 C = TypeVar("C", bound=Closable)
@@ -92,7 +92,7 @@ class ServerEngine(ABC, Generic[C]):
         self._closed = False
         self._claimable = self.dialect.text(claimable(self.dialect.counts))
         self._unfinished = self.dialect.text(UNFINISHED)
-        self._crowd = Crowd(self.dialect, namespace)
+        self._crowd = self._new_crowd(namespace)
         self._open_pools()
         try:
             version = self._schema_version()
@@ -154,6 +154,10 @@ class ServerEngine(ABC, Generic[C]):
     def _pause(self) -> float:
         """Seconds between an idle worker's looks."""
 
+    @abstractmethod
+    def _new_crowd(self, namespace: str) -> ShortlistedCrowd:
+        """What looks at very many queues of this namespace."""
+
     def _open_ears(self) -> None:
         """Begin to hear of other processes' news."""
 
@@ -172,7 +176,7 @@ class ServerEngine(ABC, Generic[C]):
     def beside(self, namespace: str) -> Self:
         self._check()
         other = copy(self)
-        other.namespace, other._bells, other._crowd = namespace, Bells(), Crowd(self.dialect, namespace)
+        other.namespace, other._bells, other._crowd = namespace, Bells(), self._new_crowd(namespace)
         other._writers, other._vital, other._readers = (pool.beside() for pool in self._pools())
         other._take_channel()
         return other
@@ -308,8 +312,15 @@ class ServerEngine(ABC, Generic[C]):
         """Wake this process's waiters."""
         self._bells.ring(queues)
 
-    def standing(self, queues: Sequence[str], most: int, *, sure: bool) -> Found:
-        return self._look(lambda connection: self._crowd.look(partial(self._rows, connection), queues, most, sure=sure))
+    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+
+        def look(connection: C) -> Found:
+            ask = partial(self._rows, connection)
+            if sure:
+                return self._crowd.first(ask, queues, most, now)
+            return self._crowd.look(ask, queues, most, sure=False)
+
+        return self._look(look)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         names = list(queues)

@@ -194,7 +194,7 @@ class SqliteEngine:
     def wake(self) -> None:
         self._wakeup.wake()
 
-    def standing(self, queues: Sequence[str], most: int, *, sure: bool) -> Found:
+    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
         if sure:
             self._crowd.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:

@@ -8,12 +8,8 @@ was found, or at all where the steps would come to as much, and puts it in the o
 itself: to fetch 2,000 rows takes longer than to look for them. MariaDB takes no such steps: it is asked for short pages
 of the index of all tasks, each beginning behind the last queue of the one before, and the order is made here.
 
-So idle queues cost nothing while few between these numbers have work; else each costs some microseconds. SQLite saves
-these, too (sqlite/ranking.py).
-
-Rejected: *an index of queues by service and band* – every publish and claim of every store would have to keep it;
-*sorting the queues' rows and looking only at both ends* – its scans alone cost as much as a claim, and it needs another
-for priorities.
+So idle queues cost nothing while few between these numbers have work; else each costs some microseconds. Claims save
+most of these: sqlite/ranking.py, servers/shortlist.py.
 
 A queue has its first handler with its first task, so what is remembered holds until there is a newer handler. One whose
 transaction was overtaken by that of a newer one is found when it is time to ask for all of them again.
@@ -75,15 +71,18 @@ class _Newest(NamedTuple):
     name: str | None
 
 
-@dataclass
-class _Numbers:
+@dataclass(eq=False)
+class Numbers:
     """What is remembered of a subscription.
 
     ``handlers`` have the numbers of their queues, and ``queues`` those of their handlers; none has more than ``lines``
     lines. ``newest``: the newest handler that there was; ``given``: all of them as parameters; ``bounds``: of steps.
+    ``numbers``: of the queues, by name. ``crowded``: the last look had to go into many of them.
     """
 
+    subscribed: tuple[str, ...]
     names: frozenset[str]
+    numbers: dict[str, int]
     handlers: dict[int, int]
     queues: dict[int, list[int]]
     lines: int
@@ -92,6 +91,16 @@ class _Numbers:
     bounds: dict[str, int]
     end: float
     rest: int = 0
+    crowded: bool = False
+
+    @property
+    def few(self) -> int:
+        """Up to so many queues with work are cheaper to step through than all are to look at."""
+        return 8 + len(self.queues) // 8
+
+    def lines_of(self, queues: Iterable[int]) -> set[int]:
+        """The handlers of these queues."""
+        return {line for queue in queues for line in self.queues[queue]}
 
 
 # ── statements ──
@@ -100,27 +109,34 @@ _HEAD = f"(SELECT t.s1 FROM taskmq_tasks t WHERE t.lane=-n AND t.state={READY} O
 _TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
 _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
+SURE = "limited=0 AND rate IS NULL AND max_running IS NULL"
+"""Of a queue: whatever is first in its lines may start."""
 _FLOOR = f"top-{CATCH_UP}"
 _ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
 _ONCE = f"LIMIT {NEVER}"
 """Ends a subquery whose columns are to be worked out once, however often they are used."""
 
-_NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
+NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
   (SELECT name FROM taskmq_queues q WHERE q.queue_id=h.queue_id) AS name
   FROM taskmq_handlers h ORDER BY handler_id DESC LIMIT 1) newest"""
 """With its queue: a number may come again once that is deleted."""
 _PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
   WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
 _STEPS = f"""WITH RECURSIVE {", ".join(steps(name, bounded=True) for name in STEPPED)}
-{"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in STEPPED)}{_NEWEST}"""
+{"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in STEPPED)}{NEWEST}"""
 _BITS = 32
 """A line is given as one number: that of its queue shifted by so many bits, plus that of its handler."""
 
 
+def given_lines(dialect: Dialect) -> str:
+    """The parameter ``:lines`` as a table for ``standing``."""
+    return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
+
+
 def _competing(heads: str, queue: str) -> str:
     """How those compete that have a ``head``. ``sure``: something may start there, and the first has its priority."""
-    return f"""SELECT q.name, CASE WHEN aging_us>0 THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
-    served/weight AS service, CASE WHEN limited=0 AND rate IS NULL AND max_running IS NULL THEN 1 ELSE 0 END AS sure
+    return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
+    served/weight AS service, CASE WHEN {SURE} THEN 1 ELSE 0 END AS sure
   FROM ({heads} {_ONCE}) l {queue} AND head IS NOT NULL AND paused=0"""
 
 
@@ -167,7 +183,8 @@ def found(first: Iterable[Line], others: Sequence[Row], most: int) -> Found:
     return Found([*lines.values()][:most], leaders, [row[:3] for row in others])
 
 
-def _newest(rows: Sequence[Sequence[Any]]) -> _Newest:
+def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
+    """What the row of ``NEWEST`` among these says."""
     return next((_Newest(*row[1:]) for row in rows if row[0] == "newest"), _Newest(0, 0, None))
 
 
@@ -186,9 +203,8 @@ class Crowd:
     def __init__(self, dialect: Dialect, namespace: str) -> None:
         self._dialect = dialect
         self._namespace = namespace
-        self._known: dict[tuple[str, ...], _Numbers] = {}
-        lines = f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
-        self._standing = standing(dialect, lines, first_only=dialect.steps)
+        self._known: dict[tuple[str, ...], Numbers] = {}
+        self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
 
     def names(self, ask: Ask, names: Sequence[str], *, sure: bool) -> Sequence[str]:
         """Those of these queues that tell whether there is work, and when; all if there are few. ``sure``: as below."""
@@ -199,15 +215,21 @@ class Crowd:
 
     def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
         """How these queues stand, with the first ``most`` in turn. ``sure``: for a claim that takes whatever comes."""
+        return self._look(ask, self._numbers(ask, names), most, sure=sure)
+
+    def _numbers(self, ask: Ask, names: Sequence[str]) -> Numbers:
         key = tuple(names)
         known = self._known.get(key)
-        if known is None or known.end < monotonic():
-            known = self._learn(ask, key)
+        return self._learn(ask, key) if known is None or known.end < monotonic() else known
+
+    def _look(self, ask: Ask, known: Numbers, most: int, *, sure: bool) -> Found:
         while True:
             newest, some = self._step(ask, known) if self._dialect.steps else self._leaf(ask, known)
             if newest == known.newest:
                 break
-            known = self._learn(ask, key, known if newest.handler > known.newest.handler else None)
+            known = self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
+        looks = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
+        known.crowded = known.rest > 0 or looks >= known.few
         if some == {"queues": set(), "lines": set()}:
             return Found([], {}, [])
         given = known.given | self._pack(known.handlers, some)
@@ -219,9 +241,9 @@ class Crowd:
             first = in_turn(line[:3] for line in first)
         return found(first, [row for row in rows if not row.is_line], most)
 
-    def _step(self, ask: Ask, known: _Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+    def _step(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
         """The ``lines`` that have tasks and the ``queues`` that have something rare, unless they are too many."""
-        most = 8 + len(known.queues) // 8
+        most = known.few
         resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
         rows = self._ask(ask, _STEPS, **known.bounds | resting, steps=most)
         met = [row[:3] for row in rows if row[0] != "newest"]
@@ -233,13 +255,13 @@ class Crowd:
         if not resting and "lined" not in tired:
             some["lines"] = known.handlers.keys() & {-x for kind, x, _ in met if kind == "lined"}
         known.rest = REST if "lined" in tired else max(0, known.rest - 1)
-        return _newest(rows), some
+        return newest_of(rows), some
 
-    def _leaf(self, ask: Ask, known: _Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+    def _leaf(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
         """The same by pages, which only tell that a queue has some task; where they are too many, each is asked."""
         bounds, met = dict(known.bounds), set[int]()
         for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
-            rows = self._ask(ask, f"{_PAGE} UNION ALL {_NEWEST}", **bounds)
+            rows = self._ask(ask, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
             page = {row[1]: row[2] for row in rows if row[0] != "newest"}
             met |= known.queues.keys() & page
             if sum(page.values()) < PAGE:
@@ -250,7 +272,7 @@ class Crowd:
             known.rest = max(0, known.rest - 1) if known.rest else REST
             occupied = self._ask(ask, _occupied(self._dialect), queues=known.given["queues"])
             met, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
-        return _newest(rows), {"queues": rare, "lines": {line for queue in met for line in known.queues[queue]}}
+        return newest_of(rows), {"queues": rare, "lines": known.lines_of(met)}
 
     def _pack(self, handlers: dict[int, int], some: dict[str, set[int]]) -> dict[str, str]:
         """Numbers of ``queues`` and ``lines`` as parameters."""
@@ -261,9 +283,9 @@ class Crowd:
             for what, numbers in some.items()
         }
 
-    def _learn(self, ask: Ask, key: tuple[str, ...], known: _Numbers | None = None) -> _Numbers:
+    def _learn(self, ask: Ask, key: tuple[str, ...], known: Numbers | None = None) -> Numbers:
         """Ask for the numbers of these queues; if some are ``known``, for newer ones."""
-        newest = _newest(self._ask(ask, _NEWEST))
+        newest = newest_of(self._ask(ask, NEWEST))
         if known is None:
             names, handlers, end = frozenset(key), dict[int, int](), monotonic() + LIFE
             rows = self._ask(ask, OF_NAMES, names=key)
@@ -274,8 +296,10 @@ class Crowd:
         queues: dict[int, list[int]] = {}
         for handler, queue in handlers.items():
             queues.setdefault(queue, []).append(handler)
-        known = _Numbers(
+        known = Numbers(
+            key,
             names,
+            (known.numbers if known else {}) | {name: queue for name, queue, _ in rows},
             handlers,
             queues,
             lines=1 + max(map(len, queues.values()), default=0),  # and the one of its partitions

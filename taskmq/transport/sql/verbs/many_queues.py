@@ -60,10 +60,10 @@ class Spare:
 def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> Opening:
     """Which of the queues that have anything to open; ``settled``: in these, tasks end in the same exchange."""
     most = claim.limit + spare
-    found = engine.standing(claim.queues, most + 1, sure=claim.takes_all)
+    found = engine.standing(claim.queues, most + 1, now, sure=claim.takes_all)
     late = any(expiry <= now for _, _, expiry in found.others)
     if any(line.is_in_doubt(found.leaders.get(line.band, 0.0), late) for line in found.first):
-        found = engine.standing(claim.queues, 0, sure=False)
+        found = engine.standing(claim.queues, 0, now, sure=False)
     names = {name for name, moment, expiry in found.others if min(moment, expiry) <= now}
     if settled:
         names.update(set(settled).intersection(claim.queues))

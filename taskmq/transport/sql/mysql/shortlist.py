@@ -1,0 +1,49 @@
+"""Shortlists of very many queues on MySQL and MariaDB (servers/shortlist.py)."""
+
+from __future__ import annotations
+
+from taskmq.names import MAX_PRIORITY
+from taskmq.policy.claim import CATCH_UP
+from taskmq.transport.sql.codes import SHORTLIST_INDEXES
+from taskmq.transport.sql.mysql.dialect import DIALECT
+from taskmq.transport.sql.servers.shortlist import Guess, Queue, ShortlistedCrowd
+from taskmq.transport.sql.statements import shortlist
+from taskmq.transport.sql.statements.fragments import NEVER
+from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, QUEUE, STRANGER, Statements
+from taskmq.transport.sql.statements.standing import SURE, Ask, Numbers
+
+
+def _having(given: str, table: str, condition: str) -> str:
+    """A join with DISTINCT stops at the first task of a line, and is quicker than a subquery."""
+    return f"SELECT DISTINCT n FROM {DIALECT.given(given)} STRAIGHT_JOIN {table} WHERE {condition}"
+
+
+_ANY_TASK = f"s2 IN {tuple(range(MAX_PRIORITY + 1))}"
+STATEMENTS = Statements(
+    indexed=f"""SELECT count(DISTINCT index_name) FROM information_schema.statistics WHERE table_schema=DATABASE()
+  AND table_name IN ('taskmq_tasks', 'taskmq_flows') AND index_name IN {SHORTLIST_INDEXES}""",
+    due=shortlist.due(
+        f"taskmq_tasks ALONG ix_taskmq_tasks_urgent WHERE {_ANY_TASK} AND due_at<=:now",
+        f"taskmq_tasks ALONG ix_taskmq_tasks_moment WHERE {_ANY_TASK} AND expires_at<=:now",
+        "taskmq_flows ALONG ix_taskmq_flows_moment WHERE paused IN (0, 1) AND blocked_until<=:now",
+    ),
+    urgent=shortlist.urgent("s2=0 AND due_at IS NULL", "due_at, s1, queue_id"),
+    arrivals=shortlist.arrivals(_having, any_head=False),
+    any_arrivals=shortlist.arrivals(_having, any_head=True),
+)
+FRONT = f"""SELECT {QUEUE} FROM taskmq_queues ALONG PRIMARY
+WHERE {BETWEEN} AND CASE ascii(substr(_binary :marks, queue_id-:queue_id_above, 1)) WHEN {ord(STRANGER)} THEN false
+  WHEN {ord(IN_BAND)} THEN paused=0 OR NOT ({SURE}) ELSE NOT ({SURE}) END
+ORDER BY CASE WHEN NOT ({SURE}) THEN -{NEVER} WHEN served/weight>:top THEN -served/weight
+  ELSE greatest(served/weight, :top-{CATCH_UP}) END, name LIMIT :most"""
+
+
+class MysqlCrowd(ShortlistedCrowd):
+    """A crowd whose rows the server sorts."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(DIALECT, namespace, STATEMENTS)
+
+    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Queue]:
+        rows = self._ask(ask, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=most)
+        return [*map(Queue._make, rows)]

@@ -1,0 +1,105 @@
+"""Shortlists of very many queues on PostgreSQL (servers/shortlist.py).
+
+To sort the queues' rows takes the server half as long as a claim. So they are kept in order here, and only those are
+fetched that may have changed: a row names the transaction that wrote it (``xmin``), and a snapshot the oldest one that
+had not ended. A transaction that stays open for long makes these rows more, up to all of them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable
+from itertools import chain, islice
+from operator import attrgetter
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from taskmq.policy.claim import CATCH_UP
+from taskmq.transport.sql.codes import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
+from taskmq.transport.sql.postgresql.dialect import DIALECT
+from taskmq.transport.sql.servers.shortlist import Guess, Queue, ShortlistedCrowd
+from taskmq.transport.sql.statements import shortlist
+from taskmq.transport.sql.statements.fragments import exists
+from taskmq.transport.sql.statements.shortlist import BETWEEN, QUEUE, STRANGER, Statements
+from taskmq.transport.sql.statements.standing import Ask, Numbers
+
+
+def _having(given: str, table: str, condition: str) -> str:
+    return f"SELECT n FROM {DIALECT.given(given)} WHERE {exists(f'{table} WHERE {condition}')}"
+
+
+STATEMENTS = Statements(
+    indexed=f"""SELECT count(*) FROM pg_index
+WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name in SHORTLIST_INDEXES)})""",
+    due=shortlist.due(
+        f"taskmq_tasks WHERE state<>{RUNNING} AND {MOMENT}<=:now ORDER BY {MOMENT}",
+        f"taskmq_tasks WHERE state={RUNNING} AND {BETWEEN} AND due_at<=:now ORDER BY queue_id, due_at",
+        f"taskmq_flows WHERE {BLOCK_END}<=:now ORDER BY {BLOCK_END}",
+    ),
+    urgent=shortlist.urgent(URGENT, "s1, queue_id"),
+    arrivals=shortlist.arrivals(_having, any_head=False),
+    any_arrivals=shortlist.arrivals(_having, any_head=True),
+)
+"""Leases are few and have no index over all queues: so a plain task of priority 0 is in none of these."""
+
+_ROWS = f"""SELECT {QUEUE}, paused FROM taskmq_queues WHERE {BETWEEN}
+  AND CASE WHEN {{}} THEN get_byte((SELECT :marks::bytea), (queue_id-:queue_id_above-1)::int)<>{ord(STRANGER)} END
+UNION ALL SELECT 0, pg_postmaster_start_time()::text, txid_snapshot_xmin(txid_current_snapshot()), NULL, NULL"""
+ALL_ROWS = _ROWS.format("true")
+CHANGED_ROWS = _ROWS.format("age(xmin)<=(SELECT age(mod(:horizon, 4294967296)::text::xid))")
+"""Both have one more row, with the ``server`` and the ``horizon`` of a ``_Mirror``."""
+
+_SERVICE, _NAME = attrgetter("service"), attrgetter("name")
+
+
+class _Mirror(NamedTuple):
+    """Rows of queues, with all that transactions before ``horizon`` have done to them on this ``server``.
+
+    ``ranked``: by number, those that have no limit and are not paused; ``order``: the same by service and name.
+    """
+
+    server: str
+    horizon: int
+    ranked: dict[int, Queue]
+    order: list[Queue]
+    unsure: dict[int, Queue]
+
+    def after(self, horizon: int, changed: Iterable[tuple[Queue, int]]) -> _Mirror:
+        """A copy with these queues, paused or not; other threads may be reading this one."""
+        ranked, order, unsure = self.ranked.copy(), self.order.copy(), self.unsure.copy()
+        for queue, paused in changed:
+            unsure.pop(queue.number, None)
+            if before := ranked.pop(queue.number, None):
+                del order[bisect_left(order, before)]
+            if not queue.sure:
+                unsure[queue.number] = queue
+            elif not paused:
+                ranked[queue.number] = queue
+                insort(order, queue)
+        return _Mirror(self.server, horizon, ranked, order, unsure)
+
+
+class PostgresCrowd(ShortlistedCrowd):
+    """A crowd with a mirror of each subscription's rows."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(DIALECT, namespace, STATEMENTS)
+        self._mirrors: WeakKeyDictionary[Numbers, _Mirror] = WeakKeyDictionary()
+
+    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Queue]:
+        mirror = self._mirrors[known] = self._refreshed(ask, known, guess.band.marks, self._mirrors.get(known))
+        order, away = mirror.order, guess.band.away
+        floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
+        in_turn = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), order[floor:top])
+        return [*islice(chain(mirror.unsure.values(), (queue for queue in in_turn if queue.number not in away)), most)]
+
+    def _refreshed(self, ask: Ask, known: Numbers, marks: str, mirror: _Mirror | None) -> _Mirror:
+        if mirror is None:
+            rows = self._ask(ask, ALL_ROWS, **known.bounds, marks=marks)
+        else:
+            rows = self._ask(ask, CHANGED_ROWS, **known.bounds, marks=marks, horizon=mirror.horizon)
+        server, horizon = next(row[1:3] for row in rows if row[4] is None)
+        if mirror is not None and mirror.server != server:  # one that has taken over may lack the last transactions
+            return self._refreshed(ask, known, marks, None)
+        changed = ((Queue(*row[:4]), row[4]) for row in rows if row[4] is not None)
+        return (mirror or _Mirror(server, 0, {}, [], {})).after(horizon, changed)

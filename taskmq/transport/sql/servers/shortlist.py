@@ -1,0 +1,209 @@
+"""Very many busy queues on a database server: a claim looks into those only that can matter to it.
+
+A look into a queue's lines costs many times as much as reading its row. The rows tell the order of turns within a
+band, so the shortlist has the queues whose rows come first in the band that is being worked off, and the leader of that
+band. To these come all that may upset the order: those in which something is due or more urgent, which indexes over all
+queues find, and those with limits or rates.
+
+What is remembered from the claim before is a guess, and each look checks it: a wrong one costs time, never a turn. So
+writers have nothing to report, whichever version of taskmq they are. Where the check fails, or ``taskmq migrate up``
+has not made the indexes yet, all queues are looked at (statements/standing.py).
+
+Rejected: *a ranking that follows changes*, as on SQLite. Earlier versions would not report theirs, and triggers need
+rights on MySQL that applications seldom have. *An index of queues by service*: every claim would have to keep it.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from taskmq.names import MAX_PRIORITY
+from taskmq.policy.claim import CATCH_UP
+from taskmq.policy.rivals import Line, in_turn
+from taskmq.transport.sql.codes import SHORTLIST_INDEXES
+from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.shortlist import AWAY, DUE_AT_ONCE, IN_BAND, STRANGER, Statements
+from taskmq.transport.sql.statements.standing import (
+    PAGE,
+    Ask,
+    Crowd,
+    Numbers,
+    Row,
+    found,
+    given_lines,
+    newest_of,
+    standing,
+)
+
+SPREAD = 25
+"""Rows are read from the first queue of a subscription to its last: at most so many for each of its own."""
+TRIES = 4
+SPARE = 2
+"""So many more rows are read than the look before needed."""
+
+
+class Queue(NamedTuple):
+    """A queue's row. ``sure``: it has no limit and no rate."""
+
+    service: float
+    name: str
+    number: int
+    sure: int
+
+
+class _Band(NamedTuple):
+    """The queues that are taken to have nothing in a band; and the same as parameters, with their lines."""
+
+    priority: int
+    away: frozenset[int]
+    marks: str
+    given: dict[str, str]
+
+
+@dataclass(frozen=True)
+class Guess:
+    """The ``band`` that is being worked off, its ``top`` service, who has that, and how many rows will be of no use."""
+
+    band: _Band
+    top: float
+    leader: frozenset[int] = frozenset()
+    spare: int = SPARE
+
+
+class ShortlistedCrowd(Crowd, ABC):
+    """A crowd that makes shortlists for claims which take whatever comes."""
+
+    def __init__(self, dialect: Dialect, namespace: str, statements: Statements) -> None:
+        super().__init__(dialect, namespace)
+        self._statements = statements
+        self._listed = standing(dialect, given_lines(dialect), first_only=False)
+        self._guesses: WeakKeyDictionary[Numbers, Guess] = WeakKeyDictionary()
+
+    @abstractmethod
+    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Queue]:
+        """The first rows in this order: queues that are not sure; then those of the band that are not paused, first
+        from the greatest service down to just above the guessed top, then in the order of turns under that top.
+        """
+
+    def first(self, ask: Ask, names: Sequence[str], most: int, now: int) -> Found:
+        """As ``look``; but where there are ``most`` lines, it may leave out what is not due ``now``."""
+        known = self._numbers(ask, names)
+        guess = self._guesses.get(known)
+        if guess is not None and (some := self._shortlist(ask, known, guess, most, now)) is not None:
+            return some
+        self._guesses.pop(known, None)
+        some = self._look(ask, known, most, sure=True)
+        if len(some.first) == most and self._pays(ask, known):
+            last = some.first[-1]
+            nobody = _Band(last.band, frozenset(), STRANGER * _span(known), {})
+            self._guesses[known] = Guess(self._regroup(known, nobody, frozenset(known.queues)), last.top)
+        return some
+
+    def _pays(self, ask: Ask, known: Numbers) -> bool:
+        """Whether too many queues have work to step through them, and a shortlist can be made."""
+        if not known.crowded or _span(known) > SPREAD * len(known.queues):
+            return False
+        return int(self._ask(ask, self._statements.indexed)[0][0]) == len(SHORTLIST_INDEXES)
+
+    def _shortlist(self, ask: Ask, known: Numbers, guess: Guess, most: int, now: int) -> Found | None:
+        """How the queues stand that matter; None: that takes a look at all."""
+        due = self._ask(ask, self._statements.due, **known.bounds, now=now)
+        if newest_of(due) != known.newest or sum(row[2] for row in due if row[0] == "due") >= DUE_AT_ONCE:
+            return None
+        urgent = self._urgent(ask, known, guess.band.priority, most)
+        if urgent is None:
+            return None
+        upsetting = urgent | (known.queues.keys() & {row[1] for row in due if row[0] == "due"})
+        guess = replace(guess, band=self._with_arrivals(ask, known, guess.band))
+        for _ in range(TRIES):
+            some, guess = self._try(ask, known, guess, upsetting, most)
+            if some is not None:
+                self._guesses[known] = guess
+                return some if len(some.first) == most else None
+        return None
+
+    def _urgent(self, ask: Ask, known: Numbers, band: int, most: int) -> set[int] | None:
+        """The queues with tasks above this band, page by page; None: they are too many."""
+        met: set[int] = set()
+        pages = [(range(MAX_PRIORITY - band), known.bounds)]
+        for _ in range(3 + len(known.queues) // (2 * PAGE)):
+            heads, bounds = pages.pop()
+            rows = sorted(map(tuple, self._ask(ask, self._statements.urgent, **bounds, heads=heads))) if heads else []
+            met |= known.queues.keys() & {queue for _, queue, _ in rows}
+            if len(met) > most + PAGE:
+                break
+            if sum(count for _, _, count in rows) == PAGE:
+                head, queue, _ = rows[-1]
+                if head + 1 in heads:
+                    pages.append((range(head + 1, heads.stop), known.bounds))
+                pages.append((range(head, head + 1), bounds | {"queue_id_above": queue}))
+            if not pages:
+                return met
+        return None
+
+    def _with_arrivals(self, ask: Ask, known: Numbers, band: _Band) -> _Band:
+        """The band with those that were away and have something in it now."""
+        if not band.away:
+            return band
+        statement = self._statements.arrivals if band.priority else self._statements.any_arrivals
+        rows = self._ask(ask, statement, **known.bounds, **band.given, head=MAX_PRIORITY - band.priority)
+        return self._regroup(known, band, band.away - {known.handlers[-n] if n < 0 else n for (n,) in rows})
+
+    def _regroup(self, known: Numbers, band: _Band, away: frozenset[int]) -> _Band:
+        if away == band.away:
+            return band
+        marks, first = bytearray(band.marks, "ascii"), known.bounds["queue_id_above"] + 1
+        for queue in away ^ band.away:
+            marks[queue - first] = ord(AWAY if queue in away else IN_BAND)
+        lanes = [-handler for queue in away for handler in known.queues[queue]]
+        given = {"queues": self._dialect.pack_given(away), "lanes": self._dialect.pack_given(lanes)}
+        return _Band(band.priority, away, marks.decode(), given)
+
+    def _try(
+        self, ask: Ask, known: Numbers, guess: Guess, upsetting: set[int], most: int
+    ) -> tuple[Found | None, Guess]:
+        """How the queues stand in the band and above it, unless the guess was too far off; and a better guess."""
+        band, wanted = guess.band, most + guess.spare
+        read = self._front(ask, known, guess, wanted)
+        front = {queue.name: queue for queue in read}
+        listed = upsetting.union(guess.leader, (queue.number for queue in front.values()))
+        given = self._pack(known.handlers, {"queues": listed, "lines": known.lines_of(listed)})
+        rows = [*map(Row._make, self._ask(ask, self._listed, **given, sure=1))]
+        lines = in_turn(  # by the services that made the front, though others may have claimed since
+            (row.band, front.get(row.name, row).service, row.name)
+            for row in rows
+            if row.is_line and row.band >= band.priority
+        )
+        some = found(lines, [row for row in rows if not row.is_line], most)
+
+        busy = {line.name for line in lines}
+        gone = {queue.number for queue in front.values() if queue.sure and queue.name not in busy}
+        leaders = [line for line in lines if line.band == band.priority and line.service == line.top][-1:]
+        top = leaders[0].top if leaders else guess.top
+        leader = frozenset(known.numbers[line.name] for line in leaders)
+        useless = sum(not queue.sure or queue.number in gone for queue in front.values())
+        better = Guess(self._regroup(known, band, band.away | gone) if gone else band, top, leader, useless + SPARE)
+        if len(read) < wanted or (len(some.first) == most and _leads(some.first[-1], read[-1], guess)):
+            return some, better
+        return None, replace(better, spare=4 * better.spare)
+
+
+def _leads(line: Line, last: Queue, guess: Guess) -> bool:
+    """Whether a line and its top are right, whatever the queues are whose rows come behind the ``last`` one read."""
+    if not last.sure:
+        return False
+    if line.band > guess.band.priority:
+        return True
+    floor = line.top - CATCH_UP
+    same_order = line.top == guess.top or last.service > floor
+    is_ahead = (max(line.service, floor), line.name) <= (max(last.service, floor), last.name)
+    return last.service <= guess.top <= line.top and same_order and is_ahead
+
+
+def _span(known: Numbers) -> int:
+    return known.bounds["queue_id_last"] - known.bounds["queue_id_above"]

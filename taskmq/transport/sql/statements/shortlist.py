@@ -1,0 +1,59 @@
+"""What a database server is asked for a shortlist of very many queues (servers/shortlist.py).
+
+The indexes over all queues must not tempt a planner when one queue is meant, in statements of earlier versions either.
+So PostgreSQL's have conditions that no other statement implies, and MySQL's begin with a column of few values that no
+other statement asks for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from taskmq.transport.sql.codes import READY
+from taskmq.transport.sql.statements.fragments import exists
+from taskmq.transport.sql.statements.standing import NEWEST, PAGE, SURE
+
+STRANGER, AWAY, IN_BAND = "012"
+"""``:marks`` has one of these for each number from the first queue of a subscription to its last."""
+DUE_AT_ONCE = 1000
+"""No more than so many due things of a kind are read."""
+
+BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
+QUEUE = f"served/weight, name, queue_id, {SURE}"
+
+
+class Statements(NamedTuple):
+    """An engine's questions.
+
+    ``indexed``   how many of the indexes it has
+    ``due``       queues in which something is due, and how much; and the newest handler
+    ``urgent``    a page of the tasks whose sort keys begin with one of ``:heads``, counted by that and by queue
+    ``arrivals``  which ``:lanes``, and partitions of which ``:queues``, have such a ``:head``; ``any_arrivals``: any
+    """
+
+    indexed: str
+    due: str
+    urgent: str
+    arrivals: str
+    any_arrivals: str
+
+
+def due(*kinds: str) -> str:
+    """``Statements.due``; each kind is a table with its condition."""
+    each = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {DUE_AT_ONCE})" for rows in kinds)
+    return f"SELECT 'due', queue_id, count(*), NULL FROM ({each}) d GROUP BY queue_id UNION ALL {NEWEST}"
+
+
+def urgent(waiting: str, order: str) -> str:
+    """``Statements.urgent``; ``waiting`` and ``order`` are as its index has them."""
+    return f"""SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
+  WHERE {waiting} AND s1 IN #heads AND {BETWEEN} ORDER BY {order} LIMIT {PAGE}) t GROUP BY s1, queue_id"""
+
+
+def arrivals(having: Callable[[str, str, str], str], *, any_head: bool) -> str:
+    """``Statements.arrivals``. ``having(given, table, condition)``: the given numbers ``n`` that have such a row."""
+    line, turn = ("", "") if any_head else (" AND s1=:head", " AND h1=:head")
+    flows = "taskmq_flows ALONG ix_taskmq_flows_turn"
+    return f"""{having("lanes", "taskmq_tasks ALONG ix_taskmq_tasks_line", f"lane=n AND state={READY}{line}")}
+UNION ALL {having("queues", flows, f"queue_id=n AND elig=1{turn}")} AND {exists(f"{flows} WHERE {BETWEEN}")}"""
