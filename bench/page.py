@@ -79,6 +79,11 @@ QUESTIONS = (
         stores("sizes", 1_000_000, 200_000),
     ),
     Question(
+        "Does it matter what a worker's 2,000 queues hold?",
+        "A claim of ten, while fifty tasks run. Scattered queues were created in turn with busy ones of other workers.",
+        stores("crowds", 2000, 2000),
+    ),
+    Question(
         "What does strict order cost?",
         "The same worker as above. In a partition each task waits until the end of the one ahead of it is stored.",
         stores("ordered", 10_000, 3_000),
@@ -129,8 +134,9 @@ the 99th percentile. *0.97 ×* is the ratio to what the row names after "beside"
 In the corner of each table is its command, which also takes the names of stores, and a size."""
 LIMITS = """\
 * SQLite: a lone `enqueue()` waits for the disk, and one process writes at a time, so more workers on a file add little.
-* PostgreSQL and MariaDB: a claim compares all of its queues that have work. Thousands of busy ones cost much: give
-  customers partitions of one queue instead.
+* PostgreSQL and MariaDB: a claim from thousands of queues reads their rows and those of all queues created in between.
+  It looks into every queue while dozens of them have a backlog of tasks more urgent than those it takes.
+* Each queue with a rate or a limit adds to the cost of a claim, as does each queue of a claim that names handlers.
 * MariaDB plans every statement anew, and has no notices: an idle worker asks every 40 ms whether there is work.
 * Redis Cluster: a claim runs a script for each queue that it takes from. Give a worker few queues.
 * Redis: when hundreds of thousands of tasks fall due in one moment, single scripts hold the server for up to 10 ms.

@@ -37,7 +37,12 @@ _REDIS = (
     *("tests/integration/test_redis_failover.py", "tests/integration/test_redis_sentinel.py"),
     "tests/integration/test_redis_bad_days.py",
 )
-_SERVED = ("tests/sql/test_transactional.py", "tests/sql/test_released.py", "tests/server/test_database_servers.py")
+_SERVED = (
+    "tests/sql/test_transactional.py",
+    "tests/sql/test_released.py",
+    "tests/server/test_database_servers.py",
+    "tests/sql/test_shortlist.py",
+)
 _POSTGRESQL = (
     *("tests/conformance/test_postgresql.py", "tests/sql/test_postgresql_plans.py"),
     *("tests/sql/test_postgresql_keys.py", *_SERVED),

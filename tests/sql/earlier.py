@@ -37,7 +37,13 @@ ORDER = {
     "s2": ("SMALLINT", "CASE WHEN {0}aging_us > 0 THEN {0}priority ELSE 0 END"),
 }
 """The columns that hold a task's place in its line, and how they follow from the others."""
-LINES = ("ix_taskmq_tasks_line", "ix_taskmq_tasks_parked", "ix_taskmq_tasks_parked_first")
+LINES = (
+    "ix_taskmq_tasks_line",
+    "ix_taskmq_tasks_parked",
+    "ix_taskmq_tasks_parked_first",
+    "ix_taskmq_tasks_urgent",
+    "ix_taskmq_tasks_moment",
+)
 """The indexes over them."""
 VERSIONS = Fill(table="taskmq_tasks", assignments="version=''", missing="version IS NULL")
 

@@ -18,7 +18,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.sql_fill import SqliteFile, fill_queues
 from taskmq.transport.base import Maintain, Maintained, Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.statements import due
+from taskmq.transport.sql.statements import due, standing
 from taskmq.transport.sql.transport import SqlTransport
 from tests.sql.help import acknowledge, claim, message, publish, publish_all
 from tests.sql.reads import OF_QUEUES, new_place, rows_read
@@ -244,3 +244,18 @@ def test_housekeeping_on_mariadb_goes_round(tmp_path: Path, monkeypatch: pytest.
             store.reserve(Reserve(queues=["a", "b", "c"], limit=3, worker="w"))
             clock.advance(60)
             assert [store.maintain(Maintain()).reaped for _ in range(2)] == [2, 1]
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+def test_servers_look_into_few_of_many_busy_queues(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Twenty claims read fewer tasks than eight looks at the head of each queue would."""
+    monkeypatch.setattr(standing, "LIFE", 3600)
+    server = shared(kind).server
+    place = new_place(server)
+    queues = fill_queues(server, place, "busy", QUEUES, 2)
+
+    def work(store: Store) -> None:
+        for _ in range(20):
+            assert len(store.reserve(Reserve(queues=queues, limit=2, worker="w")).deliveries) == 2
+
+    assert QUEUES < sum(rows_read(server, place, work).values()) < 8 * QUEUES

@@ -7,7 +7,6 @@ from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.codes import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
 from taskmq.transport.sql.servers.shortlist import Guess, Queue, ShortlistedCrowd
-from taskmq.transport.sql.statements import shortlist
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, QUEUE, STRANGER, Statements
 from taskmq.transport.sql.statements.standing import SURE, Ask, Numbers
@@ -22,14 +21,14 @@ _ANY_TASK = f"s2 IN {tuple(range(MAX_PRIORITY + 1))}"
 STATEMENTS = Statements(
     indexed=f"""SELECT count(DISTINCT index_name) FROM information_schema.statistics WHERE table_schema=DATABASE()
   AND table_name IN ('taskmq_tasks', 'taskmq_flows') AND index_name IN {SHORTLIST_INDEXES}""",
-    due=shortlist.due(
+    due=(
         f"taskmq_tasks ALONG ix_taskmq_tasks_urgent WHERE {_ANY_TASK} AND due_at<=:now",
         f"taskmq_tasks ALONG ix_taskmq_tasks_moment WHERE {_ANY_TASK} AND expires_at<=:now",
         "taskmq_flows ALONG ix_taskmq_flows_moment WHERE paused IN (0, 1) AND blocked_until<=:now",
     ),
-    urgent=shortlist.urgent("s2=0 AND due_at IS NULL", "due_at, s1, queue_id"),
-    arrivals=shortlist.arrivals(_having, any_head=False),
-    any_arrivals=shortlist.arrivals(_having, any_head=True),
+    in_line="s2=0 AND due_at IS NULL",
+    order="due_at, s1, queue_id",
+    having=_having,
 )
 FRONT = f"""SELECT {QUEUE} FROM taskmq_queues ALONG PRIMARY
 WHERE {BETWEEN} AND CASE ascii(substr(_binary :marks, queue_id-:queue_id_above, 1)) WHEN {ord(STRANGER)} THEN false

@@ -18,7 +18,6 @@ from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.codes import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.servers.shortlist import Guess, Queue, ShortlistedCrowd
-from taskmq.transport.sql.statements import shortlist
 from taskmq.transport.sql.statements.fragments import exists
 from taskmq.transport.sql.statements.shortlist import BETWEEN, QUEUE, STRANGER, Statements
 from taskmq.transport.sql.statements.standing import Ask, Numbers
@@ -31,14 +30,14 @@ def _having(given: str, table: str, condition: str) -> str:
 STATEMENTS = Statements(
     indexed=f"""SELECT count(*) FROM pg_index
 WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name in SHORTLIST_INDEXES)})""",
-    due=shortlist.due(
+    due=(
         f"taskmq_tasks WHERE state<>{RUNNING} AND {MOMENT}<=:now ORDER BY {MOMENT}",
         f"taskmq_tasks WHERE state={RUNNING} AND {BETWEEN} AND due_at<=:now ORDER BY queue_id, due_at",
         f"taskmq_flows WHERE {BLOCK_END}<=:now ORDER BY {BLOCK_END}",
     ),
-    urgent=shortlist.urgent(URGENT, "s1, queue_id"),
-    arrivals=shortlist.arrivals(_having, any_head=False),
-    any_arrivals=shortlist.arrivals(_having, any_head=True),
+    in_line=URGENT,
+    order="s1, queue_id",
+    having=_having,
 )
 """Leases are few and have no index over all queues: so a plain task of priority 0 is in none of these."""
 
@@ -90,7 +89,7 @@ class PostgresCrowd(ShortlistedCrowd):
         mirror = self._mirrors[known] = self._refreshed(ask, known, guess.band.marks, self._mirrors.get(known))
         order, away = mirror.order, guess.band.away
         floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
-        in_turn = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), order[floor:top])
+        in_turn = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
         return [*islice(chain(mirror.unsure.values(), (queue for queue in in_turn if queue.number not in away)), most)]
 
     def _refreshed(self, ask: Ask, known: Numbers, marks: str, mirror: _Mirror | None) -> _Mirror:

@@ -37,6 +37,7 @@ from taskmq.transport.sql.statements.standing import (
     found,
     given_lines,
     newest_of,
+    only_heads,
     standing,
 )
 
@@ -82,6 +83,7 @@ class ShortlistedCrowd(Crowd, ABC):
         super().__init__(dialect, namespace)
         self._statements = statements
         self._listed = standing(dialect, given_lines(dialect), first_only=False)
+        self._heads = only_heads(dialect, given_lines(dialect))
         self._guesses: WeakKeyDictionary[Numbers, Guess] = WeakKeyDictionary()
 
     @abstractmethod
@@ -97,7 +99,8 @@ class ShortlistedCrowd(Crowd, ABC):
         if guess is not None and (some := self._shortlist(ask, known, guess, most, now)) is not None:
             return some
         self._guesses.pop(known, None)
-        some = self._look(ask, known, most, sure=True)
+        some = self.look(ask, names, most, sure=True)
+        known = self._numbers(ask, names)
         if len(some.first) == most and self._pays(ask, known):
             last = some.first[-1]
             nobody = _Band(last.band, frozenset(), STRANGER * _span(known), {})
@@ -112,28 +115,29 @@ class ShortlistedCrowd(Crowd, ABC):
 
     def _shortlist(self, ask: Ask, known: Numbers, guess: Guess, most: int, now: int) -> Found | None:
         """How the queues stand that matter; None: that takes a look at all."""
-        due = self._ask(ask, self._statements.due, **known.bounds, now=now)
-        if newest_of(due) != known.newest or sum(row[2] for row in due if row[0] == "due") >= DUE_AT_ONCE:
+        above = range(MAX_PRIORITY - guess.band.priority)
+        news = self._ask(ask, self._statements.news, **known.bounds, now=now, heads=above)
+        due = {queue: count for kind, queue, count, _ in news if kind == "due"}
+        if self._caught_up(ask, known, newest_of(news)) is not known or sum(due.values()) >= DUE_AT_ONCE:
             return None
-        urgent = self._urgent(ask, known, guess.band.priority, most)
+        urgent = self._urgent(ask, known, above, most) if any(row[0] == "urgent" for row in news) else set()
         if urgent is None:
             return None
-        upsetting = urgent | (known.queues.keys() & {row[1] for row in due if row[0] == "due"})
         guess = replace(guess, band=self._with_arrivals(ask, known, guess.band))
         for _ in range(TRIES):
-            some, guess = self._try(ask, known, guess, upsetting, most)
+            some, guess = self._try(ask, known, guess, urgent, known.queues.keys() & due, most)
             if some is not None:
                 self._guesses[known] = guess
                 return some if len(some.first) == most else None
         return None
 
-    def _urgent(self, ask: Ask, known: Numbers, band: int, most: int) -> set[int] | None:
-        """The queues with tasks above this band, page by page; None: they are too many."""
+    def _urgent(self, ask: Ask, known: Numbers, above: range, most: int) -> set[int] | None:
+        """The queues with tasks whose keys begin with one of these, page by page; None: they are too many."""
         met: set[int] = set()
-        pages = [(range(MAX_PRIORITY - band), known.bounds)]
+        pages = [(above, known.bounds)]
         for _ in range(3 + len(known.queues) // (2 * PAGE)):
             heads, bounds = pages.pop()
-            rows = sorted(map(tuple, self._ask(ask, self._statements.urgent, **bounds, heads=heads))) if heads else []
+            rows = sorted(map(tuple, self._ask(ask, self._statements.urgent, **bounds, heads=heads)))
             met |= known.queues.keys() & {queue for _, queue, _ in rows}
             if len(met) > most + PAGE:
                 break
@@ -165,15 +169,16 @@ class ShortlistedCrowd(Crowd, ABC):
         return _Band(band.priority, away, marks.decode(), given)
 
     def _try(
-        self, ask: Ask, known: Numbers, guess: Guess, upsetting: set[int], most: int
+        self, ask: Ask, known: Numbers, guess: Guess, urgent: set[int], due: set[int], most: int
     ) -> tuple[Found | None, Guess]:
         """How the queues stand in the band and above it, unless the guess was too far off; and a better guess."""
         band, wanted = guess.band, most + guess.spare
         read = self._front(ask, known, guess, wanted)
         front = {queue.name: queue for queue in read}
-        listed = upsetting.union(guess.leader, (queue.number for queue in front.values()))
+        listed = urgent.union(due, guess.leader, (queue.number for queue in front.values()))
         given = self._pack(known.handlers, {"queues": listed, "lines": known.lines_of(listed)})
-        rows = [*map(Row._make, self._ask(ask, self._listed, **given, sure=1))]
+        statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
+        rows = [*map(Row._make, self._ask(ask, statement, **given, sure=1))]
         lines = in_turn(  # by the services that made the front, though others may have claimed since
             (row.band, front.get(row.name, row).service, row.name)
             for row in rows

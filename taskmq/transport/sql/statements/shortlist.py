@@ -7,8 +7,7 @@ other statement asks for.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
 
 from taskmq.transport.sql.codes import READY
 from taskmq.transport.sql.statements.fragments import exists
@@ -23,37 +22,32 @@ BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
 QUEUE = f"served/weight, name, queue_id, {SURE}"
 
 
-class Statements(NamedTuple):
-    """An engine's questions.
+Having = Callable[[str, str, str], str]
+"""``having(given, table, condition)`` asks for the given numbers ``n`` that have such a row."""
+
+
+class Statements:
+    """An engine's questions, made of its words for what is ``due``, and for tasks ``in_line`` and their ``order``.
 
     ``indexed``   how many of the indexes it has
-    ``due``       queues in which something is due, and how much; and the newest handler
+    ``news``      queues in which something is due, and how much; whether ``urgent`` has anything; the newest handler
     ``urgent``    a page of the tasks whose sort keys begin with one of ``:heads``, counted by that and by queue
     ``arrivals``  which ``:lanes``, and partitions of which ``:queues``, have such a ``:head``; ``any_arrivals``: any
     """
 
-    indexed: str
-    due: str
-    urgent: str
-    arrivals: str
-    any_arrivals: str
+    def __init__(self, *, indexed: str, due: Sequence[str], in_line: str, order: str, having: Having) -> None:
+        each = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {DUE_AT_ONCE})" for rows in due)
+        urgent = f"""FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
+  WHERE {in_line} AND s1 IN #heads AND {BETWEEN} ORDER BY {order}"""
+        self.indexed = indexed
+        self.news = f"""SELECT 'due', queue_id, count(*), NULL FROM ({each}) d GROUP BY queue_id
+UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWEST}"""
+        self.urgent = f"SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id {urgent} LIMIT {PAGE}) t GROUP BY 1, 2"
+        self.arrivals = _arrivals(having, " AND s1=:head", " AND h1=:head")
+        self.any_arrivals = _arrivals(having, "", "")
 
 
-def due(*kinds: str) -> str:
-    """``Statements.due``; each kind is a table with its condition."""
-    each = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {DUE_AT_ONCE})" for rows in kinds)
-    return f"SELECT 'due', queue_id, count(*), NULL FROM ({each}) d GROUP BY queue_id UNION ALL {NEWEST}"
-
-
-def urgent(waiting: str, order: str) -> str:
-    """``Statements.urgent``; ``waiting`` and ``order`` are as its index has them."""
-    return f"""SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
-  WHERE {waiting} AND s1 IN #heads AND {BETWEEN} ORDER BY {order} LIMIT {PAGE}) t GROUP BY s1, queue_id"""
-
-
-def arrivals(having: Callable[[str, str, str], str], *, any_head: bool) -> str:
-    """``Statements.arrivals``. ``having(given, table, condition)``: the given numbers ``n`` that have such a row."""
-    line, turn = ("", "") if any_head else (" AND s1=:head", " AND h1=:head")
+def _arrivals(having: Having, line: str, turn: str) -> str:
     flows = "taskmq_flows ALONG ix_taskmq_flows_turn"
     return f"""{having("lanes", "taskmq_tasks ALONG ix_taskmq_tasks_line", f"lane=n AND state={READY}{line}")}
 UNION ALL {having("queues", flows, f"queue_id=n AND elig=1{turn}")} AND {exists(f"{flows} WHERE {BETWEEN}")}"""

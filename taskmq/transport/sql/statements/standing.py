@@ -111,6 +111,7 @@ _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 SURE = "limited=0 AND rate IS NULL AND max_running IS NULL"
 """Of a queue: whatever is first in its lines may start."""
+_ITS_QUEUE = "CROSS JOIN taskmq_queues q WHERE q.queue_id=x"
 _FLOOR = f"top-{CATCH_UP}"
 _ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
 _ONCE = f"LIMIT {NEVER}"
@@ -133,11 +134,11 @@ def given_lines(dialect: Dialect) -> str:
     return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
 
 
-def _competing(heads: str, queue: str) -> str:
+def _competing(heads: str) -> str:
     """How those compete that have a ``head``. ``sure``: something may start there, and the first has its priority."""
     return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
     served/weight AS service, CASE WHEN {SURE} THEN 1 ELSE 0 END AS sure
-  FROM ({heads} {_ONCE}) l {queue} AND head IS NOT NULL AND paused=0"""
+  FROM ({heads} {_ONCE}) l {_ITS_QUEUE} AND head IS NOT NULL AND paused=0"""
 
 
 _FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE sure=0 OR :sure=0
@@ -157,16 +158,24 @@ def _occupied(dialect: Dialect) -> str:
   FROM ({least}) l CROSS JOIN taskmq_queues q WHERE least_state IS NOT NULL AND q.queue_id=n"""
 
 
+def _with_heads(dialect: Dialect, lines: str) -> str:
+    turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} AND flows>0"
+    return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
+competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competing(turns)})"""
+
+
+def only_heads(dialect: Dialect, lines: str) -> str:
+    """As ``standing``, for queues in which nothing is due or parked."""
+    return f"{_with_heads(dialect, lines)} {_ALL}"
+
+
 def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
     """The ``Row``s of ``lines``, a table of handlers ``n`` and their queues ``x``, and of all else in ``:queues``."""
-    queue = "CROSS JOIN taskmq_queues q WHERE q.queue_id=x"
-    turns = f"SELECT x, {_TURN} AS head FROM rare {queue} AND flows>0"
     moment = f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
-    return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
-competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}", queue)} UNION ALL {_competing(turns, queue)})
+    return f"""{_with_heads(dialect, lines)}
 SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {moment} END AS moment,
     coalesce({first_expiry(partial=dialect.steps)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
-  FROM rare {queue} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
+  FROM rare {_ITS_QUEUE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}
 """
 
@@ -215,19 +224,12 @@ class Crowd:
 
     def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
         """How these queues stand, with the first ``most`` in turn. ``sure``: for a claim that takes whatever comes."""
-        return self._look(ask, self._numbers(ask, names), most, sure=sure)
-
-    def _numbers(self, ask: Ask, names: Sequence[str]) -> Numbers:
-        key = tuple(names)
-        known = self._known.get(key)
-        return self._learn(ask, key) if known is None or known.end < monotonic() else known
-
-    def _look(self, ask: Ask, known: Numbers, most: int, *, sure: bool) -> Found:
+        known = self._numbers(ask, names)
         while True:
             newest, some = self._step(ask, known) if self._dialect.steps else self._leaf(ask, known)
-            if newest == known.newest:
+            if (newer := self._caught_up(ask, known, newest)) is known:
                 break
-            known = self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
+            known = newer
         looks = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
         known.crowded = known.rest > 0 or looks >= known.few
         if some == {"queues": set(), "lines": set()}:
@@ -240,6 +242,17 @@ class Crowd:
         if not self._dialect.steps:
             first = in_turn(line[:3] for line in first)
         return found(first, [row for row in rows if not row.is_line], most)
+
+    def _numbers(self, ask: Ask, names: Sequence[str]) -> Numbers:
+        key = tuple(names)
+        known = self._known.get(key)
+        return self._learn(ask, key) if known is None or known.end < monotonic() else known
+
+    def _caught_up(self, ask: Ask, known: Numbers, newest: _Newest) -> Numbers:
+        """The numbers when this is the newest handler; the same object if they still hold."""
+        if newest == known.newest:
+            return known
+        return self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
 
     def _step(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
         """The ``lines`` that have tasks and the ``queues`` that have something rare, unless they are too many."""
@@ -292,6 +305,9 @@ class Crowd:
         else:
             names, handlers, end = known.names, known.handlers, known.end
             rows = [row for row in self._ask(ask, NEWER, newest=known.newest.handler) if row[0] in names]
+            if not rows:
+                known.newest = newest
+                return known
         handlers = {**handlers, **{handler: queue for _, queue, handler in rows}}
         queues: dict[int, list[int]] = {}
         for handler, queue in handlers.items():
