@@ -251,8 +251,12 @@ class Queue:
             self._stand(flow)
 
     def band(self) -> int:
-        """The priority with which the queue competes; only while ``best`` is not None."""
-        return 0 if self.aging else MAX_PRIORITY - self._heap[0][0][0]
+        """The priority with which the queue competes; only while ``best`` is not None.
+
+        A task whose publish overlapped the change to strict may have an aging key: that is band 0, too.
+        """
+        first = self._heap[0][0][0]
+        return 0 if self.aging or first > MAX_PRIORITY else MAX_PRIORITY - first
 
     def take(self) -> tuple[Flow, Key]:
         """Take the best flow's head and its turn; only while ``best`` is not None."""

@@ -154,6 +154,11 @@ class Limits:
             self._expect(line, None)
         self._noted(line.key)
 
+    def reorder(self, line: Line, key: Key, code: str) -> None:
+        """A parked task has another key, and no turn before or behind others."""
+        self._waiting[line].remove(key[2])
+        self._waiting[line].add(key, 0, code)
+
     def open(self, queue: str, most: int) -> int:
         """Count the tokens that have come for lines of this queue; for how many lines, at most so many."""
         opening = self._opening.get(queue, ())

@@ -245,9 +245,31 @@ class QueueRecord:
         if config.rate != self.config.rate:
             self.level = None
         self.config = config
-        self.aging_us = config.aging_us
         self.paused = config.paused
         self.configured = True
+        if config.aging_us != self.aging_us:
+            self._reorder(config.aging_us)
+
+    def _reorder(self, aging_us: int) -> None:
+        """Every task gets its key of another order, and all turns begin anew (model.md §4)."""
+        flows = [self.plain, *self.flows.values()]
+        heads = [(flow, self.head(flow)) for flow in flows if flow.ordered and flow.live]
+        self.aging_us = aging_us
+        for flow in flows:
+            line, flow.line = flow.line, Lines()
+            for task in (self.tasks[key[2]] for key in line.walk()):
+                flow.line.add(task.key(), task.spec)
+            flow.running = SortedList(self.tasks[key[2]].key() for key in flow.running)
+            flow.parked = SortedList(self.tasks[key[2]].key() for key in flow.parked)
+            flow.tag, flow.live = 0, flow.live or flow.eligible()  # nobody joins behind another
+            self.update_eligibility(flow)
+        for task in self.tasks.values():
+            if task.place == task.PARKED:
+                self.limits.reorder(self._parked_line(task), task.key(), task.code)
+        for flow, head in heads:
+            if self.head(flow) is not head:
+                self._missed(head)
+        self.look_for_missed()
 
     def known(self) -> StoredConfig:
         """The settings with what operators have set."""

@@ -161,7 +161,7 @@ class SqlServing(SqlInspect):
             (row,) = session.lock_queues([queue])
             config = settings()
             if config is not None:
-                session.configure(row.queue_id, StoredConfig(config))
+                control.configure(session, row, StoredConfig(config))
 
         self._engine.write(work)
         self._engine.signal()

@@ -409,6 +409,14 @@ class Session(Protocol):
         """Store settings. A new rate starts with a full bucket."""
         ...
 
+    def flow_ids(self, queue_id: int) -> list[int]:
+        """All partitions of a queue."""
+        ...
+
+    def rekey(self, queue_id: int, lanes: Sequence[int], aging_us: int) -> None:
+        """Give the unfinished tasks of a queue with these lanes the keys of this order, and parked ones the tag 0."""
+        ...
+
     def close(self, queue_id: int) -> None:
         """Let the queue take nothing more; ``configure`` opens it again."""
         ...

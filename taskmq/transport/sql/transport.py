@@ -42,7 +42,7 @@ from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.serving import SqlServing
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.standing import Crowd
-from taskmq.transport.sql.verbs import leases, workflows
+from taskmq.transport.sql.verbs import control, leases, workflows
 from taskmq.transport.sql.verbs.fast_path import FastPath
 from taskmq.transport.sql.verbs.many_queues import Spare, opening
 from taskmq.transport.sql.verbs.publish import publish
@@ -347,7 +347,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         known = {} if overwrite else session.queue_configs(list(queues))
         for name, config in queues.items():
             if name not in known:
-                session.configure(rows[name].queue_id, StoredConfig(config))
+                control.configure(session, rows[name], StoredConfig(config))
         return known
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
@@ -359,12 +359,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
     def _follow(self, session: Session, queues: Mapping[str, QueueConfig]) -> list[Difference]:
         differences: list[Difference] = []
-        ids = {row.name: row.queue_id for row in session.lock_queues(list(queues))}
+        rows = {row.name: row for row in session.lock_queues(list(queues))}
         known = session.queue_configs(list(queues))
         for name, wanted in queues.items():
             stored, found = follow(name, wanted, known.get(name))
             if stored != known.get(name):
-                session.configure(ids[name], stored)
+                control.configure(session, rows[name], stored)
             differences += found
         return differences
 

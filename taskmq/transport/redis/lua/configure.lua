@@ -5,6 +5,76 @@
 --        "pause" and "resume"); for "change" also the conf that the caller has read
 -- reply  for each the conf that was there, "" when there was none; of "change" {"1"}, or {"0"} when nothing was changed
 
+-- Give the members of a line the scores of the queue's order. Of a record only its time is kept.
+local function rescore(q, z)
+  local members = redis.call('ZRANGE', z.key, 0, -1)
+  for from = 1, #members, 1000 do
+    local upto, keys = min(from + 999, #members), {}
+    for i = from, q.aging > 0 and upto or 0 do keys[#keys + 1] = H .. 't:' .. id_in(members[i]) end
+    local records = keys[1] and redis.call('MGET', unpack(keys)) or NONE
+    for i = from, upto do
+      local m, line_2 = members[i], match(records[i - from + 1] or '', pattern.LINES_2_AND_3)
+      local numbers = line_2 and numbers_in(line_2) or {created_at = now}
+      zadd(z, m, score(q, {priority = tonumber(priority_in(m)), seq = seq_in(m), numbers = numbers}))
+    end
+  end
+  z.read_all = true -- all of it is among this call's changes
+end
+
+-- Read all partitions of a queue into its `flow_of`.
+local function load_all_flows(q)
+  know_flows(q)
+  local texts, turns = redis.call('HGETALL', K('flows', q.name)), sets_of_specs(q, 'turns')
+  for i = 1, #texts, 2 do
+    q.read_texts[texts[i]] = texts[i + 1]
+    flow(q, texts[i])
+  end
+  for i = 1, #turns do
+    for _, m in ipairs(redis.call('ZRANGE', turns[i].key, 0, -1)) do
+      local name = code_in_turn(q.aging > 0, m)
+      q.read_texts[name] = q.read_texts[name] or false
+      flow(q, name)
+    end
+  end
+end
+
+local function reorder_flow(q, f)
+  local head = f.ordered and f.live and zfirst(f.line)
+  rescore(q, f.line)
+  local displaced = head and head ~= zfirst(f.line) and task(id_in(head))
+  if displaced then limits.missed(q, displaced) end
+  if f.parked then
+    local heads = zset(K2('heads', q.name, f.code))
+    rescore(q, heads)
+    f.parked, f.parked_score = zfirst(heads)
+  end
+  local running = f.run
+  f.run, f.running = NONE, f.running - #running
+  for i = 1, #running do
+    local t = task(id_in(running[i][2]))
+    run_add(f, t and score(q, t) or running[i][1], running[i][2])
+  end
+  local j = q.j
+  f.tag = 0
+  update_eligibility(q, f)
+  q.j, f.tag = j, 0 -- nobody joins behind another
+end
+
+-- Every task gets its score of another order, and all turns begin anew. Twin of memory/records.py. It is one call
+-- however long the queue is, because no script could read a queue that has scores and turns of both orders.
+local function reorder(q, aging)
+  load_all_flows(q)
+  q.aging, q.plain.tag, q.dirty = aging, 0, true
+  for _, line in ipairs(sets_of_specs(q, 'line')) do rescore(q, line) end
+  for _, f in pairs(q.flow_of) do
+    if f.exists then reorder_flow(q, f) end
+  end
+  if q.limited then limits.reorder(q) end
+  look_for_missed(q)
+end
+
+-- @body
+
 local out = {}
 if ARGV[3] == 'change' and (queue(ARGV[4]).conf or '') ~= ARGV[6] then return {'0'} end
 for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
@@ -21,6 +91,7 @@ for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
       take_service(q, redis.call('GET', K('served', q.name)))
       q.level, q.level_at, q.service_changed = nil, nil, true -- a new rate starts with a full bucket
     end
+    if new.aging ~= q.aging then reorder(q, new.aging) end
   end
   if conf then write('SET', K('conf', q.name), conf) end
   wake(q.name, math.huge) -- everybody who waits

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 
 from taskmq.message import Message
 from taskmq.transport.settings import StoredConfig
-from taskmq.transport.sql.codes import FAILED, SUCCEEDED
+from taskmq.transport.sql.codes import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.configs import QUEUE_CONFIGS, config_columns, stored_configs
 from taskmq.transport.sql.rows import DeadLetter, Entrance, Position, QueueRow, Record, Row
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -29,6 +29,13 @@ UPDATE taskmq_queues SET aging_us=:aging_us, weight=:weight, max_running=:max_ru
   level=CASE WHEN rate {same} :rate THEN level END, open_at=CASE WHEN rate {same} :rate THEN open_at END, rate=:rate
 WHERE queue_id=:queue
 """
+FLOW_IDS = "SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue"
+# Each state has an index of its own. An UPDATE along them would wait for what users' open transactions have published.
+SEQS_OF_QUEUE = "SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={}"
+SEQS_OF_LANES = "SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={}"
+REKEY = "UPDATE taskmq_tasks SET aging_us=:aging, rtag=0 WHERE seq IN #seqs"
+_PIECE = 500
+"""Lanes, or tasks, in one of these statements."""
 CLOSE = "UPDATE taskmq_queues SET max_queued=0 WHERE queue_id=:queue"
 _RECORD = "h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state"
 OLD_RECORDS = f"""
@@ -139,6 +146,18 @@ class Rare(StageStatements, ScheduleStatements, QuotaStatements):
 
     def configure(self, queue_id: int, stored: StoredConfig) -> None:
         self._tell(CONFIGURE.format(same=self.dialect.same), queue=queue_id, **config_columns(stored))
+
+    def flow_ids(self, queue_id: int) -> list[int]:
+        return [row[0] for row in self._ask(FLOW_IDS, queue=queue_id)]
+
+    def rekey(self, queue_id: int, lanes: Sequence[int], aging_us: int) -> None:
+        seqs = [row[0] for state in (DUE, RUNNING) for row in self._ask(SEQS_OF_QUEUE.format(state), queue=queue_id)]
+        for start in range(0, len(lanes), _PIECE):
+            some = lanes[start : start + _PIECE]
+            seqs += [row[0] for state in (READY, PARKED) for row in self._ask(SEQS_OF_LANES.format(state), lanes=some)]
+        seqs.sort()
+        for start in range(0, len(seqs), _PIECE):
+            self._count(REKEY, aging=aging_us, seqs=seqs[start : start + _PIECE])
 
     def close(self, queue_id: int) -> None:
         self._tell(CLOSE, queue=queue_id)

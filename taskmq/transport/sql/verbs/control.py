@@ -13,10 +13,11 @@ from taskmq.state import TaskState
 from taskmq.transport.moving import MOVED, WHERE
 from taskmq.transport.settings import StoredConfig, change
 from taskmq.transport.sql.codes import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING
-from taskmq.transport.sql.rows import DeadLetter, FlowRow, KeyRow, Position, TaskRow
+from taskmq.transport.sql.rows import DeadLetter, FlowRow, KeyRow, Position, QueueRow, TaskRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.verbs.idempotency import holders_of, left_behind
 from taskmq.transport.sql.verbs.leases import drop
+from taskmq.transport.sql.verbs.limit_state import LimitState
 from taskmq.transport.sql.verbs.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.verbs.retention import forget
 from taskmq.transport.sql.verbs.workflows import count_again
@@ -132,8 +133,18 @@ def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> Qu
     (row,) = session.lock_queues([queue])
     known = session.queue_configs([queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
     stored = change(known, changes)
-    session.configure(row.queue_id, stored)
+    configure(session, row, stored)
     return stored.config
+
+
+def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
+    """Store the settings of a locked queue; another order is that of the tasks in it, too."""
+    if stored.config.aging_us != row.aging_us:
+        queue_state = QueueState(session, row, LimitState(session))
+        queue_state.reorder(stored.config.aging_us)
+        queue_state.flush()
+        queue_state.limits.flush()
+    session.configure(row.queue_id, stored)
 
 
 def purge(session: Session, task_ids: Sequence[str]) -> int:

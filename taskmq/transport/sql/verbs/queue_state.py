@@ -318,6 +318,31 @@ class QueueState:
             self.session.write_queues([self.row])
             self.row.dirty = False
 
+    # ── another order ──
+
+    def reorder(self, aging_us: int) -> None:
+        """Every task gets its key of another order, and all turns begin anew (model.md §4)."""
+        session = self.session
+        flow_ids = session.flow_ids(self.row.queue_id)
+        session.rekey(self.row.queue_id, [*self.lanes(), *flow_ids], aging_us)
+        self.row.aging_us = aging_us
+        self.plain.tag, self.plain.dirty = 0, True
+        for start in range(0, len(flow_ids), session.batch):
+            some = flow_ids[start : start + session.batch]
+            flows, heads = session.flows_by_id(some), session.heads(some, 0, 1)
+            for flow in flows:
+                self._reorder_flow(flow, next(iter(heads.get(flow.flow_id, ())), None))
+            session.write_flows(self.row.queue_id, bool(aging_us), flows)
+
+    def _reorder_flow(self, flow: FlowRow, head: Key | None) -> None:
+        if flow.ordered and flow.live and flow.head and head and flow.head[2] != head[2]:
+            self._displaced(flow.head)
+        flow.head = None if flow.ordered and flow.n_run else head
+        if flow.parked is not None:
+            flow.parked = self.session.first_parked(flow.flow_id)
+        flow.tag, flow.live = 0, int(flow.live or flow.eligible())  # nobody joins behind another
+        self.update_eligibility(flow)
+
     # ── promotion ──
 
     def promote(self, now: int, limit: int) -> int:

@@ -244,6 +244,33 @@ local function first(q, line)
   return best
 end
 
+local function reorder_line(q, line)
+  local members = redis.call('ZRANGE', line.set.key, 0, -1)
+  for i = 1, #members do
+    local m = members[i]
+    local t = task(id_in(m))
+    if t and q.aging > 0 then
+      zadd(line.set, m, score(q, t))
+      zrem(theirs(line, code(t)), m)
+      zrem(tags(line, code(t)), seq_in(m))
+    elseif t then
+      zadd(line.set, m, priority_score(m))
+      zadd(theirs(line, code(t)), m, score(q, t))
+      zadd(tags(line, code(t)), seq_in(m), 0)
+    end
+  end
+end
+
+-- The queue has another order: its parked tasks stand by it, all with the tag 0.
+function limits.reorder(q)
+  local keys = redis.call('ZRANGE', H .. 'limits', 0, -1)
+  for i = 1, #keys do
+    for _, line in pairs(limit(keys[i]).lines) do
+      if line.q == q.name then reorder_line(q, line) end
+    end
+  end
+end
+
 -- ── parking and returning ──
 
 -- A task waits for a slot. m, s: its member and score in the line that it leaves; name, weight: its partition's.

@@ -1,0 +1,96 @@
+"""A queue's order changes while tasks are in it (model.md §4)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from taskmq.policy import claim
+from taskmq.policy.order import sort_key
+from taskmq.queue import Limit, QueueConfig
+from taskmq.testing.conformance.kit import Kit
+from taskmq.transport.settings import set_queues
+from tests.stores import STORES
+
+both_ways = pytest.mark.parametrize(("old", "new"), [("strict", "aging"), ("aging", "strict")])
+FIRST = {"strict": ["urgent", "old"], "aging": ["old", "urgent"]}
+
+
+@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua"])
+def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
+    opened = Kit(STORES[request.param], tmp_path)
+    with closing(opened.store):
+        yield opened
+
+
+@both_ways
+@pytest.mark.parametrize("partition", [None, "p", "!x"])
+def test_waiting_tasks_stand_by_the_new_order(kit: Kit, old: str, new: str, partition: str | None) -> None:
+    """Tasks from before the change are listed, cancelled and claimed like those published after it."""
+    kit.configure(order=old)
+    kit.publish("old", "gone", partition=partition)
+    kit.clock.advance(300)
+    kit.publish("urgent", priority=9, partition=partition)
+    kit.store.change_queue("q", {"order": new})
+    kit.publish("new", partition=partition)
+    assert sorted(kit.find(queue="q")) == ["gone", "new", "old", "urgent"]
+    kit.cancel("gone")
+    assert kit.work_off() == [*FIRST[new], "new"]
+
+
+@both_ways
+def test_an_ordered_partition_keeps_its_order(kit: Kit, old: str, new: str) -> None:
+    """A head that runs during the change and is retried stays ahead of older and newer tasks."""
+    kit.configure(order=old)
+    kit.publish("A", "B", partition="!x")
+    assert kit.claim() == ["A"]
+    set_queues(kit.store, {"q": QueueConfig(order=new)}, force=False)  # type: ignore[arg-type]
+    kit.publish("C", partition="!x")
+    kit.retry("A", 5)
+    kit.clock.advance(5)
+    assert kit.work_off() == ["A", "B", "C"]
+
+
+@both_ways
+def test_parked_tasks_return_by_the_new_order(kit: Kit, old: str, new: str) -> None:
+    """Tasks that wait for a slot of their limit get it in the new order."""
+    kit.configure(order=old)
+    kit.publish("holder", limit=Limit("k", 1))
+    assert kit.claim() == ["holder"]
+    kit.publish("old", limit=Limit("k", 1))
+    kit.clock.advance(300)
+    kit.publish("urgent", priority=9, limit=Limit("k", 1))
+    kit.configure(order=new)
+    kit.ack("holder")
+    assert kit.work_off() == FIRST[new]
+
+
+def test_another_step_counts_for_waiting_tasks(kit: Kit) -> None:
+    """With a shorter step an urgent task loses the lead that it was published with."""
+    kit.configure(order="aging")
+    kit.publish("old")
+    kit.clock.advance(10)
+    kit.publish("urgent", priority=9)
+    kit.store.change_queue("q", {"aging_step": 1})
+    assert kit.work_off() == ["old", "urgent"]
+
+
+def test_tasks_compete_by_priority_once_strict(kit: Kit) -> None:
+    """Waiting and retrying tasks of a queue that was an aging one go before less urgent ones of another queue."""
+    kit.configure(order="aging")
+    kit.publish("retried", "waiting", priority=5)
+    assert kit.claim() == ["retried"]
+    kit.retry("retried", 5)
+    kit.publish("other", queue="a", priority=4)
+    kit.store.change_queue("q", {"order": "strict"})
+    kit.clock.advance(5)
+    assert kit.work_off("a", "q") == ["retried", "waiting", "other"]
+
+
+def test_an_aging_key_in_a_strict_queue_is_band_0() -> None:
+    """A task whose publish overlapped the change does not put its queue below all others."""
+    flow = claim.Flow("", keys=[sort_key(30_000_000, 5, 10**15, 1)], read=None)
+    assert claim.Queue("q", flows=[], plain=flow).band() == 0
