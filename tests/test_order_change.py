@@ -94,3 +94,13 @@ def test_an_aging_key_in_a_strict_queue_is_band_0() -> None:
     """A task whose publish overlapped the change does not put its queue below all others."""
     flow = claim.Flow("", keys=[sort_key(30_000_000, 5, 10**15, 1)], read=None)
     assert claim.Queue("q", flows=[], plain=flow).band() == 0
+
+
+def test_the_turns_of_partitions_begin_anew(kit: Kit) -> None:
+    """A partition that has just had its turn is level with the others after a change and its reversal."""
+    kit.publish("a1", "a2", "a3", partition="a")
+    kit.publish("b1", "b2", partition="b")
+    assert kit.claim() == ["a1"]
+    for order in ("aging", "strict"):
+        kit.store.change_queue("q", {"order": order})
+    assert kit.claim() == ["a2"]

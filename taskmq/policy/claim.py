@@ -49,7 +49,7 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Protocol
 
 from taskmq.names import MAX_PRIORITY
-from taskmq.policy.order import Key
+from taskmq.policy.order import Key, is_aging
 from taskmq.policy.turns import after_turn
 
 if TYPE_CHECKING:
@@ -256,7 +256,7 @@ class Queue:
         A task whose publish overlapped the change to strict may have an aging key: that is band 0, too.
         """
         first = self._heap[0][0][0]
-        return 0 if self.aging or first > MAX_PRIORITY else MAX_PRIORITY - first
+        return 0 if self.aging or is_aging(first) else MAX_PRIORITY - first
 
     def take(self) -> tuple[Flow, Key]:
         """Take the best flow's head and its turn; only while ``best`` is not None."""

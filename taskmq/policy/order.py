@@ -24,6 +24,11 @@ def sort_key(aging_us: int, priority: int, available_at: int, seq: int) -> tuple
     return (MAX_PRIORITY - priority, 0, seq)
 
 
+def is_aging(first: int) -> bool:
+    """Whether a key that begins like this is one of an aging queue."""
+    return not 0 <= first <= MAX_PRIORITY
+
+
 def priority_of(key: Key) -> int:
     """The priority of the task that has this key; of both policies, for a queue's may have been changed meanwhile."""
-    return MAX_PRIORITY - key[0] if 0 <= key[0] <= MAX_PRIORITY else key[1]
+    return key[1] if is_aging(key[0]) else MAX_PRIORITY - key[0]

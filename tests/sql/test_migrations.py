@@ -157,12 +157,18 @@ def test_the_database_checks_the_priority(server: Server, empty: str) -> None:
 
 
 @pytest.mark.parametrize("side", ["postgresql", "mariadb"], indirect=True)
+def _steps(server: Server) -> list[str]:
+    """What the older schema lacks: priorities, and the indexes without a number that go by them."""
+    indexes = ["urgent", "moment"] if isinstance(server, MariadbServer) else ["urgent"]
+    return ["2: priorities", *(f"add index ix_taskmq_tasks_{name}" for name in indexes)]
+
+
 def test_tasks_of_an_older_schema_are_worked_off(server: Server, old: str) -> None:
     """They have priority 0 and are dispatched when they fall due; none is lost, and their order is the old one."""
     with pytest.raises(ConfigError, match="run taskmq migrate up"):
         open_store(server.url(old))
-    assert migrator(server, old).status().steps[0] == "2: priorities"
-    assert migrator(server, old).up()[0] == "2: priorities"
+    assert migrator(server, old).status().steps == _steps(server)
+    assert migrator(server, old).up() == _steps(server)
     as_before = "SELECT count(*) FROM taskmq_tasks WHERE priority=0 AND dispatch_at=available_at AND version=''"
     assert server.execute(as_before, old) == [(TASKS,)]
     with closing(open_store(server.url(old))) as store:
@@ -212,7 +218,7 @@ def test_two_migrations_take_turns(server: Server, old: str) -> None:
     """The second one waits, in the way of no index that the first one builds, and finds nothing to do."""
     with ThreadPoolExecutor(2) as pool:
         done = list(pool.map(lambda _: migrator(server, old).up(), range(2)))
-    assert sorted(steps[:1] for steps in done) == [[], ["2: priorities"]]
+    assert sorted(done) == [[], _steps(server)]
 
 
 def test_work_goes_on_while_a_table_changes(server: Server, empty: str) -> None:

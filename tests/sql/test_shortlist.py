@@ -19,6 +19,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.codes import SHORTLIST_INDEXES
+from taskmq.transport.sql.servers import shortlist
 from taskmq.transport.sql.statements import standing
 from taskmq.transport.sql.statements.standing import PAGE, Crowd
 from taskmq.transport.sql.verbs import many_queues
@@ -140,6 +141,15 @@ def test_what_falls_due_is_found(twins: Twins, what: str) -> None:
     assert twins.full_looks == 0
 
 
+def test_queues_with_limits_do_not_crowd_out_the_others(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first try reads enough rows although those of twenty queues with limits come first."""
+    monkeypatch.setattr(shortlist, "TRIES", 1)
+    twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=1) for name in QUEUES[-20:]}))
+    twins.publish(*(task(queue) for queue in QUEUES[:-20]))
+    assert [twins.served(1) for _ in range(3)] == [["q00"], ["q01"], ["q02"]]
+    assert twins.full_looks == 1
+
+
 def test_a_late_commit_is_not_missed(twins: Twins) -> None:
     """A change counts from its commit, though later transactions have ended and been seen meanwhile."""
     twins.do(lambda store: store.pause_queue("q00", True))
@@ -178,7 +188,8 @@ def test_a_task_that_has_kept_its_aging_key_is_claimed(twins: Twins) -> None:
     twins.do(lambda store: store.configure_queues({"q05": QueueConfig(order="aging")}))
     twins.publish(task("q05"))
     twins.server.execute("UPDATE taskmq_queues SET aging_us=0", twins.place)
-    assert twins.served(1) == ["q05"]
+    twins.publish(task("q04"), task("q06"), task("q07", priority=1))
+    assert twins.served(4) == ["q07", "q04", "q05", "q06"]
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -155,7 +155,7 @@ class Limits:
         self._noted(line.key)
 
     def reorder(self, line: Line, key: Key, code: str) -> None:
-        """A parked task has another key, and no turn before or behind others."""
+        """Give a parked task its new key, and reset its turn."""
         self._waiting[line].remove(key[2])
         self._waiting[line].add(key, 0, code)
 

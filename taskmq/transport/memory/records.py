@@ -251,7 +251,7 @@ class QueueRecord:
             self._reorder(config.aging_us)
 
     def _reorder(self, aging_us: int) -> None:
-        """Every task gets its key of another order, and all turns begin anew (model.md §4)."""
+        """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
         flows = [self.plain, *self.flows.values()]
         heads = [(flow, self.head(flow)) for flow in flows if flow.ordered and flow.live]
         self.aging_us = aging_us

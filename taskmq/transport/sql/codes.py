@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from taskmq.names import MAX_PRIORITY
 from taskmq.state import TaskState
 
 SCHEMA_VERSION = 2
@@ -14,13 +15,19 @@ ADDED_INDEXES = ("ix_taskmq_history_died", "ix_taskmq_flows_stopped", "ix_taskmq
 SHORTLIST_INDEXES = ("ix_taskmq_tasks_urgent", "ix_taskmq_tasks_moment", "ix_taskmq_flows_moment")
 """Those that a database server may lack, for claims from very many busy queues (statements/shortlist.py)."""
 
-URGENT, MOMENT, BLOCK_END = "state=1 AND s1<9", "least(due_at, expires_at)", "(blocked_until+0)"
-"""What these hold on PostgreSQL: tasks in line above priority 0; when a task is due or expires; when a block ends."""
 STOPPED = "held_by IS NOT NULL OR paused=1 OR blocked_until IS NOT NULL"
 """Of a partition: nothing of it can be claimed. An index holds just these, for queries that say it in these words."""
 
 # state of an unfinished task
 DUE, READY, RUNNING, PARKED = 0, 1, 2, 3
+
+# what SHORTLIST_INDEXES hold on PostgreSQL
+URGENT = f"state={READY} AND s1<{MAX_PRIORITY}"
+"""Of a task: it is in the line of a strict queue, above priority 0."""
+MOMENT = "least(due_at, expires_at)"
+"""When a waiting task falls due or expires."""
+BLOCK_END = "(blocked_until+0)"
+"""When a partition's delay ends. The sum keeps statements for one queue off this index."""
 
 # what a queue has seen: tasks with limits by key, and such with rates
 LIMITED, RATED = 1, 2

@@ -209,7 +209,7 @@ class Engine(Protocol):
     def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
         """How very many queues stand, with the first ``most`` in turn; ``sure``: for who takes whatever comes.
 
-        Where there are as many, what is not due ``now`` may be left out.
+        If ``most`` queues have work, anything due after ``now`` may be left out.
         """
         ...
 

@@ -10,7 +10,9 @@ local function rescore(q, z)
   local members = redis.call('ZRANGE', z.key, 0, -1)
   for from = 1, #members, 1000 do
     local upto, keys = min(from + 999, #members), {}
-    for i = from, q.aging > 0 and upto or 0 do keys[#keys + 1] = H .. 't:' .. id_in(members[i]) end
+    if q.aging > 0 then
+      for i = from, upto do keys[#keys + 1] = H .. 't:' .. id_in(members[i]) end
+    end
     local records = keys[1] and redis.call('MGET', unpack(keys)) or NONE
     for i = from, upto do
       local m, line_2 = members[i], match(records[i - from + 1] or '', pattern.LINES_2_AND_3)
@@ -60,7 +62,7 @@ local function reorder_flow(q, f)
   q.j, f.tag = j, 0 -- nobody joins behind another
 end
 
--- Every task gets its score of another order, and all turns begin anew. Twin of memory/records.py. It is one call
+-- Sort all tasks by the new order, and reset the turns of partitions. Twin of memory/records.py. It is one call
 -- however long the queue is, because no script could read a queue that has scores and turns of both orders.
 local function reorder(q, aging)
   load_all_flows(q)

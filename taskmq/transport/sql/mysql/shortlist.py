@@ -6,7 +6,7 @@ from taskmq.names import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.codes import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
-from taskmq.transport.sql.servers.shortlist import Guess, Queue, ShortlistedCrowd
+from taskmq.transport.sql.servers.shortlist import Guess, Rank, ShortlistedCrowd
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, QUEUE, STRANGER, Statements
 from taskmq.transport.sql.statements.standing import SURE, Ask, Numbers
@@ -43,6 +43,6 @@ class MysqlCrowd(ShortlistedCrowd):
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
 
-    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Queue]:
+    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
         rows = self._ask(ask, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=most)
-        return [*map(Queue._make, rows)]
+        return [*map(Rank._make, rows)]

@@ -28,7 +28,7 @@ from taskmq.transport.sql.postgresql.exchange import Exchanger, PipelineConnecti
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
-from taskmq.transport.sql.postgresql.shortlist import PostgresCrowd
+from taskmq.transport.sql.postgresql.shortlist import PgCrowd
 from taskmq.transport.sql.postgresql.user_transaction import GuestSession, within
 from taskmq.transport.sql.servers.away import HEARD, Lookout
 from taskmq.transport.sql.servers.engine import ServerEngine
@@ -161,8 +161,8 @@ class PgEngine(ServerEngine[PipelineConnection]):
         with self._writers.connection() as connection:  # which has just published: there is one
             connection.exchanger.run([Sent("SELECT pg_notify(%s, %s)", (name, payload))])
 
-    def _new_crowd(self, namespace: str) -> PostgresCrowd:
-        return PostgresCrowd(namespace)
+    def _new_crowd(self, namespace: str) -> PgCrowd:
+        return PgCrowd(namespace)
 
     def _pause(self) -> float:
         return LISTENED if self._listener is not None and self._listener.hears(self._channel) else POLLED

@@ -2,7 +2,7 @@
 
 To sort the queues' rows takes the server half as long as a claim. So they are kept in order here, and only those are
 fetched that may have changed: a row names the transaction that wrote it (``xmin``), and a snapshot the oldest one that
-had not ended. A transaction that stays open for long makes these rows more, up to all of them.
+had not ended. A long-running transaction means that more rows are fetched, at worst all of them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.codes import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
 from taskmq.transport.sql.postgresql.dialect import DIALECT
-from taskmq.transport.sql.servers.shortlist import Guess, Queue, ShortlistedCrowd
+from taskmq.transport.sql.servers.shortlist import Guess, Rank, ShortlistedCrowd
 from taskmq.transport.sql.statements.fragments import exists
 from taskmq.transport.sql.statements.shortlist import BETWEEN, QUEUE, STRANGER, Statements
 from taskmq.transport.sql.statements.standing import Ask, Numbers
@@ -59,11 +59,11 @@ class _Mirror(NamedTuple):
 
     server: str
     horizon: int
-    ranked: dict[int, Queue]
-    order: list[Queue]
-    unsure: dict[int, Queue]
+    ranked: dict[int, Rank]
+    order: list[Rank]
+    unsure: dict[int, Rank]
 
-    def after(self, horizon: int, changed: Iterable[tuple[Queue, int]]) -> _Mirror:
+    def after(self, horizon: int, changed: Iterable[tuple[Rank, int]]) -> _Mirror:
         """A copy with these queues, paused or not; other threads may be reading this one."""
         ranked, order, unsure = self.ranked.copy(), self.order.copy(), self.unsure.copy()
         for queue, paused in changed:
@@ -78,19 +78,19 @@ class _Mirror(NamedTuple):
         return _Mirror(self.server, horizon, ranked, order, unsure)
 
 
-class PostgresCrowd(ShortlistedCrowd):
+class PgCrowd(ShortlistedCrowd):
     """A crowd with a mirror of each subscription's rows."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
         self._mirrors: WeakKeyDictionary[Numbers, _Mirror] = WeakKeyDictionary()
 
-    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Queue]:
+    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
         mirror = self._mirrors[known] = self._refreshed(ask, known, guess.band.marks, self._mirrors.get(known))
         order, away = mirror.order, guess.band.away
         floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
-        in_turn = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
-        return [*islice(chain(mirror.unsure.values(), (queue for queue in in_turn if queue.number not in away)), most)]
+        ordered = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
+        return [*islice(chain(mirror.unsure.values(), (queue for queue in ordered if queue.number not in away)), most)]
 
     def _refreshed(self, ask: Ask, known: Numbers, marks: str, mirror: _Mirror | None) -> _Mirror:
         if mirror is None:
@@ -100,5 +100,5 @@ class PostgresCrowd(ShortlistedCrowd):
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
         if mirror is not None and mirror.server != server:  # one that has taken over may lack the last transactions
             return self._refreshed(ask, known, marks, None)
-        changed = ((Queue(*row[:4]), row[4]) for row in rows if row[4] is not None)
+        changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
         return (mirror or _Mirror(server, 0, {}, [], {})).after(horizon, changed)

@@ -7,7 +7,8 @@ queues find, and those with limits or rates.
 
 What is remembered from the claim before is a guess, and each look checks it: a wrong one costs time, never a turn. So
 writers have nothing to report, whichever version of taskmq they are. Where the check fails, or ``taskmq migrate up``
-has not made the indexes yet, all queues are looked at (statements/standing.py).
+has not made the indexes yet, all queues are looked at (statements/standing.py). So they are whenever the subscription
+is read again: every five seconds, and when one of its queues gets a new handler.
 
 Rejected: *a ranking that follows changes*, as on SQLite. Earlier versions would not report theirs, and triggers need
 rights on MySQL that applications seldom have. *An index of queues by service*: every claim would have to keep it.
@@ -27,7 +28,7 @@ from taskmq.policy.rivals import Line, in_turn
 from taskmq.transport.sql.codes import SHORTLIST_INDEXES
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.shortlist import AWAY, DUE_AT_ONCE, IN_BAND, STRANGER, Statements
+from taskmq.transport.sql.statements.shortlist import AWAY, DUE_AT_ONCE, IN_BAND, STRANGER, Statements, count_unsure
 from taskmq.transport.sql.statements.standing import (
     PAGE,
     Ask,
@@ -43,12 +44,15 @@ from taskmq.transport.sql.statements.standing import (
 
 SPREAD = 25
 """Rows are read from the first queue of a subscription to its last: at most so many for each of its own."""
-TRIES = 4
-SPARE = 2
+TRIES, GROWTH = 4, 4
+"""How often a look corrects its guess, and how many times as many extra rows it reads after each correction."""
+PAGES = 3
+"""Pages of urgent tasks that are read however few the queues are."""
+EXTRA_ROWS = 2
 """So many more rows are read than the look before needed."""
 
 
-class Queue(NamedTuple):
+class Rank(NamedTuple):
     """A queue's row. ``sure``: it has no limit and no rate."""
 
     service: float
@@ -73,7 +77,7 @@ class Guess:
     band: _Band
     top: float
     leader: frozenset[int] = frozenset()
-    spare: int = SPARE
+    spare: int = EXTRA_ROWS
 
 
 class ShortlistedCrowd(Crowd, ABC):
@@ -84,10 +88,11 @@ class ShortlistedCrowd(Crowd, ABC):
         self._statements = statements
         self._listed = standing(dialect, given_lines(dialect), first_only=False)
         self._heads = only_heads(dialect, given_lines(dialect))
+        self._unsure = count_unsure(dialect)
         self._guesses: WeakKeyDictionary[Numbers, Guess] = WeakKeyDictionary()
 
     @abstractmethod
-    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Queue]:
+    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
         """The first rows in this order: queues that are not sure; then those of the band that are not paused, first
         from the greatest service down to just above the guessed top, then in the order of turns under that top.
         """
@@ -104,7 +109,9 @@ class ShortlistedCrowd(Crowd, ABC):
         if len(some.first) == most and self._pays(ask, known):
             last = some.first[-1]
             nobody = _Band(last.band, frozenset(), STRANGER * _span(known), {})
-            self._guesses[known] = Guess(self._regroup(known, nobody, frozenset(known.queues)), last.top)
+            unsure = int(self._ask(ask, self._unsure, queues=known.given["queues"])[0][0])
+            band = self._regroup(known, nobody, frozenset(known.queues))
+            self._guesses[known] = Guess(band, last.top, spare=unsure + EXTRA_ROWS)
         return some
 
     def _pays(self, ask: Ask, known: Numbers) -> bool:
@@ -114,7 +121,7 @@ class ShortlistedCrowd(Crowd, ABC):
         return int(self._ask(ask, self._statements.indexed)[0][0]) == len(SHORTLIST_INDEXES)
 
     def _shortlist(self, ask: Ask, known: Numbers, guess: Guess, most: int, now: int) -> Found | None:
-        """How the queues stand that matter; None: that takes a look at all."""
+        """The state of the queues that matter, or None if all must be looked at."""
         above = range(MAX_PRIORITY - guess.band.priority)
         news = self._ask(ask, self._statements.news, **known.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in news if kind == "due"}
@@ -135,7 +142,7 @@ class ShortlistedCrowd(Crowd, ABC):
         """The queues with tasks whose keys begin with one of these, page by page; None: they are too many."""
         met: set[int] = set()
         pages = [(above, known.bounds)]
-        for _ in range(3 + len(known.queues) // (2 * PAGE)):
+        for _ in range(PAGES + len(known.queues) // (2 * PAGE)):
             heads, bounds = pages.pop()
             rows = sorted(map(tuple, self._ask(ask, self._statements.urgent, **bounds, heads=heads)))
             met |= known.queues.keys() & {queue for _, queue, _ in rows}
@@ -185,29 +192,34 @@ class ShortlistedCrowd(Crowd, ABC):
             if row.is_line and row.band >= band.priority
         )
         some = found(lines, [row for row in rows if not row.is_line], most)
-
-        busy = {line.name for line in lines}
-        gone = {queue.number for queue in front.values() if queue.sure and queue.name not in busy}
-        leaders = [line for line in lines if line.band == band.priority and line.service == line.top][-1:]
-        top = leaders[0].top if leaders else guess.top
-        leader = frozenset(known.numbers[line.name] for line in leaders)
-        useless = sum(not queue.sure or queue.number in gone for queue in front.values())
-        better = Guess(self._regroup(known, band, band.away | gone) if gone else band, top, leader, useless + SPARE)
-        if len(read) < wanted or (len(some.first) == most and _leads(some.first[-1], read[-1], guess)):
+        better = self._corrected(known, guess, read, lines)
+        if len(read) < wanted or (len(some.first) == most and _is_conclusive(some.first[-1], read[-1], guess)):
             return some, better
-        return None, replace(better, spare=4 * better.spare)
+        return None, replace(better, spare=GROWTH * better.spare)
+
+    def _corrected(self, known: Numbers, guess: Guess, read: Sequence[Rank], lines: Sequence[Line]) -> Guess:
+        """The guess after a look that has read these rows and found these lines."""
+        band, busy = guess.band, {line.name for line in lines}
+        if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
+            band = self._regroup(known, band, band.away | gone)
+        spare = len(gone) + sum(not queue.sure for queue in read) + EXTRA_ROWS
+        for line in reversed(lines):
+            if line.band == band.priority and line.service == line.top:
+                return Guess(band, line.top, frozenset([known.id_of[line.name]]), spare)
+        return Guess(band, guess.top, spare=spare)
 
 
-def _leads(line: Line, last: Queue, guess: Guess) -> bool:
+def _is_conclusive(line: Line, last: Rank, guess: Guess) -> bool:
     """Whether a line and its top are right, whatever the queues are whose rows come behind the ``last`` one read."""
-    if not last.sure:
+    if not last.sure:  # more queues with limits may follow
         return False
-    if line.band > guess.band.priority:
+    if line.band > guess.band.priority:  # all queues above the band are listed
         return True
     floor = line.top - CATCH_UP
-    same_order = line.top == guess.top or last.service > floor
+    has_leader = last.service <= guess.top <= line.top  # no unread queue was served more
+    same_order = line.top == guess.top or last.service > floor  # a higher floor lifts no unread queue
     is_ahead = (max(line.service, floor), line.name) <= (max(last.service, floor), last.name)
-    return last.service <= guess.top <= line.top and same_order and is_ahead
+    return has_leader and same_order and is_ahead
 
 
 def _span(known: Numbers) -> int:

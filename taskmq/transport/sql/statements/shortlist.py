@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from taskmq.transport.sql.codes import READY
+from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import exists
 from taskmq.transport.sql.statements.standing import NEWEST, PAGE, SURE
 
 STRANGER, AWAY, IN_BAND = "012"
 """``:marks`` has one of these for each number from the first queue of a subscription to its last."""
 DUE_AT_ONCE = 1000
-"""No more than so many due things of a kind are read."""
+"""While so many things are due in the whole database, no shortlist is made."""
 
 BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
 QUEUE = f"served/weight, name, queue_id, {SURE}"
@@ -45,6 +46,11 @@ UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWES
         self.urgent = f"SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id {urgent} LIMIT {PAGE}) t GROUP BY 1, 2"
         self.arrivals = _arrivals(having, " AND s1=:head", " AND h1=:head")
         self.any_arrivals = _arrivals(having, "", "")
+
+
+def count_unsure(dialect: Dialect) -> str:
+    """How many of ``:queues`` have a limit or a rate."""
+    return f"SELECT count(*) FROM {dialect.given('queues')} CROSS JOIN taskmq_queues WHERE queue_id=n AND NOT ({SURE})"
 
 
 def _arrivals(having: Having, line: str, turn: str) -> str:

@@ -77,12 +77,12 @@ class Numbers:
 
     ``handlers`` have the numbers of their queues, and ``queues`` those of their handlers; none has more than ``lines``
     lines. ``newest``: the newest handler that there was; ``given``: all of them as parameters; ``bounds``: of steps.
-    ``numbers``: of the queues, by name. ``crowded``: the last look had to go into many of them.
+    ``id_of``: the queues' numbers by name. ``crowded``: the last look had to go into many of them.
     """
 
     subscribed: tuple[str, ...]
     names: frozenset[str]
-    numbers: dict[str, int]
+    id_of: dict[str, int]
     handlers: dict[int, int]
     queues: dict[int, list[int]]
     lines: int
@@ -315,7 +315,7 @@ class Crowd:
         known = Numbers(
             key,
             names,
-            (known.numbers if known else {}) | {name: queue for name, queue, _ in rows},
+            (known.id_of if known else {}) | {name: queue for name, queue, _ in rows},
             handlers,
             queues,
             lines=1 + max(map(len, queues.values()), default=0),  # and the one of its partitions

@@ -138,7 +138,7 @@ def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> Qu
 
 
 def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
-    """Store the settings of a locked queue; another order is that of the tasks in it, too."""
+    """Store the settings of a locked queue, and sort its tasks if the order has changed."""
     if stored.config.aging_us != row.aging_us:
         queue_state = QueueState(session, row, LimitState(session))
         queue_state.reorder(stored.config.aging_us)

@@ -321,7 +321,7 @@ class QueueState:
     # ── another order ──
 
     def reorder(self, aging_us: int) -> None:
-        """Every task gets its key of another order, and all turns begin anew (model.md §4)."""
+        """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
         session = self.session
         flow_ids = session.flow_ids(self.row.queue_id)
         session.rekey(self.row.queue_id, [*self.lanes(), *flow_ids], aging_us)

@@ -12,10 +12,10 @@ import msgspec
 
 from taskmq.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
-from taskmq.names import MAX_PRIORITY
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry, Yield
 from taskmq.policy import ending
 from taskmq.policy.lease import forced_state
+from taskmq.policy.order import is_aging
 from taskmq.state import UNKNOWN, Attempt, TaskState
 from taskmq.transport.attempts import append_attempt, decode_log
 from taskmq.transport.base import Settlement
@@ -174,7 +174,7 @@ class Endings:
                 task.retry_at, task.expires_at = end.due, task.deadline_at  # it was started in time
                 if not flow.ordered:
                     before, task.available_at = task.available_at, end.due or self.now
-                    if not 0 <= task.s1 <= MAX_PRIORITY:  # an aging key, by the task's own row and not its queue's
+                    if is_aging(task.s1):  # by the task's own row and not its queue's
                         task.s1 += task.available_at - before
             self.carry_out(task, end)
         queue_state.update_eligibility(flow)
