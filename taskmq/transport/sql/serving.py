@@ -233,7 +233,7 @@ class _Steps:
         quota = quotas.of_starts(self._session, self._heeded) if claims else None
         look = sum(claim.limit for claim in claims)
         seqs = [seq for seq, _ in found.values()]
-        with locked_queues(self._session, names, look=look, seqs=seqs, new=False) as queue_states:
+        with locked_queues(self._session, names, look=look, seqs=seqs, new=False, settled=self._queues) as queue_states:
             self._now = self._session.now()
             results = self._do(calls, seqs, queue_states)
             reserved = self._reserve(claims, queue_states, quota)

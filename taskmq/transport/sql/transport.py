@@ -189,7 +189,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         look = 0 if claim is None else claim.limit
         wanted = [*names, *(claim.queues if claim else ())]
         with locked_queues(
-            session, wanted, look=look, seqs=[item.delivery.token or 0 for item in items], new=False
+            session, wanted, look=look, seqs=[item.delivery.token or 0 for item in items], new=False, settled=names
         ) as queue_states:
             now = session.now()
             opened = Opened()

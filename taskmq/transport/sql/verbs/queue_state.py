@@ -14,7 +14,7 @@ running head touches nothing but its own row.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
 
@@ -53,17 +53,19 @@ def locked_queues(
     seqs: Sequence[int] = (),
     *,
     new: bool = True,
+    settled: Container[str] | None = None,
 ) -> Iterator[dict[str, QueueState]]:
     """Lock these queues and promote up to ``limit`` (None: a batch) of what is due in each; at the end, write.
 
     ``look``: so many heads of their lines will be read; ``seqs``: tasks that will be settled; ``new``: make queues that
-    are not there.
+    are not there. ``settled``: promote in these only, for a claim follows and does so queue by queue.
     """
     limits = LimitState(session)
     rows = session.lock_queues(sorted(set(names)), look, seqs, new=new)
     queue_states = {row.name: QueueState(session, row, limits) for row in rows}
-    for queue_state in queue_states.values():
-        queue_state.promoted = queue_state.promote(session.now(), limit or session.batch)
+    for name, queue_state in queue_states.items():
+        if settled is None or name in settled:
+            queue_state.promoted = queue_state.promote(session.now(), limit or session.batch)
     yield queue_states
     for queue_state in queue_states.values():
         queue_state.flush()

@@ -49,7 +49,7 @@ def reserve(
     quota: Quota | None = None,
     rival: Line | None = None,
 ) -> Promise[Reserved]:
-    """Claim the next tasks of locked queues; first reaps and expires a batch each.
+    """Claim the next tasks of locked queues; first promotes, reaps and expires a batch each.
 
     ``shares``: they are for these workers, in this order, not for ``params.worker``. ``quota``: of starts. ``rival``:
     queues of the same claim that are not opened.
@@ -58,8 +58,10 @@ def reserve(
     if not queue_states:
         return lambda: Reserved(deliveries=[])
     batch = session.batch
-    more = any(queue_state.promoted >= batch for queue_state in queue_states)
+    more = False
     for queue_state in queue_states:
+        queue_state.promoted = queue_state.promoted or queue_state.promote(now, batch)
+        more |= queue_state.promoted >= batch
         if queue_state.row.lease_end is not None and queue_state.row.lease_end <= now:
             more |= leases.reap(session, queue_state, now, batch) >= batch
         late = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now

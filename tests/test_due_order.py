@@ -1,0 +1,32 @@
+"""A claim deals with what is due queue by queue, which shows where queues share the key of a limit."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from taskmq.durations import Moment
+from taskmq.ids import new_id
+from taskmq.message import Message
+from taskmq.queue import Limit
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Publish, Reserve
+from tests.stores import STORES
+
+
+@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis"])
+def test_a_lease_ends_before_tasks_of_the_next_queue_fall_due(name: str, tmp_path: Path) -> None:
+    """They find the slot free that the lease has held, so none of them is parked."""
+    clock, params = FakeClock(), Reserve(queues=["a", "b"], limit=1, worker="w")
+    first, *later = (
+        Message(id=new_id(), queue=queue, handler="h", body=b"{}", limit=Limit("key", 1), run_after=delay)
+        for queue, delay in [("a", None), *[("b", Moment(40_000_000, relative=True))] * 3]
+    )
+    with closing(STORES[name](clock, tmp_path)) as store:
+        store.publish(Publish(messages=[first, *later]))
+        assert [one.id for one in store.reserve(params).deliveries] == [first.id]
+        clock.advance(60)
+        assert [one.id for one in store.reserve(params).deliveries] == [later[0].id]
+        assert [task and task.parked for task in store.get([one.id for one in later])] == [False] * 3
