@@ -14,7 +14,7 @@ from taskmq.durations import Moment
 from taskmq.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Outcome, Retry, Yield
-from taskmq.queue import Partition, QueueConfig
+from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_schema, open_store
@@ -148,6 +148,18 @@ def test_queues_with_limits_do_not_crowd_out_the_others(twins: Twins, monkeypatc
     twins.publish(*(task(queue) for queue in QUEUES[:-20]))
     assert [twins.served(1) for _ in range(3)] == [["q00"], ["q01"], ["q02"]]
     assert twins.full_looks == 1
+
+
+def test_a_parked_task_is_found_behind_new_limits(twins: Twins) -> None:
+    """Twenty queues get a limit at once; the row of each is read, though urgent tasks would fill the claim."""
+    twins.begin()
+    twins.publish(*(task(queue, priority=9, limit=Limit("key", 1)) for queue in ("q68", "q69")))
+    held = twins.claim(2, ["q68", "q69"])
+    twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=9) for name in QUEUES[:20]}))
+    twins.claim(1, ["q69"])  # parks its task
+    twins.settle(held, Ack())
+    twins.publish(task("q40", priority=5), task("q41", priority=5))
+    assert twins.served(1) == ["q69"]
 
 
 def test_a_late_commit_is_not_missed(twins: Twins) -> None:
