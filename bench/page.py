@@ -135,8 +135,8 @@ In the corner of each table is its command, which also takes the names of stores
 LIMITS = """\
 * SQLite: a lone `enqueue()` waits for the disk, and one process writes at a time, so more workers on a file add little.
 * PostgreSQL and MariaDB: a claim from thousands of queues reads their rows and those of all queues created in between.
-  It looks into every queue while dozens of them have a backlog of tasks more urgent than those it takes, and
-  while a thousand tasks of the database have fallen due and wait for housekeeping.
+  It costs as much as a look into every queue while dozens of them hold tasks more urgent than those it takes, while a
+  thousand tasks of the database are due and wait for housekeeping, or beside a long write transaction on PostgreSQL.
 * Each queue with a rate or a limit adds to the cost of a claim, as does each queue of a claim that names handlers.
 * MariaDB plans every statement anew, and has no notices: an idle worker asks every 40 ms whether there is work.
 * Redis Cluster: a claim runs a script for each queue that it takes from. Give a worker few queues.

@@ -101,6 +101,8 @@ def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(Crowd, "look", counted)
     monkeypatch.setattr(standing, "LIFE", 3600)
+    monkeypatch.setattr(shortlist, "FEWEST", 0)
+    monkeypatch.setattr(shortlist, "REST", 0)
     monkeypatch.setattr(many_queues, "SPARE", 0)
     with closing(Twins(request.param, str(tmp_path))) as made:
         yield made
@@ -142,10 +144,10 @@ def test_what_falls_due_is_found(twins: Twins, what: str) -> None:
 
 
 def test_queues_with_limits_do_not_crowd_out_the_others(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first try reads enough rows although those of twenty queues with limits come first."""
+    """The first try reads enough rows although those of twelve queues with limits come first."""
     monkeypatch.setattr(shortlist, "TRIES", 1)
-    twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=1) for name in QUEUES[-20:]}))
-    twins.publish(*(task(queue) for queue in QUEUES[:-20]))
+    twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=1) for name in QUEUES[-12:]}))
+    twins.publish(*(task(queue) for queue in QUEUES))
     assert [twins.served(1) for _ in range(3)] == [["q00"], ["q01"], ["q02"]]
     assert twins.full_looks == 1
 
@@ -155,11 +157,25 @@ def test_a_parked_task_is_found_behind_new_limits(twins: Twins) -> None:
     twins.begin()
     twins.publish(*(task(queue, priority=9, limit=Limit("key", 1)) for queue in ("q68", "q69")))
     held = twins.claim(2, ["q68", "q69"])
+    twins.claim(1)  # learns of their handlers
     twins.do(lambda store: store.configure_queues({name: QueueConfig(max_running=9) for name in QUEUES[:20]}))
     twins.claim(1, ["q69"])  # parks its task
     twins.settle(held, Ack())
     twins.publish(task("q40", priority=5), task("q41", priority=5))
     assert twins.served(1) == ["q69"]
+
+
+def test_a_shortlist_that_fails_at_once_rests(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While too much is due in a stranger's queue, claims look at all queues; some claims after that they stop."""
+    monkeypatch.setattr(shortlist, "REST", 3)
+    monkeypatch.setattr(shortlist, "DUE_AT_ONCE", 1)
+    twins.publish(task("unserved", run_after=Moment(SECOND, relative=True)))
+    twins.clock.advance(1)
+    twins.begin()
+    twins.claim(1, ["unserved"])
+    for _ in range(6):
+        twins.claim(1)
+    assert twins.full_looks == 3
 
 
 def test_a_late_commit_is_not_missed(twins: Twins) -> None:

@@ -288,3 +288,18 @@ def test_the_first_use_of_an_app_may_be_in_a_transaction(tmp_path: Path) -> None
         handle = app.ref("h", queue="q", connection=connection).enqueue()
         connection.execute("COMMIT")
         assert handle.state() == "QUEUED"
+
+
+@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize(("old", "new"), [("strict", "aging"), ("aging", "strict")])
+def test_a_partition_keeps_its_order_when_that_of_its_queue_changes(place: Place, old: str, new: str) -> None:
+    """A task whose transaction is open during the change runs between the one before it and the one behind it."""
+    store, send = place.app.store, place.send.using(partition="!x")
+    store.change_queue("q", {"order": old})
+    sent = [send.enqueue()]
+    with closing(place.ways["driver"]()) as connection:
+        sent.append(send.using(connection=connection).enqueue())
+        store.change_queue("q", {"order": new})
+        connection.commit()
+    sent.append(send.enqueue())
+    assert [delivery.id for delivery in claim(store)] == [handle.id for handle in sent]

@@ -188,6 +188,7 @@ class DueTask(NamedTuple):
     handler_id: int
     limit_key: str | None
     limit_n: int | None
+    aging_us: int
 
 
 class ClaimedTask(msgspec.Struct, array_like=True):

@@ -413,8 +413,12 @@ class Session(Protocol):
         """All partitions of a queue."""
         ...
 
-    def rekey(self, queue_id: int, lanes: Sequence[int], aging_us: int) -> None:
-        """Give the unfinished tasks of a queue with these lanes the keys of this order, and parked ones the tag 0."""
+    def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
+        """All unfinished tasks of a queue that has these lanes."""
+        ...
+
+    def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
+        """Give these tasks the keys of this order, and parked ones the tag 0."""
         ...
 
     def close(self, queue_id: int) -> None:

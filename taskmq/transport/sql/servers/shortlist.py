@@ -31,6 +31,7 @@ from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.shortlist import AWAY, DUE_AT_ONCE, IN_BAND, STRANGER, Statements, count_unsure
 from taskmq.transport.sql.statements.standing import (
     PAGE,
+    REST,
     Ask,
     Crowd,
     Numbers,
@@ -42,6 +43,8 @@ from taskmq.transport.sql.statements.standing import (
     standing,
 )
 
+FEWEST = 200
+"""To look at all of fewer queues costs no more than a shortlist."""
 SPREAD = 25
 """Rows are read from the first queue of a subscription to its last: at most so many for each of its own."""
 TRIES, GROWTH = 4, 4
@@ -78,6 +81,7 @@ class Guess:
     top: float
     leader: frozenset[int] = frozenset()
     spare: int = EXTRA_ROWS
+    has_held: bool = False
 
 
 class ShortlistedCrowd(Crowd, ABC):
@@ -90,6 +94,8 @@ class ShortlistedCrowd(Crowd, ABC):
         self._heads = only_heads(dialect, given_lines(dialect))
         self._unsure = count_unsure(dialect)
         self._guesses: WeakKeyDictionary[Numbers, Guess] = WeakKeyDictionary()
+        self._rests: WeakKeyDictionary[Numbers, int] = WeakKeyDictionary()
+        """Looks that go without a shortlist, after one has failed at once."""
 
     @abstractmethod
     def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
@@ -103,22 +109,30 @@ class ShortlistedCrowd(Crowd, ABC):
         guess = self._guesses.get(known)
         if guess is not None and (some := self._shortlist(ask, known, guess, most, now)) is not None:
             return some
+        if guess is not None and not guess.has_held:
+            self._rests[known] = REST
         self._guesses.pop(known, None)
         some = self.look(ask, names, most, sure=True)
         known = self._numbers(ask, names)
-        if len(some.first) == most and self._pays(ask, known):
-            last = some.first[-1]
-            nobody = _Band(last.band, frozenset(), STRANGER * _span(known), {})
-            unsure = int(self._ask(ask, self._unsure, queues=known.given["queues"])[0][0])
-            band = self._regroup(known, nobody, frozenset(known.queues))
-            self._guesses[known] = Guess(band, last.top, spare=unsure + EXTRA_ROWS)
+        if rest := self._rests.get(known):
+            self._rests[known] = rest - 1
+        elif len(some.first) == most and known.crowded:
+            if guess := self._first_guess(ask, known, some.first[-1]):
+                self._guesses[known] = guess
+            else:
+                self._rests[known] = REST
         return some
 
-    def _pays(self, ask: Ask, known: Numbers) -> bool:
-        """Whether too many queues have work to step through them, and a shortlist can be made."""
-        if not known.crowded or _span(known) > SPREAD * len(known.queues):
-            return False
-        return int(self._ask(ask, self._statements.indexed)[0][0]) == len(SHORTLIST_INDEXES)
+    def _first_guess(self, ask: Ask, known: Numbers, last: Line) -> Guess | None:
+        """For the band of the last line that was wanted; None where no shortlist can be made, or none would pay."""
+        if len(known.queues) < FEWEST or _span(known) > SPREAD * len(known.queues):
+            return None
+        ((indexes,),) = self._ask(ask, self._statements.indexed)
+        ((unsure,),) = self._ask(ask, self._unsure, queues=known.given["queues"])
+        if indexes < len(SHORTLIST_INDEXES) or unsure > known.few:
+            return None
+        nobody = _Band(last.band, frozenset(), STRANGER * _span(known), {})
+        return Guess(self._regroup(known, nobody, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
 
     def _shortlist(self, ask: Ask, known: Numbers, guess: Guess, most: int, now: int) -> Found | None:
         """The state of the queues that matter, or None if all must be looked at."""
@@ -134,7 +148,7 @@ class ShortlistedCrowd(Crowd, ABC):
         for _ in range(TRIES):
             some, guess = self._try(ask, known, guess, urgent, known.queues.keys() & due, most)
             if some is not None:
-                self._guesses[known] = guess
+                self._guesses[known] = replace(guess, has_held=True)
                 return some if len(some.first) == most else None
         return None
 

@@ -150,12 +150,14 @@ class Rare(StageStatements, ScheduleStatements, QuotaStatements):
     def flow_ids(self, queue_id: int) -> list[int]:
         return [row[0] for row in self._ask(FLOW_IDS, queue=queue_id)]
 
-    def rekey(self, queue_id: int, lanes: Sequence[int], aging_us: int) -> None:
+    def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
         seqs = [row[0] for state in (DUE, RUNNING) for row in self._ask(SEQS_OF_QUEUE.format(state), queue=queue_id)]
         for start in range(0, len(lanes), _PIECE):
             some = lanes[start : start + _PIECE]
             seqs += [row[0] for state in (READY, PARKED) for row in self._ask(SEQS_OF_LANES.format(state), lanes=some)]
-        seqs.sort()
+        return sorted(seqs)
+
+    def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
         for start in range(0, len(seqs), _PIECE):
             self._count(REKEY, aging=aging_us, seqs=seqs[start : start + _PIECE])
 

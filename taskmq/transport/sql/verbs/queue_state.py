@@ -326,7 +326,7 @@ class QueueState:
         """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
         session = self.session
         flow_ids = session.flow_ids(self.row.queue_id)
-        session.rekey(self.row.queue_id, [*self.lanes(), *flow_ids], aging_us)
+        session.rekey(session.seqs_of(self.row.queue_id, [*self.lanes(), *flow_ids]), aging_us)
         self.row.aging_us = aging_us
         self.plain.tag, self.plain.dirty = 0, True
         for start in range(0, len(flow_ids), session.batch):
@@ -356,6 +356,10 @@ class QueueState:
         )
         if not tasks and not blocked:
             return 0
+        if stale := [task.seq for task in tasks if task.aging_us != row.aging_us]:  # published while the order changed
+            session.rekey(stale, row.aging_us)
+            keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
+            tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]
         self.crowded = len(tasks) >= limit and tasks[-1].due_at == AT_ONCE
         flows = [self.keep(flow) for flow in blocked]
         self.load_codes([task.code for task in tasks if task.code is not None])
