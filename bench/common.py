@@ -67,10 +67,11 @@ def work_off(store: Store, count: int, batch: int, *queues: str) -> float:
 
 def claims(store: Store, n: int, *queues: str) -> float:
     """Median seconds of a claim of n tasks, over some claims; there must be as many tasks."""
+    params = Reserve(queues=queues or ["q"], limit=n, worker="w")
 
     def one() -> float:
         held: list[Delivery] = []
-        took = seconds(lambda: held.extend(claim(store, n, *queues)))
+        took = seconds(lambda: held.extend(store.reserve(params).deliveries))
         assert len(held) == n, f"claimed {len(held)} of {n}"
         acknowledge(store, held)
         return took

@@ -19,14 +19,14 @@ from bench.stores import NAMES, SQL, each_store, new_url, server_of, settle_down
 from taskmq.control import QueueControl
 from taskmq.message import Delivery
 from taskmq.testing.sql_fill import SqliteFile, fill_queues
-from taskmq.transport.base import Maintain, Store, Wait
+from taskmq.transport.base import Maintain, Reserve, Store, Wait
 from taskmq.transport.registry import open_store
 
 FEW, MANY = 10, 10_000
 """Queues of the two stores."""
 SMALL = 1000
 """Tasks of the small one."""
-ROUNDS, CALLS, BATCH = 5, 15, 10
+ROUNDS, CALLS, BATCH = 15, 15, 10
 PURGED = 1000
 
 
@@ -74,14 +74,17 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
         while True:
             yield seconds(lambda: fill(store, count, lambda _: message("one")))
 
-    def claims(*names: str) -> Iterator[float]:
+    def claims(names: list[str]) -> Iterator[float]:
+        params = Reserve(queues=names, limit=BATCH, worker="w")
         while True:
-            if names != tuple(side.busy):
+            if names is not side.busy:
                 fill(store, BATCH, lambda _: message(next(queues) if len(names) > 1 else "one"))
             held: list[Delivery] = []
-            took = seconds(lambda held=held: held.extend(claim(store, BATCH, *names)))  # type: ignore[misc]
+            took = seconds(lambda held=held: held.extend(store.reserve(params).deliveries))  # type: ignore[misc]
             assert len(held) == BATCH, f"claimed {len(held)}"
             acknowledge(store, held)  # before the round may end: idle queues have no running tasks
+            if names is side.busy:
+                fill(store, BATCH, lambda i, held=held: message(held[i].queue))  # type: ignore[misc]
             yield took
 
     def ack() -> Iterator[float]:
@@ -107,9 +110,9 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
     return {
         "publish one": lambda: publish(1),
         "publish a hundred": lambda: publish(100),
-        "claim ten from one queue": lambda: claims("one"),
-        "claim ten from 2,000 queues, all others idle": lambda: claims(*side.idle),
-        "claim ten from 2,000 queues that all have work": lambda: claims(*side.busy),
+        "claim ten from one queue": lambda: claims(["one"]),
+        "claim ten from 2,000 queues, all others idle": lambda: claims(side.idle),
+        "claim ten from 2,000 queues that all have work": lambda: claims(side.busy),
         "look whether 2,000 idle queues have work": look,
         "ack one": ack,
         "cancel one": cancel,

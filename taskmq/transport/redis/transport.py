@@ -30,6 +30,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Mapping, Sequence
+from copy import copy
 from dataclasses import asdict
 from functools import lru_cache, partial
 from typing import Any
@@ -104,6 +105,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         self._wakeup = Wakeup(runner, self._prefix)
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
         self._patience = min(RESTART, runner.settings.patience)
+        self._last_set: tuple[Sequence[str], str] = (), ""
         self._tidied = 0
         self._untidy: list[str] = []
 
@@ -167,12 +169,20 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
 
     def _subscribe(self, queues: Sequence[str]) -> None:
         """Tell the server the names. One whose memory is full may evict them at once: then calls must bring them."""
-        self._run(SUBSCRIBE, _digest(tuple(queues)), *queues, home="", again=True)
+        self._run(SUBSCRIBE, self._digest_of(queues), *queues, home="", again=True)
+
+    def _digest_of(self, queues: Sequence[str]) -> str:
+        """Mostly that of the call before: to compare thousands of names is much quicker than to hash them."""
+        names, digest = self._last_set
+        if names != queues:
+            digest = _digest(tuple(queues))
+            self._last_set = copy(queues), digest
+        return digest
 
     def _reserve_args(self, params: Reserve) -> list[Any]:
         if len(params.queues) < self.many:
             return [*self._claim_args(params, params.limit), *params.queues]
-        return [*self._claim_args(params, params.limit, look=1), _digest(tuple(params.queues))]
+        return [*self._claim_args(params, params.limit, look=1), self._digest_of(params.queues)]
 
     def _claim_args(self, params: Reserve, limit: int, *, look: int = 0, plan: str = "", batch: str = "") -> list[Any]:
         """The arguments of a claim (``lua/reserve.lua``), but for the queues at their end."""
@@ -262,7 +272,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
 
     def _has_work(self, params: Wait) -> Any:
         if len(params.queues) >= self.many:
-            answer = self._run(SET_HAS_WORK, *left_out(params), _digest(tuple(params.queues)), home="", again=True)
+            answer = self._run(SET_HAS_WORK, *left_out(params), self._digest_of(params.queues), home="", again=True)
             if answer[0] != b"?":
                 return answer
             self._subscribe(params.queues)

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain, islice
 from operator import attrgetter
-from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from taskmq.policy.claim import CATCH_UP
@@ -51,21 +51,22 @@ CHANGED_ROWS = _ROWS.format("age(xmin)<=(SELECT age(mod(:horizon, 4294967296)::t
 _SERVICE, _NAME = attrgetter("service"), attrgetter("name")
 
 
-class _Mirror(NamedTuple):
+class _Mirror:
     """Rows of queues, with all that transactions before ``horizon`` have done to them on this ``server``.
 
     ``ranked``: by number, those that have no limit and are not paused; ``order``: the same by service and name.
     """
 
-    server: str
-    horizon: int
-    ranked: dict[int, Rank]
-    order: list[Rank]
-    unsure: dict[int, Rank]
+    def __init__(self, server: str) -> None:
+        self.server = server
+        self.horizon = 0
+        self.ranked: dict[int, Rank] = {}
+        self.order: list[Rank] = []
+        self.unsure: dict[int, Rank] = {}
 
-    def after(self, horizon: int, changed: Iterable[tuple[Rank, int]]) -> _Mirror:
-        """A copy with these queues, paused or not; other threads may be reading this one."""
-        ranked, order, unsure = self.ranked.copy(), self.order.copy(), self.unsure.copy()
+    def update(self, horizon: int, changed: Iterable[tuple[Rank, int]]) -> None:
+        """Take in these queues, paused or not."""
+        ranked, order, unsure = self.ranked, self.order, self.unsure
         for queue, paused in changed:
             unsure.pop(queue.number, None)
             if before := ranked.pop(queue.number, None):
@@ -75,22 +76,31 @@ class _Mirror(NamedTuple):
             elif not paused:
                 ranked[queue.number] = queue
                 insort(order, queue)
-        return _Mirror(self.server, horizon, ranked, order, unsure)
+        self.horizon = horizon
+
+    def front(self, guess: Guess, most: int) -> list[Rank]:
+        """As ``ShortlistedCrowd._front``."""
+        order, away = self.order, guess.band.away
+        floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
+        ordered = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
+        return [*islice(chain(self.unsure.values(), (queue for queue in ordered if queue.number not in away)), most)]
 
 
 class PgCrowd(ShortlistedCrowd):
-    """A crowd with a mirror of each subscription's rows."""
+    """A crowd with mirrors of each subscription's rows: a thread takes one for itself while it looks."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
-        self._mirrors: WeakKeyDictionary[Numbers, _Mirror] = WeakKeyDictionary()
+        self._mirrors: WeakKeyDictionary[Numbers, list[_Mirror]] = WeakKeyDictionary()
 
     def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
-        mirror = self._mirrors[known] = self._refreshed(ask, known, guess.band.marks, self._mirrors.get(known))
-        order, away = mirror.order, guess.band.away
-        floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
-        ordered = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
-        return [*islice(chain(mirror.unsure.values(), (queue for queue in ordered if queue.number not in away)), most)]
+        free, mirror = self._mirrors.setdefault(known, []), None
+        with suppress(IndexError):
+            mirror = free.pop()
+        mirror = self._refreshed(ask, known, guess.band.marks, mirror)
+        front = mirror.front(guess, most)
+        free.append(mirror)
+        return front
 
     def _refreshed(self, ask: Ask, known: Numbers, marks: str, mirror: _Mirror | None) -> _Mirror:
         if mirror is None:
@@ -101,4 +111,6 @@ class PgCrowd(ShortlistedCrowd):
         if mirror is not None and mirror.server != server:  # one that has taken over may lack the last transactions
             return self._refreshed(ask, known, marks, None)
         changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
-        return (mirror or _Mirror(server, 0, {}, [], {})).after(horizon, changed)
+        mirror = mirror or _Mirror(server)
+        mirror.update(horizon, changed)
+        return mirror
