@@ -8,6 +8,7 @@ import sqlite3
 import stat
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -112,22 +113,27 @@ except TaskMQError as error:
 """
 
 
+@pytest.fixture
+def public() -> Iterator[Path]:
+    """A directory that other users may enter, unlike pytest's."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder).chmod(0o755)
+        yield Path(folder)
+
+
 @pytest.mark.skipif(os.name != "posix" or os.getuid() != 0, reason="needs root to drop its rights")
 @pytest.mark.parametrize("place", ["q.db", "made.db", "closed/q.db", "closed/inner/q.db"])
-def test_an_unwritable_place_is_one_clear_error(tmp_path: Path, place: str) -> None:
+def test_an_unwritable_place_is_one_clear_error(public: Path, place: str) -> None:
     """A directory or file that may not be written or entered is named, with what to check."""
-    for part in (tmp_path, *tmp_path.parents):
-        if part.stat().st_uid == os.getuid() and part != Path("/"):
-            part.chmod(0o755)
-    path = tmp_path / place
+    path = public / place
     if place.startswith("closed"):
         path.parent.mkdir(parents=True)
-        (tmp_path / "closed").chmod(0o700)
+        (public / "closed").chmod(0o700)
     if place == "made.db":
         open_store(f"sqlite:///{path}").close()
         path.chmod(0o644)
     code = f"import sys; sys.path[:0] = {sys.path!r}\n{_AS_NOBODY}"
-    urls = [f"sqlite:///{path}", f"sqlite:///{tmp_path}/other.db"]
+    urls = [f"sqlite:///{path}", f"sqlite:///{public}/other.db"]
     run = subprocess.run([sys.executable, "-c", code, *urls], capture_output=True, text=True, check=False)
     lines = run.stdout.strip().splitlines()
     assert run.stderr == ""
@@ -218,10 +224,11 @@ def test_a_fork_opens_its_own_connections(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def connection(tmp_path: Path) -> sqlite3.Connection:
+def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
     connection = sqlite3.connect(tmp_path / "w.db", isolation_level=None, check_same_thread=False)
     connection.execute("CREATE TABLE t (x INTEGER UNIQUE)")
-    return connection
+    yield connection
+    connection.close()
 
 
 @pytest.fixture

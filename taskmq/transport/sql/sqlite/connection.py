@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from pathlib import Path
+from stat import S_ISDIR
 from typing import Self, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -265,7 +266,9 @@ class _Connection(sqlite3.Connection):
 def connect(settings: Settings) -> sqlite3.Connection:
     """A connection to the file, which is made if it is missing."""
     try:
-        has_place = Path(settings.path).parent.is_dir()
+        has_place = S_ISDIR(Path(settings.path).parent.stat().st_mode)  # is_dir() hides why from Python 3.14 on
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        has_place = False
     except OSError as error:
         raise ConfigError(
             f"the directory of {settings.path} cannot be entered ({error.strerror}): check its permissions and those "
