@@ -44,7 +44,7 @@ from taskmq.transport.sql.statements.standing import (
 )
 
 FEWEST = 200
-"""To look at all of fewer queues costs no more than a shortlist."""
+"""With fewer queues a shortlist saves little, and its indexes over all queues may cost more than that."""
 SPREAD = 25
 """Rows are read from the first queue of a subscription to its last: at most so many for each of its own."""
 TRIES, GROWTH = 4, 4
