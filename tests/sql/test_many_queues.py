@@ -155,6 +155,26 @@ def test_a_look_at_thousands_of_queues_brings_the_first_ones(name: str, tmp_path
     assert asked[-1] < 20
 
 
+def test_postgresql_reads_each_queue_a_few_times_when_its_statistics_say_the_tables_are_empty() -> None:
+    """Tables that were analyzed while they held only dead rows are planned as one row, however much they grow."""
+    server, count = shared("postgresql").server, 400
+    place = new_place(server)
+    fill_queues(server, place, "deleted", count, 1)
+    for table in ("tasks", "handlers", "counts", "queues"):
+        server.execute(f"DELETE FROM taskmq_{table}", place)
+    server.execute("ANALYZE taskmq_tasks, taskmq_handlers, taskmq_counts, taskmq_queues", place)
+    queues = fill_queues(server, place, "busy", count, 1)
+
+    def work(store: Store) -> None:
+        assert store.wait(Wait(queues=queues, timeout=0))
+        assert len(store.reserve(Reserve(queues=queues, limit=100, worker="w")).deliveries) == 100
+        assert len(store.stats()) == count
+        _tidy(store)
+
+    read = rows_read(server, place, work, (*OF_QUEUES, "taskmq_tasks", "taskmq_counts"))
+    assert count < sum(read.values()) < 100 * count, read
+
+
 def _rows(engine: Any, statement: str, values: dict[str, Any]) -> list[Any]:
     if engine.name == "sqlite":
         with engine.reader() as connection:

@@ -19,6 +19,11 @@ SELECT idem_key, task_id, digest FROM unnest(:keys::text[]) r(key) CROSS JOIN LA
 WHERE expires_at IS NULL OR expires_at>:now
 """
 
+# If a table was last analyzed while it held only dead rows, PostgreSQL estimates one row for it, however much it has
+# grown since. It may then reverse a join and repeat the whole left side for each row of that table, which is quadratic.
+# OFFSET 0 keeps the planner from flattening the subquery, and LATERAL fixes the join order.
+LOOKUP = r"CROSS JOIN LATERAL (SELECT * FROM \2 \3 WHERE \4 OFFSET 0) \3"
+
 
 def integers(values: Iterable[int | None]) -> str:
     """An array of numbers as text, which is several times as fast as the driver's way."""
@@ -39,6 +44,7 @@ DIALECT = Dialect(
     pack_given=integers,
     counts=COUNTS,
     keyed=KEYED,
+    lookup=LOOKUP,
 )
 
 NEXT_DUE = DIALECT.text(next_due("least"))

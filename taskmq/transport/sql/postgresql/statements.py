@@ -25,7 +25,7 @@ from typing import Any
 import msgspec
 
 from taskmq.transport.sql.codes import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
-from taskmq.transport.sql.postgresql.dialect import COUNTS
+from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     DueTask,
@@ -36,7 +36,16 @@ from taskmq.transport.sql.rows import (
     Success,
     TaskUpdate,
 )
-from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, counted, first
+from taskmq.transport.sql.statements.fragments import (
+    BLOCK,
+    EXPIRY,
+    JOIN_HANDLERS,
+    LEASE,
+    TASK,
+    TASK_ROW,
+    counted,
+    first,
+)
 
 
 def columns(*names: str, prefix: str = "") -> str:
@@ -102,7 +111,7 @@ INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%
 ON CONFLICT DO NOTHING
 """
 FIRST_LINES = f"""
-SELECT y.lane, y.s1, y.s2, y.seq, y.handler_id FROM taskmq_queues q JOIN taskmq_handlers h USING (queue_id)
+SELECT y.lane, y.s1, y.s2, y.seq, y.handler_id FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
 CROSS JOIN LATERAL (SELECT lane, s1, s2, seq, handler_id FROM taskmq_tasks t
   WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(look)s) y
 WHERE q.{_WANTED.replace("AND name", "AND q.name")}

@@ -42,9 +42,8 @@ LEFT JOIN taskmq_queues q ON q.queue_id=c.queue_id AND namespace=:namespace WHER
 """
 SCHEMA = "PRAGMA schema_version"
 """Changes when the tables are made again or restored: then neither triggers nor ticks can be relied on."""
-STANDING = standing(
-    DIALECT, "(SELECT handler_id AS n, x FROM rare CROSS JOIN taskmq_handlers h WHERE h.queue_id=x) g", first_only=False
-)
+_READY_LISTS = "(SELECT handler_id AS n, x FROM rare CROSS JOIN taskmq_handlers h WHERE h.queue_id=x) g"
+STANDING = DIALECT.text(standing(DIALECT, _READY_LISTS, first_only=False))
 
 
 class _Ranking:

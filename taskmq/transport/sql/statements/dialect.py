@@ -1,8 +1,8 @@
 """One text for all engines: the statements that are not on the hot path, and how each engine writes their parameters.
 
 In such a text ``:name`` is a value, ``IN @name`` asks for one of a list, ``IN #name`` for one of a list of numbers, and
-``ALONG name`` behind a table says which index is meant. An engine's ``Dialect`` turns it into its own spelling, once,
-and packs the values accordingly.
+``ALONG name`` after a table selects an index. ``JOIN table alias LOOKUP a=b`` is an inner join that must run as one
+index lookup for each row on its left. An engine's ``Dialect`` translates the statement once, and packs the values.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any
 
 _LIST = re.compile(r"IN @(\w+)")
 _INDEX = re.compile(r" ALONG (\w+)")
+_LOOKUP = re.compile(r"((?:CROSS )?JOIN) (\w+) (\w+) LOOKUP ([\w.]+=[\w.]+)")
 _NUMBERS = re.compile(r"IN #(\w+)")
 _VALUE = re.compile(r"(?<![:\w]):(\w+)")
 
@@ -25,6 +26,7 @@ class Dialect:
     ``value`` ``among``   a parameter by name, and "is one of the list" of that name
     ``numbers``           the same of a list of numbers, where it differs
     ``along``             takes an index by name, where the planner may take another one
+    ``lookup``            the ``re.sub`` template for ``LOOKUP``; its groups are join, table, alias and condition
     ``rows``              whether rows can be compared, ``(a, b) > (1, 2)``, along an index of them
     ``pack``              a list as the driver takes it
     ``same``              equal, NULL to NULL included
@@ -52,6 +54,7 @@ class Dialect:
     keyed: str | None = None
     numbers: Callable[[str], str] | None = None
     along: Callable[[str], str] = lambda name: ""
+    lookup: str = r"\1 \2 \3 ON \4"
     rows: bool = True
     _known: dict[str, str] = field(default_factory=dict)
 
@@ -59,7 +62,7 @@ class Dialect:
         """The statement in the engine's spelling."""
         known = self._known.get(statement)
         if known is None:
-            along = _INDEX.sub(lambda match: self.along(match[1]), statement)
+            along = _INDEX.sub(lambda match: self.along(match[1]), _LOOKUP.sub(self.lookup, statement))
             numbers = _NUMBERS.sub(lambda match: (self.numbers or self.among)(match[1]), along)
             lists = _LIST.sub(lambda match: self.among(match[1]), numbers)
             known = self._known[statement] = _VALUE.sub(lambda match: self.value(match[1]), lists)

@@ -19,7 +19,8 @@ SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIM
 
 _WAITING = ("later", "leased", "blocked", "late")
 _STEPS = f"WITH RECURSIVE {', '.join(map(steps, _WAITING))}".replace(":steps", str(NEVER))
-_FOUND = f"({' UNION '.join(f'SELECT x FROM {name}' for name in _WAITING)}) s CROSS JOIN taskmq_queues q"
+_WAITING_QUEUES = " UNION ".join(f"SELECT x FROM {name}" for name in _WAITING)
+_FOUND = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
 # Not EXISTS: PostgreSQL might prefer to read all that is due anywhere, once.
 _HAS_ENDED = " OR ".join(f"{first(kind)}<=:now" for kind in (TASK, LEASE, BLOCK))
 _IS_DUE = f"({_HAS_ENDED} OR {first_expiry(partial=True)}<=:now)"
@@ -29,7 +30,7 @@ _NEXT = "FROM taskmq_queues ALONG uq_taskmq_queues_name WHERE namespace=:namespa
 QUEUES = f"SELECT queue_id, name FROM taskmq_queues q WHERE namespace=:namespace AND {_IS_DUE}"
 QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_STEPS}"
 QUEUES_BY_STEPS = f"""
-{_STEPS} SELECT q.queue_id, name FROM {_FOUND} WHERE q.queue_id=s.x AND {ours("q")} AND {_IS_DUE}
+{_STEPS} SELECT q.queue_id, name FROM {_FOUND} WHERE {ours("q")} AND {_IS_DUE}
 """
 """Queues in which leases, delays or blocks have ended, or a task was not started in time."""
 END_OF_ROUND = f"SELECT name {_NEXT} LIMIT 1 OFFSET :others"
@@ -40,7 +41,7 @@ PLACES = (
     "SELECT DISTINCT namespace FROM taskmq_stages WHERE look_at IS NOT NULL",
 )
 """Namespaces with such queues; with schedules; with workflows."""
-BY_STEPS = {PLACES[0]: f"{_STEPS} SELECT DISTINCT namespace FROM {_FOUND} WHERE q.queue_id=s.x AND {_IS_DUE}"}
+BY_STEPS = {PLACES[0]: f"{_STEPS} SELECT DISTINCT namespace FROM {_FOUND} WHERE {_IS_DUE}"}
 """The same where the engine takes steps."""
 
 RECORDS = """

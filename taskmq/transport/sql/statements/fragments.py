@@ -96,6 +96,8 @@ LIMIT 1
 """
 
 
+JOIN_HANDLERS = "JOIN taskmq_handlers h LOOKUP h.queue_id=q.queue_id"
+"""Joins the handlers of each queue ``q``."""
 UNFINISHED = f"SELECT 1 FROM taskmq_tasks t WHERE t.id=:id AND {ours('t')}"
 
 

@@ -9,6 +9,7 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.sql.codes import PARKED
 from taskmq.transport.sql.rows import ParkedRow, RateRow, TaskRow
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
 from taskmq.transport.terms import join, with_terms
 
 DELETE_LIMITS = tuple(
@@ -43,10 +44,10 @@ OPENING = """
 SELECT r.handler_id, limit_key, terms FROM taskmq_handlers h JOIN taskmq_rates r ON r.handler_id=h.handler_id
 WHERE h.queue_id=:queue AND opens_at<=:now ORDER BY opens_at, terms, limit_key, h.name, h.version LIMIT :limit
 """
-OPENS_AT = """
+OPENS_AT = f"""
 SELECT min((SELECT opens_at FROM taskmq_rates r WHERE r.handler_id=h.handler_id AND opens_at IS NOT NULL
   ORDER BY opens_at LIMIT 1))
-FROM taskmq_queues q JOIN taskmq_handlers h USING (queue_id) WHERE q.namespace=:namespace AND q.name IN @names
+FROM taskmq_queues q {JOIN_HANDLERS} WHERE q.namespace=:namespace AND q.name IN @names
 """
 SPENT = "SELECT limit_key FROM taskmq_rates WHERE namespace=:namespace AND n=0 AND moment<=:now LIMIT :limit"
 FORGET_RATES = f"{DELETE_RATES} AND n=0 AND moment<=:now"

@@ -20,7 +20,7 @@ from taskmq.transport.sql.rows import Due, QuotaRow, Row
 from taskmq.transport.sql.statements import due, emptying, moving, schedules
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.finding import BY_ID, HISTORY, TASKS, as_rows, find
-from taskmq.transport.sql.statements.fragments import IN_LINE, TASK, any_due, exists
+from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.quotas import APPLICATION, QUOTAS, allowance_of, count_tasks
@@ -45,13 +45,15 @@ _LISTED = {
 
 
 def _counts(table: str, wanted: str) -> str:
-    return f"""SELECT h.queue_id, kind, priority, sum(n) FROM {table} c JOIN taskmq_handlers h USING (handler_id)
-  JOIN taskmq_queues q USING (queue_id) WHERE q.namespace=:namespace{wanted} GROUP BY 1, 2, 3"""
+    return f"""SELECT h.queue_id, kind, priority, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
+  JOIN {table} c LOOKUP c.handler_id=h.handler_id
+  WHERE q.namespace=:namespace{wanted} GROUP BY 1, 2, 3"""
 
 
 def _by_handler(table: str, wanted: str) -> str:
-    return f"""SELECT h.queue_id, h.name, sum(n) FROM {table} c JOIN taskmq_handlers h USING (handler_id)
-  JOIN taskmq_queues q USING (queue_id) WHERE q.namespace=:namespace{wanted} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
+    return f"""SELECT h.queue_id, h.name, sum(n) FROM taskmq_queues q {JOIN_HANDLERS}
+  JOIN {table} c LOOKUP c.handler_id=h.handler_id
+  WHERE q.namespace=:namespace{wanted} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
 
 
 # The counts know where tasks are. A task that is due and was not promoted yet, and one that waits in line for the end
@@ -95,13 +97,14 @@ levels(s1) AS (SELECT 0 UNION ALL SELECT s1+1 FROM levels WHERE s1<9),
 heads(queue_id, seq) AS (
   SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
     AND t.s1=levels.s1 ORDER BY t.s1, t.s2, t.seq LIMIT 1)
-  FROM wanted w JOIN taskmq_handlers h USING (queue_id) CROSS JOIN levels WHERE w.aging_us=0
+  FROM wanted w JOIN taskmq_handlers h LOOKUP h.queue_id=w.queue_id CROSS JOIN levels WHERE w.aging_us=0
   UNION ALL
   SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1 AND f.h1=levels.s1
     ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w CROSS JOIN levels WHERE w.aging_us=0
   UNION ALL
   SELECT w.queue_id, (SELECT t.seq FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
-    ORDER BY t.s1, t.s2, t.seq LIMIT 1) FROM wanted w JOIN taskmq_handlers h USING (queue_id) WHERE w.aging_us>0
+    ORDER BY t.s1, t.s2, t.seq LIMIT 1)
+  FROM wanted w JOIN taskmq_handlers h LOOKUP h.queue_id=w.queue_id WHERE w.aging_us>0
   UNION ALL
   SELECT w.queue_id, (SELECT f.hseq FROM taskmq_flows f WHERE f.queue_id=w.queue_id AND f.elig=1
     ORDER BY f.h1, f.k2, f.k3, f.code LIMIT 1) FROM wanted w WHERE w.aging_us>0)
@@ -120,7 +123,7 @@ FROM taskmq_queues q WHERE q.namespace=:namespace{wanted} ORDER BY name
 
 QUEUE_NAMES = "SELECT name FROM taskmq_queues WHERE namespace=:namespace ORDER BY name"
 QUEUES_WITH = f"""
-SELECT q.name FROM taskmq_queues q JOIN taskmq_handlers h USING (queue_id)
+SELECT q.name FROM taskmq_queues q {JOIN_HANDLERS}
 WHERE q.namespace=:namespace AND h.name=:handler AND ({IN_LINE} OR {any_due(TASK)})
 """
 LIMITS = """
@@ -139,8 +142,8 @@ SAMPLES = "SELECT slot, data FROM taskmq_samples WHERE namespace=:namespace AND 
 WORKERS = "SELECT info FROM taskmq_workers WHERE namespace=:namespace AND expires_at>:now ORDER BY id"
 
 
-HANDLERS = """
-SELECT h.handler_id, h.name, h.version FROM taskmq_handlers h JOIN taskmq_queues q USING (queue_id)
+HANDLERS = f"""
+SELECT h.handler_id, h.name, h.version FROM taskmq_queues q {JOIN_HANDLERS}
 WHERE q.namespace=:namespace AND q.name IN @names
 """
 

@@ -13,6 +13,7 @@ from taskmq.policy.allowance import Allowance
 from taskmq.queue import Rate
 from taskmq.transport.sql.rows import QuotaRow
 from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
 
 _OF = "FROM taskmq_environments e JOIN taskmq_namespaces n ON n.namespace_id=e.namespace_id WHERE"
 APPLICATION = f"SELECT n.application_id {_OF} e.environment_id=:namespace"
@@ -27,7 +28,7 @@ BOOK = "UPDATE taskmq_quotas SET booked=:booked WHERE application_id=:applicatio
 def _count(table: str, kinds: Sequence[int]) -> str:
     return f"""
 SELECT coalesce(sum(c.n), 0)
-FROM taskmq_queues q JOIN taskmq_handlers h USING (queue_id) JOIN {table} c USING (handler_id)
+FROM taskmq_queues q {JOIN_HANDLERS} JOIN {table} c LOOKUP c.handler_id=h.handler_id
 WHERE q.namespace IN @namespaces AND c.kind IN ({", ".join(map(str, kinds))})
 """
 

@@ -50,7 +50,8 @@ UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWES
 
 def count_unsure(dialect: Dialect) -> str:
     """How many of ``:queues`` have a limit or a rate."""
-    return f"SELECT count(*) FROM {dialect.given('queues')} CROSS JOIN taskmq_queues WHERE queue_id=n AND NOT ({SURE})"
+    queues = f"{dialect.given('queues')} CROSS JOIN taskmq_queues q LOOKUP q.queue_id=n"
+    return f"SELECT count(*) FROM {queues} WHERE NOT ({SURE})"
 
 
 def _arrivals(having: Having, line: str, turn: str) -> str:

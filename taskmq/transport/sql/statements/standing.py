@@ -28,7 +28,16 @@ from taskmq.policy.rivals import Line, in_turn
 from taskmq.transport.sql.codes import PARKED, READY
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import ANY_EXPIRY, BLOCK, LEASE, NEVER, TASK, first, first_expiry
+from taskmq.transport.sql.statements.fragments import (
+    ANY_EXPIRY,
+    BLOCK,
+    JOIN_HANDLERS,
+    LEASE,
+    NEVER,
+    TASK,
+    first,
+    first_expiry,
+)
 from taskmq.transport.sql.statements.steps import STEPPED, between, steps
 
 Ask = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
@@ -111,7 +120,7 @@ _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 SURE = "limited=0 AND rate IS NULL AND max_running IS NULL"
 """Of a queue: whatever is first in its lines may start."""
-_ITS_QUEUE = "CROSS JOIN taskmq_queues q WHERE q.queue_id=x"
+_ITS_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
 _FLOOR = f"top-{CATCH_UP}"
 _ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
 _ONCE = f"LIMIT {NEVER}"
@@ -138,7 +147,7 @@ def _competing(heads: str) -> str:
     """How those compete that have a ``head``. ``sure``: something may start there, and the first has its priority."""
     return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
     served/weight AS service, CASE WHEN {SURE} THEN 1 ELSE 0 END AS sure
-  FROM ({heads} {_ONCE}) l {_ITS_QUEUE} AND head IS NOT NULL AND paused=0"""
+  FROM ({heads} {_ONCE}) l {_ITS_QUEUE} WHERE head IS NOT NULL AND paused=0"""
 
 
 _FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE sure=0 OR :sure=0
@@ -159,7 +168,7 @@ def _occupied(dialect: Dialect) -> str:
 
 
 def _with_heads(dialect: Dialect, lines: str) -> str:
-    turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} AND flows>0"
+    turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} WHERE flows>0"
     return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
 competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competing(turns)})"""
 
@@ -198,10 +207,9 @@ def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
 
 
 _NUMBERS = """
-SELECT q.name, q.queue_id, h.handler_id FROM taskmq_queues q JOIN taskmq_handlers h ON h.queue_id=q.queue_id
-WHERE q.namespace=:namespace AND """
-OF_NAMES = f"{_NUMBERS}q.name IN @names"
-NEWER = f"{_NUMBERS}h.handler_id>:newest"
+SELECT q.name, q.queue_id, h.handler_id FROM {} WHERE q.namespace=:namespace AND {}"""
+OF_NAMES = _NUMBERS.format(f"taskmq_queues q {JOIN_HANDLERS}", "q.name IN @names")
+NEWER = _NUMBERS.format("taskmq_handlers h JOIN taskmq_queues q LOOKUP q.queue_id=h.queue_id", "h.handler_id>:newest")
 
 
 class Crowd:
