@@ -1,7 +1,8 @@
 """Every fault on every store: what was lost, repeated or out of order.
 
-python -m tests.torture [STORE …] [FAULT …] [--times 3] [--at-once 2]
+python -m tests.torture [STORE …] [FAULT …] [WORKLOAD …] [--times 3] [--at-once 2]
 
+Every run has plain and ordered tasks (``tasks``), and by default all other workloads that its store supports.
 Ends with 1 when a figure is not zero or a fault did not happen. The histories of such a run are kept.
 """
 
@@ -21,6 +22,7 @@ from tests.torture.cell import torment
 from tests.torture.checker import Verdict
 from tests.torture.faults import FAULTS, ONCE
 from tests.torture.places import PLACES, suffers
+from tests.torture.workloads import WORKLOADS, supported
 
 TOLD = 5
 """So many sentences of each kind are printed."""
@@ -29,30 +31,33 @@ TOLD = 5
 def main() -> int:
     """Print a line for each run as it ends, then the table."""
     parser = argparse.ArgumentParser(prog="make torture", description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("words", nargs="*", metavar="STORE|FAULT", help=", ".join([*PLACES, *FAULTS]))
+    known = [*PLACES, *FAULTS, "tasks", *WORKLOADS]
+    parser.add_argument("words", nargs="*", metavar="STORE|FAULT|WORKLOAD", help=", ".join(known))
     parser.add_argument("--times", type=int, default=3, help="how often each fault happens in a run (3)")
     parser.add_argument("--at-once", type=int, default=2, help="how many stores at a time (2)")
     options = parser.parse_args()
-    unknown = set(options.words) - {*PLACES, *FAULTS}
+    unknown = set(options.words) - set(known)
     if unknown:
-        parser.error(f"no store or fault: {', '.join(sorted(unknown))}")
+        parser.error(f"unknown store, fault or workload: {', '.join(sorted(unknown))}")
     stores = [name for name in PLACES if name in options.words] or list(PLACES)
     faults = [name for name in FAULTS if name in options.words] or list(FAULTS)
+    workloads = [name for name in ("tasks", *WORKLOADS) if name in options.words] or list(WORKLOADS)
     with ThreadPoolExecutor(options.at_once) as pool:
-        rows = pool.map(lambda store: [_run(store, fault, options.times) for fault in faults], stores)
+        rows = pool.map(lambda store: [_run(store, fault, workloads, options.times) for fault in faults], stores)
         table = dict(zip(stores, rows, strict=True))
     _print_table(table, faults)
     return int(any(verdict is not None and not verdict.passed for row in table.values() for verdict in row))
 
 
-def _run(store: str, fault: str, times: int) -> Verdict | None:
+def _run(store: str, fault: str, workloads: list[str], times: int) -> Verdict | None:
     if not suffers(store, fault):
         return None
     folder = Path(tempfile.mkdtemp(prefix=f"torture-{store}-{fault}-"))
     folder.chmod(0o755)
     begin = time.monotonic()
     try:
-        verdict = torment(store, [fault] * (1 if fault in ONCE else times), folder)
+        extra = [name for name in workloads if name in supported(store)]
+        verdict = torment(store, [fault] * (1 if fault in ONCE else times), folder, extra)
     except (Exception, pytest.skip.Exception) as error:  # a server that is missing or does not come up
         verdict = Verdict(idle=str(error))
     took = f"{time.monotonic() - begin:.0f} s"

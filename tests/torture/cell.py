@@ -12,10 +12,10 @@ from tests.torture.places import LEASE, PLACES
 from tests.torture.rig import DidNotHappen, Rig
 
 
-def torment(store: str, faults: Sequence[str], folder: Path) -> Verdict:
+def torment(store: str, faults: Sequence[str], folder: Path, workloads: Sequence[str] = ()) -> Verdict:
     """Let producers and workers work on this store while these faults happen in turn, and judge their history."""
     with PLACES[store](folder, faults) as place:
-        rig = Rig(folder, place, LEASE)
+        rig = Rig(folder, place, LEASE, workloads)
         try:
             rig.start()
             for fault in faults:

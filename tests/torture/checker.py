@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from tests.torture.history import Event
+from tests.torture.workloads import TICK_SECONDS
 
 SECOND = 1_000_000_000
 INNOCENT = ("alarm", "jump")
@@ -105,6 +106,10 @@ class History:
         self.lease = lease
         self.tasks: dict[str, Published] = {}
         self.faults: list[Fault] = []
+        self.needs: dict[str, list[str]] = {}
+        """For each step of a workflow, the steps that must finish first."""
+        self.ticks: defaultdict[str, defaultdict[int, set[str]]] = defaultdict(lambda: defaultdict(set))
+        """The ids of the tasks that ran, by schedule and second of the tick."""
         self._runs: dict[tuple[str, int], Run] = {}
         self._calls: list[Call] = []
         self._open: dict[tuple[int, int | None], Call] = {}
@@ -124,6 +129,7 @@ class History:
 
     def _publish(self, event: Event) -> None:
         self._asks(event)
+        self.needs.update(event.get("needs", {}))
         for ref, partition, place, delay in event["refs"]:
             self.tasks.setdefault(ref, Published(ref, event["at"], partition, place, delay))
 
@@ -131,6 +137,9 @@ class History:
         self._hears(event)
         for ref in event["refs"]:
             self.tasks[ref].acknowledged = self.tasks[ref].acknowledged or event["at"]
+
+    def _tick(self, event: Event) -> None:
+        self.ticks[event["schedule"]][event["second"]].add(event["task"])
 
     def _start(self, event: Event) -> None:
         self._runs[event["task"], event["epoch"]] = Run(event["ref"], event["pid"], event["at"])
@@ -211,9 +220,9 @@ def judge(events: Iterable[Event], lease: float, faults: int = 1) -> Verdict:
         idle=_idle(history, faults),
         published=sum(task.acknowledged is not None for task in history.tasks.values()),
         runs=len(history.runs),
-        lost=list(_lost(history)),
-        repeated=[*_repeated(history), *_invented(history)],
-        disordered=[*_early(history), *_disordered(history)],
+        lost=[*_lost(history), *_lost_ticks(history)],
+        repeated=[*_repeated(history), *_invented(history), *_repeated_ticks(history)],
+        disordered=[*_early(history), *_disordered(history), *_early_steps(history)],
         rests=list(_rests(history)),
     )
 
@@ -240,6 +249,34 @@ def _lost(history: History) -> Iterator[str]:
     for task in history.tasks.values():
         if task.acknowledged is not None and task.ref not in ended:
             yield f"{task.ref} was acknowledged and never done"
+
+
+def _lost_ticks(history: History) -> Iterator[str]:
+    """Report the ticks without a task between a schedule's first and last tick."""
+    for schedule, ticks in history.ticks.items():
+        for second in range(min(ticks), max(ticks), TICK_SECONDS):
+            if second not in ticks:
+                yield f"tick {second} of schedule {schedule} never ran"
+
+
+def _repeated_ticks(history: History) -> Iterator[str]:
+    """Report the ticks that produced more than one task."""
+    for schedule, ticks in history.ticks.items():
+        for second, tasks in ticks.items():
+            if len(tasks) > 1:
+                yield f"tick {second} of schedule {schedule} produced {len(tasks)} tasks"
+
+
+def _early_steps(history: History) -> Iterator[str]:
+    """Report the steps that started before a worker had reported the end of a step that they wait for."""
+    reported: dict[str, int] = {}
+    for run in history.runs:
+        if run.asked is not None:
+            reported[run.ref] = min(run.asked, reported.get(run.ref, run.asked))
+    for run in history.runs:
+        for before in history.needs.get(run.ref, ()):
+            if before not in reported or reported[before] > run.start:
+                yield f"{run.ref} started before the end of {before} was stored"
 
 
 def _repeated(history: History) -> Iterator[str]:

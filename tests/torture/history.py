@@ -4,8 +4,10 @@ Every line is written by one ``write`` to a file opened for appending, so whatev
 ``at`` is the machine's monotonic clock, which all processes share and nobody sets; ``wall`` the process's time of day.
 
 ========== ============================================================================================================
-publish    a producer is about to publish ``refs``; each with its partition, its place there, and its delay (s)
-published  these ``refs`` were acknowledged
+publish    a producer is about to publish ``refs``; each with its partition, its place there, and its delay (s).
+           For a workflow, ``needs`` maps each ref to the refs that must finish first
+published  these ``refs`` were acknowledged; ``workflow`` is the id of their root, if they are steps
+tick       a task of a ``schedule`` ran: the ``second`` of its tick, and the id of the ``task``
 start, end the first and the last line of a handler: ``ref``, ``task``, ``attempt``, ``epoch``
 settle     a worker is about to tell the store how deliveries ended: ``items``, of a task's id and an epoch each
 settled    the store's answer: the same ``items``, and for each whether it counted
@@ -68,6 +70,7 @@ class Scene:
     ``running``  process → the tasks whose handlers run there    ``publishing``  processes that wait for an answer
     ``done``     process → what it has published or worked off   ``starts``      task → how often it was started
     ``waiting``  what was published and has not been worked off
+    ``roots``    ids of the acknowledged workflows               ``ticks``       schedule → runs of its tasks
     """
 
     def __init__(self, folder: Path) -> None:
@@ -76,6 +79,8 @@ class Scene:
         self.done: Counter[int] = Counter()
         self.starts: Counter[str] = Counter()
         self.waiting = 0
+        self.roots: set[str] = set()
+        self.ticks: Counter[str] = Counter()
         self._reader = Reader(folder)
 
     def look(self) -> Scene:
@@ -95,4 +100,8 @@ class Scene:
                 self.publishing.discard(pid)
                 self.done[pid] += len(event["refs"])
                 self.waiting += len(event["refs"])
+                if "workflow" in event:
+                    self.roots.add(event["workflow"])
+            elif what == "tick":
+                self.ticks[event["schedule"]] += 1
         return self

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from tests.torture import clocks
+from tests.torture import clocks, workloads
 from tests.torture.history import Journal, Scene
 
 if TYPE_CHECKING:
@@ -56,6 +56,10 @@ class Producer:
                 return
             self._order(number)
             self._others(number)
+            if "queues" in workloads.chosen():
+                self._spread(number)
+            if "workflows" in workloads.chosen():
+                self._workflow(number)
             self._rest()
 
     def _rest(self) -> None:
@@ -91,6 +95,33 @@ class Producer:
         ]
         self._publish(tasks, messages)
         self._publish([(keyed, None, 0, 0.0)], [plain.using(key=keyed).message(keyed)])
+
+    def _spread(self, number: int) -> None:
+        """Publish one batch over all extra queues: an ordered task to every second queue, a plain one to the others."""
+        tasks: list[Planned] = []
+        messages = []
+        for index, queue in enumerate(workloads.QUEUES):
+            ref, code = self._ref(), f"{queue}-{self._me}" if index % 2 else None
+            handler = self._app.ref(f"work.{queue}", queue=queue)
+            tasks.append((ref, code, number, 0.0))
+            messages.append((handler if code is None else handler.using(ordered_by=code)).message(ref))
+        self._publish(tasks, messages)
+
+    def _workflow(self, number: int) -> None:
+        """Start a workflow, and repeat the call with the same key until the store acknowledges it."""
+        from taskmq import OutcomeUnknown, TransportUnavailable
+
+        name = self._ref()
+        value, needs = workloads.build_workflow(self._app, name, number)
+        self._journal.tell("publish", refs=[(ref, None, 0, 0.0) for ref in needs], needs=needs)
+        while True:
+            try:
+                root = self._app.start(value, key=name)
+            except (OutcomeUnknown, TransportUnavailable):
+                time.sleep(PAUSE)
+            else:
+                break
+        self._journal.tell("published", refs=list(needs), workflow=root.id)
 
     def _ref(self) -> str:
         return f"{self._me}.{next(self._refs)}"

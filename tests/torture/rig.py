@@ -10,13 +10,14 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from taskmq import App, TransportError
+from taskmq import App, TaskState, TransportError
 from taskmq.testing.guarded import GuardedProcess, freeze
-from tests.torture import clocks
+from taskmq.transport.base import Line, QueueStats
+from tests.torture import clocks, workloads
 from tests.torture.history import Journal, Scene
 from tests.torture.places import Place
 from tests.torture.worker import THREADS
@@ -78,7 +79,9 @@ def wait_for(done: Callable[[], object], what: str, patience: float = PATIENCE) 
 class Rig:
     """Two producers and two workers on one place, their history, and those who were killed."""
 
-    def __init__(self, folder: Path, place: Place, lease: float) -> None:
+    def __init__(self, folder: Path, place: Place, lease: float, extra: Sequence[str] = ()) -> None:
+        self.extra = extra
+        """The names of the additional workloads."""
         self.folder = folder
         self.place = place
         self.lease = lease
@@ -91,7 +94,9 @@ class Rig:
 
     def start(self) -> None:
         """Start everybody, and wait until work is done."""
-        self.app().close()
+        with self.app() as app:
+            if "schedules" in self.extra:
+                workloads.add_schedules(app)
         for _ in range(WORKERS):
             self.start_worker()
         for _ in range(PRODUCERS):
@@ -114,6 +119,7 @@ class Rig:
         self._count += 1
         credentials = self.place.credentials
         environment = {**os.environ, **({} if credentials is None else {"TASKMQ_CREDENTIALS_FILE": credentials})}
+        environment[workloads.VARIABLE] = " ".join(self.extra)
         return Member(module, self.folder, self._count, environment, *words)
 
     # ── looking ──
@@ -168,6 +174,8 @@ class Rig:
             if member.process.wait(PATIENCE):
                 raise DidNotHappen(f"producer {member.pid} failed: see {self.folder}")
         with self.app() as app:
+            if "schedules" in self.extra:
+                self._stop_schedules(app)
             wait_for(lambda: self._drained(app), "the store does not get empty")
         for member in self.workers:
             member.process.send_signal(signal.SIGTERM)
@@ -175,14 +183,34 @@ class Rig:
             if member.process.wait(PATIENCE):
                 raise DidNotHappen(f"worker {member.pid} failed: see {self.folder}")
 
+    def _stop_schedules(self, app: App) -> None:
+        """Wait until every schedule has ticked again after the last fault, then pause them."""
+        before = self.scene.look().ticks.copy()
+        wait_for(lambda: len(self.scene.look().ticks - before) == len(workloads.SCHEDULES), "a schedule has stopped")
+        for name in workloads.SCHEDULES:
+            app.schedule(name).pause()
+
+    def _has_work(self, app: App, queue: QueueStats) -> bool:
+        """Return whether a queue has tasks left to run.
+
+        Steps that a killed process left half stored are WAITING until maintenance removes them, and do not count.
+        """
+        if queue.ready or queue.running or queue.retrying:
+            return True
+        if "workflows" not in self.extra or not queue.scheduled:
+            return bool(queue.scheduled)
+        return bool(app.store.line(Line(queue=queue.name, state=TaskState.SCHEDULED, limit=1)).tasks)
+
     def _drained(self, app: App) -> bool:
         self.check()
         time.sleep(0.05)
         try:
-            stats = app.store.stats()
+            if any(self._has_work(app, queue) for queue in app.store.stats()):
+                return False
+            roots = app.store.get(sorted(self.scene.look().roots)) if "workflows" in self.extra else []
         except TransportError:
             return False
-        if any(queue.scheduled or queue.ready or queue.running or queue.retrying for queue in stats):
+        if any(root is not None and not root.state.terminal for root in roots):
             return False
         return app.store.capabilities.waiting or self._rests()
 

@@ -224,3 +224,22 @@ def test_a_fault_without_an_effect_is_not_a_pass(story: Story, kind: str, victim
 def test_a_missing_fault_is_not_a_pass(story: Story) -> None:
     """Two were planned and one happened."""
     assert story.verdict(faults=2).idle == "1 of 2 faults happened"
+
+
+@pytest.mark.parametrize(("order", "early"), [("ab", 0), ("ba", 1)])
+def test_step_that_starts_before_its_dependency_is_out_of_order(story: Story, order: str, early: int) -> None:
+    """A step may start only after the end of the step that it waits for was reported."""
+    story.tell(P, "publish", refs=[(ref, None, 0, 0.0) for ref in "ab"], needs={"a": [], "b": ["a"]})
+    story.tell(P, "published", refs=["a", "b"], workflow="root")
+    for ref in order:
+        story.run(B, ref)
+    assert len(story.verdict().disordered) == early
+
+
+def test_missing_tick_is_lost_and_second_task_of_a_tick_is_repeated(story: Story) -> None:
+    """Every second between a schedule's first and last tick needs exactly one task, which may run again."""
+    for second, task in ((10, "a"), (10, "a"), (12, "b"), (12, "c")):
+        story.tell(B, "tick", schedule="s", second=second, task=task)
+    verdict = story.verdict()
+    assert verdict.lost == ["tick 11 of schedule s never ran"]
+    assert verdict.repeated == ["tick 12 of schedule s produced 2 tasks"]

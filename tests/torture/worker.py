@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from tests.torture import clocks
+from tests.torture import clocks, workloads
 from tests.torture.history import Journal
 
 if TYPE_CHECKING:
@@ -28,6 +28,9 @@ class Witness:
     def __init__(self, store: Store, journal: Journal) -> None:
         self._store = store
         self._journal = journal
+        for verb in dir(type(store)):  # isinstance() with a protocol does not call __getattr__
+            if not verb.startswith("_") and not hasattr(Witness, verb) and callable(getattr(store, verb)):
+                setattr(self, verb, getattr(store, verb))
 
     def __getattr__(self, verb: str) -> Any:
         return getattr(self._store, verb)
@@ -54,21 +57,37 @@ class Witness:
 def main(url: str, folder: str, clock: str, lease: str) -> int:
     """Work until a signal comes."""
     clocks.follow(Path(clock))
-    from taskmq import App, Retry, current  # now, because it is to see the clock that can jump
+    from taskmq import App, Dead, Retry, current  # now, because it is to see the clock that can jump
 
     journal = Journal(Path(folder), f"worker-{os.getpid()}")
     app = App(url, lease=float(lease))
     app._store = cast("Store", Witness(app.store, journal))
 
-    def work(ref: str) -> None:
+    def work(ref: str, *results: Any) -> None:
         task = current()
         told: dict[str, Any] = {"ref": ref, "task": task.task_id, "attempt": task.attempt, "epoch": task.epoch}
         journal.tell("start", **told)
         time.sleep(WORK)
         journal.tell("end", **told)
 
-    for queue in ("orders", "plain"):
-        app.task(name=f"work.{queue}", queue=queue, retry=Retry(max_attempts=20))(work)
+    def fail(ref: str) -> None:
+        work(ref)
+        raise Dead("planned")
+
+    def expand(ref: str) -> Any:
+        work(ref)
+        return app.ref("work.plain", queue=workloads.QUEUES[0]).step(f"{ref}.child")
+
+    def tick(schedule: str) -> None:
+        task = current()
+        assert task.tick is not None
+        journal.tell("tick", schedule=schedule, second=round(task.tick.timestamp()), task=task.task_id)
+
+    retry = Retry(max_attempts=20)
+    for queue in ("orders", "plain", *(workloads.QUEUES if workloads.chosen() else ())):
+        app.task(name=f"work.{queue}", queue=queue, retry=retry)(work)
+    for handler in (fail, expand, tick):
+        app.task(name=f"work.{handler.__name__}", queue="plain", retry=retry)(handler)
     return app.run_worker(concurrency=THREADS)
 
 
