@@ -49,9 +49,11 @@ class Handle(StoreUser, Generic[R]):
         queue: str | None,
         duplicate: bool,
         typed: Callable[[TaskInfo], Any] | None = None,
+        decode: Callable[[Any], Any] | None = None,
     ) -> None:
+        """Convert the result with ``typed``, which takes the TaskInfo, or ``decode``, which takes the JSON value."""
         StoreUser.__init__(self, store)  # super() would take as long as all the rest
-        self._typed = typed
+        self._typed = typed if decode is None else _of_result(decode)
         self._queue = queue
         self.id = task_id
         self.duplicate = duplicate
@@ -65,6 +67,10 @@ class Handle(StoreUser, Generic[R]):
         if self._queue is None:
             self._queue = self.info().queue
         return self._queue
+
+    @queue.setter
+    def queue(self, name: str) -> None:
+        self._queue = name
 
     def info(self) -> TaskInfo:
         """The task as it stands now."""
@@ -221,6 +227,10 @@ def typed_by(handlers: Mapping[str, Decoding]) -> Callable[[TaskInfo], Any]:
         return info.result if handler is None else handler.decode_result(info.result)
 
     return typed
+
+
+def _of_result(decode: Callable[[Any], Any]) -> Callable[[TaskInfo], Any]:
+    return lambda info: decode(info.result)
 
 
 def find_task(store: Store, task_id: str | UUID) -> TaskInfo:

@@ -242,3 +242,10 @@ def test_a_duplicate_is_the_first_task(app: App) -> None:
     second = app.ref("elsewhere", key="k").enqueue(1)
     assert (first.duplicate, second.duplicate) == (False, True)
     assert first.id == second.id
+
+
+def test_decode_converts_the_result() -> None:
+    with App("memory://") as app, app.worker(queues=["default"], concurrency=1):
+        made = app.task(name="seven")(lambda: 7).enqueue()
+        handle: Handle[str] = Handle(app.store, made.id, "default", duplicate=False, decode=str)
+        assert handle.result(timeout=30) == "7"
