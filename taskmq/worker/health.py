@@ -5,16 +5,20 @@ answer.
 
 They meet at an abstract Unix socket, which Linux has: it needs no folder that can be written, and is gone with the
 process. Containers of a pod share the network and with it these names, but no mount namespace: that is in the name.
+
+A worker also binds one socket per label (its name, its app) and never listens on it. Probes select workers by these
+socket names, so they also find a worker that is frozen and cannot say who it is.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import os
 import socket
 import struct
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 
@@ -31,8 +35,10 @@ ALIVE, READY = "alive", "ready"
 class Health:
     """Answers probes while inside. ``ask_store`` returns when the store has answered, and raises when it has not."""
 
-    def __init__(self, ask_store: Callable[[], object]) -> None:
+    def __init__(self, ask_store: Callable[[], object], labels: Iterable[str] = ()) -> None:
         self._ask_store = ask_store
+        self._labels = labels
+        self._label_sockets: list[socket.socket] = []
         self._socket: socket.socket | None = None
         renew_in_forks(self, Health._leave)  # what a handler forks must not stand for a worker that is gone
 
@@ -41,6 +47,9 @@ class Health:
             listening = socket.socket(socket.AF_UNIX)
             listening.bind(f"{_names()}{os.getpid()}")
             listening.listen()
+            for label in self._labels:
+                self._label_sockets.append(socket.socket(socket.AF_UNIX))
+                self._label_sockets[-1].bind(f"{_names(label)}{os.getpid()}")
         except OSError as error:
             log.debug("taskmq health will not find this worker: %s", error)
             return
@@ -57,6 +66,8 @@ class Health:
     def _leave(self) -> None:
         if self._socket is not None:
             self._socket.close()
+        for one in self._label_sockets:
+            one.close()
 
     def _serve(self, listening: socket.socket) -> None:
         while True:
@@ -85,9 +96,20 @@ class Health:
         return asked
 
 
-def find_workers() -> list[int]:
-    """The process ids of this container's workers; raises OSError where there is no Linux."""
-    start = f"@{_names()[1:]}"
+def name_label(name: str) -> str:
+    """Return the label of the worker with this name."""
+    return f"name {name}"
+
+
+def app_label(spec: str) -> str:
+    """Return the label of the workers of the app ``module`` or ``module:attribute``."""
+    module, _, attribute = spec.partition(":")
+    return f"app {module}:{attribute or 'app'}"
+
+
+def find_workers(label: str | None = None) -> list[int]:
+    """Return the process ids of this container's workers, or of those with ``label``. Raises OSError outside Linux."""
+    start = f"@{_names(label)[1:]}"
     names = {line.rpartition(" ")[2] for line in Path("/proc/net/unix").read_text().splitlines()}
     return sorted(int(name.removeprefix(start)) for name in names if name.startswith(start))
 
@@ -104,9 +126,10 @@ def ask(pid: int, question: str) -> str:
             return ""
 
 
-def _names() -> str:
-    """What the sockets' names of this container begin with; raises OSError where there is no Linux."""
-    return f"\0taskmq/{Path('/proc/self/ns/mnt').stat().st_ino}/"
+def _names(label: str | None = None) -> str:
+    """Return the prefix of this container's socket names. Raises OSError outside Linux."""
+    kind = "" if label is None else "-" + hashlib.blake2b(os.fsencode(label), digest_size=12).hexdigest()
+    return f"\0taskmq{kind}/{Path('/proc/self/ns/mnt').stat().st_ino}/"
 
 
-__all__ = ["ALIVE", "PATIENCE", "READY", "Health", "ask", "find_workers"]
+__all__ = ["ALIVE", "PATIENCE", "READY", "Health", "app_label", "ask", "find_workers", "name_label"]

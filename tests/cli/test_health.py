@@ -36,7 +36,7 @@ def test_a_probe_tells_a_worker_from_its_store(taskmq: Taskmq, project: Path, mo
     (project / "shop.py").write_text(SHOP)
     pids: set[int] = set()
     find = health.find_workers  # those of other tests, too
-    monkeypatch.setattr(health, "find_workers", lambda: sorted(pids & {*find()}))
+    monkeypatch.setattr(health, "find_workers", lambda *label: sorted(pids & {*find(*label)}))
     monkeypatch.setattr(health, "PATIENCE", 2.0)
 
     def told(*words: str) -> tuple[int, str]:
@@ -45,15 +45,19 @@ def test_a_probe_tells_a_worker_from_its_store(taskmq: Taskmq, project: Path, mo
 
     with own_server() as server:
         monkeypatch.setenv("STORE", server.url())
-        with subprocess.Popen([sys.executable, "-m", "taskmq", "worker", "shop:app"]) as worker:
+        with subprocess.Popen([sys.executable, "-m", "taskmq", "worker", "shop:app", "--name", "mail"]) as worker:
             pids.add(worker.pid)
             with App(server.url()) as app:
                 app.ref("shop.leaves_a_fork").enqueue().result(timeout=60)
             assert (told(), told("--ready")) == ((0, f"alive: {worker.pid}\n"), (0, f"ready: {worker.pid}\n"))
+            for selected in (["--app", "shop"], ["--app", "shop:app", "--name", "mail"], ["--pid", str(worker.pid)]):
+                assert told(*selected) == (0, f"alive: {worker.pid}\n")
+            for other in (["--app", "blog"], ["--name", "video"], ["--pid", "1"]):
+                assert told(*other) == (1, f"taskmq: no worker here matches {' '.join(other)}\n")
             server.kill()
             assert (told()[0], told("--ready")[0]) == (0, 4)
             freeze(worker)
-            assert told() == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
+            assert told("--name", "mail") == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
             worker.kill()
     assert told() == (1, "taskmq: no worker runs here\n")
     Path("over").touch()
