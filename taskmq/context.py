@@ -44,15 +44,10 @@ MAX_NOTE = 256
 
 
 class Context:
-    """The running task, as its handler sees it.
-
-    ``cancelled``  the task is to stop: it was cancelled, it has run longer than its timeout, or the worker is shutting
-                   down and its grace is over. A handler in a thread has to look at it; nothing can stop a thread. In
-                   the pool ``processes`` it is the last moment before the process is ended.
-    """
+    """The running task, as its handler sees it."""
 
     # Made for every task, so it copies nothing: the properties read the delivery and the envelope.
-    __slots__ = ("_delivery", "_host", "_log", "_opened", "_report", "cancelled")
+    __slots__ = ("_cancel_seen", "_cancelled", "_delivery", "_host", "_log", "_opened", "_report")
 
     def __init__(
         self, delivery: Delivery, envelope: Envelope | None, report: Report | None = None, host: Host | None = None
@@ -62,7 +57,24 @@ class Context:
         self._log: _Adapter | None = None
         self._report = report
         self._host = host
-        self.cancelled = False
+        self._cancelled = self._cancel_seen = False
+
+    @property
+    def cancelled(self) -> bool:
+        """Return whether the handler should stop: after a cancel, a timeout, or the grace period of a shutdown.
+
+        A handler that reads True and then returns has not succeeded: the attempt counts as cancelled, timed out or
+        interrupted, and the return value is discarded. Threads cannot be stopped, so long loops should check this.
+        The pool ``processes`` kills the handler 0.2 seconds after setting it.
+        """
+        if self._cancelled:
+            self._cancel_seen = True
+            return True
+        return False
+
+    @cancelled.setter
+    def cancelled(self, value: bool) -> None:
+        self._cancelled = value
 
     @property
     def _envelope(self) -> Envelope:
@@ -184,6 +196,9 @@ class _TaskLog(logging.LoggerAdapter):  # type: ignore[type-arg]  # it cannot be
 
 
 _current: ContextVar[Context] = ContextVar("taskmq.context")
+
+killed_after: ContextVar[float | None] = ContextVar("taskmq.killed_after", default=None)
+"""Seconds that an attempt had run when its child process died. Set for the hooks that the worker calls in its place."""
 
 
 def current() -> Context:

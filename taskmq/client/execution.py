@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import traceback as tb
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any
@@ -12,12 +11,15 @@ import msgspec
 
 from taskmq.clock import monotonic
 from taskmq.outcome import storable
+from taskmq.policy.lease import shutdown_is_free
 from taskmq.signals import Dead, Defer, RetryLater
 from taskmq.wire.strict import NotStrict, check_depth, dumps, loads
+from taskmq.worker.failure import STOPPED, Interrupted, interrupted, timed_out, trace
 
 MAX_RESULT = 900 * 1024
 """Bytes of a result that fit into a message of any server; what it is set to take may be less."""
 MAX_NOTE = 256
+MAX_TRACEBACK = 12_000
 
 Token = tuple[str, int]
 
@@ -57,11 +59,15 @@ class Dispatched(msgspec.Struct, kw_only=True):
 
 
 class Execution:
-    """What a handler gets. ``cancelled`` and ``lease_lost`` become true while it runs; look at them now and then."""
+    """What a handler gets. ``cancelled`` and ``lease_lost`` become true while it runs; look at them now and then.
+
+    A handler that reads either as True and then returns has not succeeded, and its return value is discarded.
+    """
 
     def __init__(self, task: Dispatched, say: Callable[[dict[str, Any]], object]) -> None:
         self.task = task
         self._lost = False
+        self._stop_seen = False
         self._cancelled = threading.Event()
         self._say = say
         self._progressed = 0.0
@@ -80,12 +86,29 @@ class Execution:
     @property
     def cancelled(self) -> bool:
         """Whether it should stop: somebody asked for it, its time is over, or its lease is."""
-        return self._cancelled.is_set() or self.lease_lost
+        return self._note_stop(self._cancelled.is_set() or self.expired)
 
     @property
     def lease_lost(self) -> bool:
         """Whether somebody else may be running it by now: what it does to the world may be done twice."""
+        return self._note_stop(self.expired)
+
+    @property
+    def expired(self) -> bool:
+        """Return ``lease_lost`` for the worker's own use, without affecting the outcome."""
         return self._lost or monotonic() > min(self.until, self.ends)
+
+    def _note_stop(self, stop: bool) -> bool:
+        self._stop_seen = self._stop_seen or stop
+        return stop
+
+    def raise_if_stopped_early(self) -> None:
+        """Raise the error of an attempt whose handler returned after reading that it should stop."""
+        if not self._stop_seen:
+            return
+        if self.task.timeout_ms is not None and monotonic() > self.ends:
+            raise timed_out(self.task.timeout_ms / 1000, "the handler stopped early")
+        raise interrupted()
 
     def cancel(self, *, lost: bool = False) -> None:
         """Tell the handler to stop."""
@@ -134,6 +157,14 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
     return message | {"outcome": "success", "result": result}
 
 
+def finish_at_shutdown(task: Dispatched) -> dict[str, Any]:
+    """Return the ``finish`` message for a task that is still running when its worker stops."""
+    message = {"type": "finish", "task_id": task.task_id, "epoch": task.epoch}
+    if shutdown_is_free(attempt=task.attempt, max_attempts=task.max_attempts, epoch=task.epoch):
+        return message | {"outcome": "defer", "delay_ms": 0}
+    return message | {"outcome": "retry", "delay_ms": 0, "error": _failure(Interrupted(STOPPED))}
+
+
 def unkept(why: str) -> dict[str, Any]:
     """The end of an execution whose result the server does not take: running it again would not change that."""
     return {"outcome": "dead", "error": {"type": "InvalidResult", "message": why, "traceback": ""}}
@@ -153,8 +184,7 @@ def _failure(error: BaseException) -> dict[str, str]:
         text = str(error)
     except Exception:
         text = "an error without words: its __str__ raises"
-    trace = "".join(tb.format_exception(error))
-    return {"type": type(error).__name__, "message": storable(text[:4000]), "traceback": storable(trace[-12000:])}
+    return {"type": type(error).__name__, "message": storable(text[:4000]), "traceback": trace(error, MAX_TRACEBACK)}
 
 
 def _delay(signal: RetryLater | Defer) -> dict[str, Any]:
@@ -166,4 +196,4 @@ def _given(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-__all__ = ["Dead", "Defer", "Dispatched", "Execution", "RetryLater", "finish", "unkept"]
+__all__ = ["Dead", "Defer", "Dispatched", "Execution", "RetryLater", "finish", "finish_at_shutdown", "unkept"]

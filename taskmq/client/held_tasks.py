@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from taskmq.client.batches import Batches
-from taskmq.client.execution import Dispatched, Execution, Token, unkept
+from taskmq.client.execution import Dispatched, Execution, Token, finish_at_shutdown, unkept
 
 log = logging.getLogger("taskmq.client")
 
@@ -79,6 +79,17 @@ class HeldTasks:
         for held in self._held.values():
             held.execution.cancel()
 
+    def give_back_running(self) -> None:
+        """Finish the running tasks as interrupted by a shutdown. Their handlers' later results are discarded."""
+        for held in list(self._held.values()):
+            if held.running and held.result is None:
+                self.ended(held, finish_at_shutdown(held.execution.task), alone=False)
+        self.say()
+
+    def unconfirmed(self) -> bool:
+        """Return whether the server has yet to confirm a result."""
+        return any(held.result is not None for held in self._held.values())
+
     def stands(self, held: Held) -> bool:
         """Whether it was not lost meanwhile."""
         task = held.execution.task
@@ -87,7 +98,7 @@ class HeldTasks:
     def may_begin(self, held: Held) -> bool:
         """Whether its handler may be called now: a lease can be over before that, when the server's answer was late."""
         self.unbegun -= 1
-        if held.execution.lease_lost:
+        if held.execution.expired:
             self.lose(_token(held))
         return self.stands(held)
 
@@ -98,7 +109,7 @@ class HeldTasks:
         """
         self._stray.discard(held)
         self.unsaid += 1
-        if self.stands(held):
+        if self.stands(held) and held.result is None:
             held.execution.say_rest()
             held.result = result
             self._ends.add(_token(held), result)

@@ -41,6 +41,8 @@ REFUSED_PAUSE = 1.0
 """Seconds before the next claim after one that was refused for good."""
 FASTEST_BEAT = 0.25
 """Seconds between two heartbeats however short a lease is: one that a deadline cuts is not made longer by renewing."""
+CONFIRM_TIMEOUT = 2.0
+"""Seconds that ``stop`` waits for the server to confirm the last results."""
 STRAGGLER = 0.002
 """Seconds that the ends of a burst wait for its last task, which would otherwise cost transactions of its own."""
 
@@ -159,7 +161,17 @@ class Worker:
             self._told = True
 
     def stop(self) -> None:
-        """End now. What runs is told to stop; what is not confirmed comes back by its lease."""
+        """Stop now. Running handlers see ``cancelled``, and their tasks are given back without using an attempt.
+
+        Tasks for which the server does not confirm this within two seconds return when their leases expire.
+        """
+        with self._lock:
+            self._draining = True
+            self._held.give_back_running()
+            self._held.cancel()
+        deadline = monotonic() + CONFIRM_TIMEOUT
+        while self._awaits_confirmation() and monotonic() < deadline:
+            self._stopping.wait(0.01)
         self._end()
         with self._lock:
             self._held.cancel()
@@ -167,6 +179,10 @@ class Worker:
         for thread in self._threads:
             if thread is not threading.current_thread():
                 thread.join(5.0)
+
+    def _awaits_confirmation(self) -> bool:
+        with self._lock:
+            return self._link.socket is not None and not self.ended and self._held.unconfirmed()
 
     def _end(self) -> None:
         self._stopping.set()
@@ -283,7 +299,7 @@ class Worker:
                 if self._held.unsaid and not self._held.unbegun and self._link.socket is not None:
                     self._link.socket.later(STRAGGLER, self._speak)
             if begins:
-                message = finish(task, lambda f=function, e=held.execution: self._call(f, e))  # type: ignore[misc]
+                message = finish(task, lambda f=function, e=held.execution: self._run(f, e))  # type: ignore[misc]
             with self._lock:
                 self._held.ended(held, message, alone=False)
                 self._speak()
@@ -294,6 +310,11 @@ class Worker:
             if self._held.unsaid and (not self._held.unbegun or self._stopping.is_set()):
                 self._held.say()
                 self._claim_more()
+
+    def _run(self, function: Handler | None, execution: Execution) -> Any:
+        result = self._call(function, execution)
+        execution.raise_if_stopped_early()
+        return result
 
     def _call(self, function: Handler | None, execution: Execution) -> Any:
         if function is None:

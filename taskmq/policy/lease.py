@@ -22,6 +22,8 @@ from taskmq.state import TaskState
 
 MAX_BLAMED = 10
 MAX_EXPIRIES = 100
+MAX_FREE_CLAIMS = 25
+"""Claims of a task that consumed no attempt, after which a worker's shutdown consumes one."""
 
 POISON = "poison"
 MAX_ATTEMPTS = "max_attempts"
@@ -32,6 +34,15 @@ DIED = "the worker died or froze: its lease ended"
 def consumes_attempt(*, marked: bool, guessed: bool, attempts: int, max_attempts: int) -> bool:
     """Whether a task whose lease has ended counts as started: it was marked so, or that is guessed."""
     return marked or (guessed and attempts + 1 < max_attempts)
+
+
+def shutdown_is_free(*, attempt: int, max_attempts: int, epoch: int) -> bool:
+    """Return whether an attempt that is interrupted by its worker's shutdown is left out of the retry budget.
+
+    ``max_attempts=1`` means that the task never starts twice. ``epoch - attempt`` counts the earlier claims that
+    consumed no attempt, so a task that outlasts every worker eventually fails.
+    """
+    return max_attempts > 1 and epoch - attempt < MAX_FREE_CLAIMS
 
 
 def reason_of_death(*, attempts: int, max_attempts: int, blamed: int, expiries: int) -> str | None:

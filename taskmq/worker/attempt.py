@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from enum import Enum
 from typing import Any
 
 import msgspec
@@ -16,12 +17,21 @@ from taskmq.outcome import Outcome
 from taskmq.task import Task
 
 
+class Stop(Enum):
+    """Why a running handler is asked to stop. ``CANCEL`` also covers a lost lease."""
+
+    CANCEL = "cancel"
+    SHUTDOWN = "shutdown"
+    TIMEOUT = "timeout"
+
+
 class Execution(msgspec.Struct, eq=False):
     """One run of a handler.
 
     ``timeout``     seconds that it may take, or None · ``ends_at`` when they are over (monotonic)
     ``overdue_at``  the same while its handler runs in a thread, where nothing can stop it
     ``told``        it was asked to stop, by an operator or because the worker stops
+    ``stop``        the reason that decides its outcome if the handler stops early; None while there is none
     ``failure``     what its handler has raised, until the hooks ``failed`` have been told
     """
 
@@ -34,6 +44,7 @@ class Execution(msgspec.Struct, eq=False):
     ends_at: float = math.inf
     overdue_at: float = math.inf
     told: bool = False
+    stop: Stop | None = None
     failure: BaseException | None = None
     coroutine: Any = None
     """What can cancel a handler that is awaited: its CoroutineRun or Drive."""
@@ -46,7 +57,7 @@ class Execution(msgspec.Struct, eq=False):
     @property
     def must_not_begin(self) -> bool:
         """Whether it was asked to stop; a timeout that has ended meanwhile is told as such, when it is awaited."""
-        return self.told or (self.context.cancelled and monotonic() < self.ends_at)
+        return self.told or (self.context._cancelled and monotonic() < self.ends_at)
 
 
 class Pause(msgspec.Struct, eq=False):

@@ -29,7 +29,7 @@ import msgspec
 from taskmq import codec, outcome, signals
 from taskmq.clock import SECOND, monotonic
 from taskmq.codec import Envelope, Misfit
-from taskmq.context import Context, Host, Report, enter
+from taskmq.context import Context, Host, Report, enter, killed_after
 from taskmq.errors import ConfigError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
@@ -37,8 +37,8 @@ from taskmq.policy.retry import Retry
 from taskmq.steps import has_steps
 from taskmq.task import Publisher, Task
 from taskmq.worker import workflows
-from taskmq.worker.attempt import Execution, Pause
-from taskmq.worker.failure import Interrupted, describe, trace, write_trace
+from taskmq.worker.attempt import Execution, Pause, Stop
+from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
 from taskmq.worker.left import version_for_others
 from taskmq.workflow import ROOT
 
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from collections.abc import Mapping
 
-    from taskmq.hooks import Hooks
+    from taskmq.hooks import Hooks, Rest
     from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.worker")
@@ -105,6 +105,7 @@ class Executor:
         self._patience = round(app.config.misfit_wait_s * SECOND)
         self._pid = getpid()
         self._running: dict[int, Execution] = {}  # by the id() of the delivery, which lives as long
+        self._shutdown_deaths: dict[tuple[str, int], object] = {}
 
     # ── from handler threads ──
 
@@ -150,25 +151,39 @@ class Executor:
         log.critical("task %s (%s) broke its attempt: %s\n%s", delivery.id, delivery.handler, text, frames)
         return _again(delivery, AFTER_A_FAULT, text, frames)
 
-    def perished(self, delivery: Delivery, error: BaseException, *, told: bool) -> Outcome:
-        """How a delivery ends whose process has died under its handler: with this error, by its retry policy.
+    def perished(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome:
+        """Return the outcome of an attempt whose child process has died, and call its hooks. Never raises.
 
-        ``told``: it was asked to stop before. Never raises.
+        ``stop`` is why the process was killed, or None after a crash. ``started`` is the attempt's monotonic start.
         """
         try:
             context = copy_context()
-            ended = context.run(self._perish, delivery, error, told)
+            ended = context.run(self._perish, delivery, error, stop, started)
             return self._wait(context, ended) if type(ended) is Pause else ended  # type: ignore[return-value]
         except BaseException as fault:
             return self.broken(delivery, fault)
 
-    def _perish(self, delivery: Delivery, error: BaseException, told: bool) -> Outcome | Pause:
+    def _perish(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome | Pause:
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
         enter(attempt.context)
-        attempt.told = attempt.context.cancelled = told
+        killed_after.set(monotonic() - started)
+        attempt.stop = stop
+        attempt.told = attempt.context.cancelled = stop in (Stop.CANCEL, Stop.SHUTDOWN)
         return self._ended(attempt, None, error)
+
+    def report_abandoned(self, delivery: Delivery, dead: outcome.Dead, run: Callable[[Rest], object]) -> None:
+        """Call the ``dead`` hooks of a task whose handler outlasted the shutdown. ``run`` runs async hooks."""
+        if self._first_report(delivery):
+            context, variables = Context(delivery, None, None, self._host), copy_context()
+            variables.run(enter, context)
+            variables.run(self._hooks.fire, "dead", context, dead, run=run)
+
+    def _first_report(self, delivery: Delivery) -> bool:
+        """Return True once per delivery: during a shutdown, the handler's thread and the worker may both report."""
+        mine = object()
+        return self._shutdown_deaths.setdefault((delivery.id, delivery.epoch), mine) is mine
 
     def _wait(self, context: contextvars.Context, pause: Pause) -> Outcome:
         """Have the worker's loop await what an attempt waits for, until it has ended."""
@@ -183,10 +198,12 @@ class Executor:
 
     # ── from the heartbeat thread ──
 
-    def cancel(self, delivery: Delivery) -> None:
-        """Ask this running delivery to stop, once: its context says ``cancelled``, and a coroutine is cancelled."""
+    def cancel(self, delivery: Delivery, stop: Stop = Stop.CANCEL) -> None:
+        """Ask a running delivery to stop, once: set ``cancelled`` in its context and cancel its coroutine."""
         attempt = self._running.get(id(delivery))
         if attempt is not None and not attempt.told:
+            if attempt.stop is None or stop is Stop.CANCEL:  # a shutdown does not excuse an earlier timeout
+                attempt.stop = stop
             attempt.told = attempt.context.cancelled = True
             if attempt.coroutine is not None:
                 attempt.coroutine.cancel()
@@ -194,7 +211,8 @@ class Executor:
     def overdue(self, now: float) -> None:
         """Tell handlers in threads that their timeout is over at ``now`` (monotonic); a thread cannot be ended."""
         for attempt in list(self._running.values()):
-            if now >= attempt.overdue_at and not attempt.context.cancelled:
+            if now >= attempt.overdue_at and attempt.stop is None:
+                attempt.stop = Stop.TIMEOUT
                 attempt.context.cancelled = True
                 log.warning(
                     "task %s (%s) runs longer than its timeout: its context says cancelled; a thread cannot be stopped",
@@ -291,6 +309,8 @@ class Executor:
             return Pause(self._ended, attempt, result)
         self._running.pop(id(attempt.delivery), None)
         ended: Outcome | Pause
+        if attempt.stop is not None and _stopped_early(attempt, error):
+            return self._tell(attempt, self._stopped(attempt, error))
         if error is not None:
             ended = self._raised(attempt, error)
         elif result is not None:
@@ -309,16 +329,36 @@ class Executor:
         if attempt.failure is not None:
             calls.append(("failed", attempt.context, attempt.failure))
             attempt.failure = None  # the error knows the frames that know the attempt
-        if type(ended) is outcome.Dead and not attempt.told:
+        if type(ended) is outcome.Dead and self._reports_death(attempt):
             calls.append(("dead", attempt.context, ended))
         calls.append(("after_run", attempt.context, ended))
         return self._after_hooks(ended, *calls)
+
+    def _reports_death(self, attempt: Execution) -> bool:
+        """Return whether to call the ``dead`` hooks. A task that was cancelled ends CANCELLED, not FAILED."""
+        return not attempt.told or (attempt.stop is not Stop.CANCEL and self._first_report(attempt.delivery))
 
     def _after_hooks(self, ended: Outcome, *calls: tuple[Any, ...]) -> Outcome | Pause:
         waits = self._hooks.call(*calls)
         return ended if waits is None else Pause(lambda *_: ended, awaitable=waits, handler=False)
 
     # ── classification ──
+
+    def _stopped(self, attempt: Execution, error: BaseException | None) -> Outcome:
+        """Return the outcome of a handler that stopped early because it was asked to."""
+        delivery = attempt.delivery
+        if attempt.stop is Stop.TIMEOUT:
+            return self._raised(attempt, error or timed_out(attempt.timeout or 0.0, "the handler stopped early"))
+        if attempt.stop is Stop.CANCEL:
+            return self._raised(attempt, error or interrupted())
+        ended = after_shutdown(delivery)
+        if type(ended) is outcome.Dead:
+            log.error("task %s (%s) is dead (%s): %s", delivery.id, delivery.handler, ended.reason, ended.error)
+        else:
+            log.info("task %s (%s) was interrupted by the shutdown and will run again", delivery.id, delivery.handler)
+        if type(ended) is not outcome.Defer and self._hooks.failed:
+            attempt.failure = error or interrupted()
+        return ended
 
     def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
         if isinstance(error, signals.RetryLater | signals.Defer | signals.Dead):
@@ -383,11 +423,10 @@ class Executor:
         if not (attempt.task.retry.retries(error) or isinstance(error, Interrupted)):
             ended: Outcome = outcome.Dead(reason, text, trace(error))
         else:
-            interrupted = isinstance(error, Interrupted)
-            delay = 0 if interrupted else _policy(attempt).delay(delivery.attempt, self._rng)
+            delay = 0 if isinstance(error, Interrupted) else _policy(attempt).delay(delivery.attempt, self._rng)
             ended = _again(delivery, delay, text, trace(error))
         task = delivery.id, delivery.handler
-        if attempt.told:
+        if attempt.stop is Stop.CANCEL:
             log.info("task %s (%s) stopped on request: %s", *task, text)
         elif isinstance(ended, outcome.Dead):
             log.error("task %s (%s) is dead (%s): %s", *task, ended.reason, text, exc_info=error)
@@ -420,6 +459,13 @@ class Executor:
 
     def _dead_unstarted(self, delivery: Delivery, dead: outcome.Dead) -> Outcome | Pause:
         return self._after_hooks(dead, ("dead", Context(delivery, Envelope()), dead))
+
+
+def _stopped_early(attempt: Execution, error: BaseException | None) -> bool:
+    """Return whether the handler ended because of the request to stop. An outcome that it chose itself is kept."""
+    if isinstance(error, signals.RetryLater | signals.Defer | signals.Dead):
+        return False
+    return attempt.context._cancel_seen or isinstance(error, Interrupted)
 
 
 def _again(delivery: Delivery, delay: int, error: str, traceback: str, *, partition: bool = False) -> Outcome:

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import logging
 import traceback
+from collections.abc import Iterable
+from itertools import groupby
 from types import TracebackType
 
-from taskmq.outcome import storable
+from taskmq.message import Delivery
+from taskmq.outcome import Dead, Defer, Outcome, Retry, storable
+from taskmq.policy.lease import MAX_ATTEMPTS, shutdown_is_free
 
 MAX_TEXT = 2000
 """Characters of the one line."""
 MAX_TRACEBACK = 8192
-"""Bytes of the traceback. Its end is kept: there the error was raised."""
+"""Bytes of the traceback."""
+MIN_MESSAGE = 600
+"""Bytes that each exception message in a traceback keeps, however many frames there are."""
+STOPPED = "the worker stopped before the task had ended"
 
 _OURS = ("taskmq.worker.", "taskmq.django.")
 
@@ -28,6 +35,13 @@ def timed_out(seconds: float, note: str = "") -> TimeoutError:
 def interrupted(note: str = "") -> Interrupted:
     """The error of an attempt that was ended because it was to stop."""
     return Interrupted(_with(note, "cancelled by the worker"))
+
+
+def after_shutdown(delivery: Delivery) -> Outcome:
+    """Return the outcome of an attempt that its worker's shutdown has interrupted."""
+    if shutdown_is_free(attempt=delivery.attempt, max_attempts=delivery.max_attempts, epoch=delivery.epoch):
+        return Defer(0)
+    return Retry(0, STOPPED) if delivery.attempt < delivery.max_attempts else Dead(MAX_ATTEMPTS, STOPPED)
 
 
 def _with(note: str, text: str) -> str:
@@ -54,17 +68,47 @@ def write_trace(record: logging.LogRecord) -> bool:
     return True
 
 
-def trace(error: BaseException) -> str:
-    """The traceback from the handler on, causes included, cut to 8 KiB."""
+def trace(error: BaseException, limit: int = MAX_TRACEBACK) -> str:
+    """Format the traceback from the handler on, causes included, in at most ``limit`` bytes.
+
+    Long messages are shortened first. If that is not enough, the outermost frames are dropped.
+    """
     try:
         frames = from_handler(error.__traceback__)
-        data = storable("".join(traceback.format_exception(type(error), error, frames))).encode()
+        data = _shorten_messages(traceback.format_exception(type(error), error, frames), limit)
     except BaseException as fault:
         return f"(the traceback cannot be made: {type(fault).__name__})"
-    if len(data) <= MAX_TRACEBACK:
+    if len(data) <= limit:
         return data.decode()
     mark = f"… (cut: the last of {len(data):,} bytes)\n"
-    return mark + data[-(MAX_TRACEBACK - len(mark.encode())) :].decode(errors="ignore")
+    return mark + data[-(limit - len(mark.encode())) :].decode(errors="ignore")
+
+
+def _shorten_messages(chunks: Iterable[str], limit: int) -> bytes:
+    """Join a formatted traceback. The texts between its frames share the bytes that the frames leave."""
+    parts = [(is_frame, storable("".join(group)).encode()) for is_frame, group in groupby(chunks, _is_frame)]
+    sizes = sorted(len(data) for is_frame, data in parts if not is_frame)
+    room = limit - sum(len(data) for is_frame, data in parts if is_frame)
+    share = room
+    for index, size in enumerate(sizes):
+        share = room // (len(sizes) - index)
+        if size > share:
+            break
+        room -= size
+    share = max(share, MIN_MESSAGE)
+    return b"".join(data if is_frame else _cut_middle(data, share) for is_frame, data in parts)
+
+
+def _is_frame(chunk: str) -> bool:
+    return chunk.lstrip(" |").startswith('File "')
+
+
+def _cut_middle(data: bytes, limit: int) -> bytes:
+    if len(data) <= limit:
+        return data
+    mark = f" … (cut from {len(data):,} bytes) … ".encode()
+    half = (limit - len(mark)) // 2
+    return (data[:half] + mark + data[-half:]).decode(errors="ignore").encode()
 
 
 def from_handler(frames: TracebackType | None) -> TracebackType | None:

@@ -159,7 +159,9 @@ class LocalQueue:
         return len(self.cleared) + sum(map(len, self._bands))
 
     def done(self, job: Job, outcome: Outcome) -> None:
-        """Return an ended job."""
+        """Return a finished job. A job that a shutdown has already given back keeps the outcome it got then."""
+        if job.given_up:
+            return
         job.outcome = outcome
         if type(outcome) is not Ack:
             self._stop_partition(job, outcome)

@@ -1,12 +1,13 @@
 """The event loop that ``async def`` handlers run on: one thread of the worker, started when the first one needs it.
 
-uvloop's, where uvloop is installed.
+It is uvloop's if uvloop is installed, unless gevent or eventlet has replaced threads with greenlets.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import sys
 from threading import Event, Lock, Thread, current_thread
 from typing import TYPE_CHECKING, Any
 
@@ -105,9 +106,18 @@ async def _wind_up(loop: AbstractEventLoop, patience: float) -> None:
         loop.stop()
 
 
+def _threads_are_greenlets() -> bool:
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    return bool(
+        (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread"))
+    )
+
+
 def _new_loop() -> AbstractEventLoop:
     import asyncio  # not at the top: 35 ms that a worker without async handlers need not pay
 
+    if _threads_are_greenlets():  # uvloop waits in C and would block every other greenlet
+        return asyncio.new_event_loop()
     try:
         import uvloop  # type: ignore[import-not-found,unused-ignore]
     except ImportError:

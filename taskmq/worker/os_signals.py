@@ -146,7 +146,9 @@ class SignalWaiter:
         """Sleep until a signal, a ring, or the end of the timeout (in seconds)."""
         assert self._pipe is not None
         read = self._pipe[0]
-        select.select([read], [], [], timeout)
+        poller = select.poll()  # select.select fails for descriptors above 1023
+        poller.register(read, select.POLLIN)
+        poller.poll(None if timeout is None else max(0.0, timeout) * 1000)
         with suppress(BlockingIOError):
             os.read(read, 4096)
 

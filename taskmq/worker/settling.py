@@ -12,7 +12,8 @@ import logging
 from itertools import groupby
 from operator import attrgetter
 
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Retry, Yield
+from taskmq.worker.failure import after_shutdown
 from taskmq.worker.jobs import Job
 from taskmq.worker.left import Left
 from taskmq.worker.local_queue import LocalQueue
@@ -23,7 +24,6 @@ from taskmq.worker.stats import Stats
 log = logging.getLogger("taskmq.worker")
 
 YIELD = Yield()
-STOPPED = "the worker stopped before the task had ended"
 
 
 class Settling:
@@ -101,7 +101,7 @@ class Settling:
         """Give back jobs that still run; what their handlers answer later is dropped."""
         for job in jobs:
             job.given_up = True
-            job.outcome = given_up(job)
+            job.outcome = after_shutdown(job.delivery)
         self.pending += jobs
 
     def unanswered(self) -> None:
@@ -161,11 +161,4 @@ class Settling:
         )
 
 
-def given_up(job: Job) -> Outcome:
-    """How a started job ends when its worker cannot wait any longer: run again at once, or dead on its last attempt."""
-    if job.delivery.attempt >= job.delivery.max_attempts:
-        return Dead("max_attempts", error=STOPPED)
-    return Retry(0, error=STOPPED)
-
-
-__all__ = ["STOPPED", "YIELD", "Settling", "given_up"]
+__all__ = ["YIELD", "Settling"]

@@ -6,7 +6,9 @@ import logging
 from typing import TYPE_CHECKING
 
 from taskmq.clock import monotonic
-from taskmq.worker.jobs import NEVER
+from taskmq.outcome import Dead
+from taskmq.worker.attempt import Stop
+from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.settling import Settling
 
@@ -26,6 +28,8 @@ class Shutdown:
 
     def __init__(self, queue: LocalQueue, settling: Settling, pool: Pool, grace: float) -> None:
         self.asked = False
+        self.abandoned: list[Job] = []
+        """The jobs that were still running after the grace period."""
         self._queue = queue
         self._settling = settling
         self._pool = pool
@@ -92,14 +96,19 @@ class Shutdown:
     def _cancel(self) -> None:
         for job in self._queue.running:
             if job is not None:
-                self._pool.cancel(job)
+                self._pool.cancel(job, Stop.SHUTDOWN)
 
     def _give_up(self) -> None:
         running = [job for job in self._settling.ledger if job.started and job.outcome is None]
-        for job in running:
-            log.warning("task %s (%s) still runs: given back", job.delivery.id, job.delivery.handler)
         self._pool.abandon()
         self._settling.give_up(running)
+        self.abandoned += running
+        for job in running:
+            task = job.delivery.id, job.delivery.handler
+            if isinstance(job.outcome, Dead):
+                log.error("task %s (%s) still runs and has no attempt left: it is dead (max_attempts)", *task)
+            else:
+                log.warning("task %s (%s) still runs: given back", *task)
 
 
 __all__ = ["LAST_MOMENT", "Shutdown"]

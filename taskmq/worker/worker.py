@@ -23,9 +23,9 @@ How it stops, and why in this order
    during a long grace and the tasks run twice.
 4. *Settle what ends*, until nothing runs. Each settle is acknowledged before anything is closed.
 5. *Grace over:* running tasks are told to stop (``current().cancelled``; coroutines are cancelled), and have a last
-   moment to. What still runs then is given back: it is retried at once by others, or dead if that was its last
-   attempt – not left to its lease, which could block an ordered partition for half a minute. Its late result changes
-   nothing, for the store knows its epoch no more.
+   moment to. What still runs then is given back: another worker runs it at once, and the attempt is not counted
+   (``failure.after_shutdown`` has the exceptions). Waiting for its lease could block an ordered partition for half a
+   minute. A late result is discarded.
 6. *Stop the handlers, then the heartbeat, then forget the worker's row*; exit code 0. Only now is nothing left that
    would need a lease, and only now is the worker gone for operators, too.
 
@@ -67,7 +67,7 @@ from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Trouble
 from taskmq.worker.executor import Executor
 from taskmq.worker.fetch import Fetch
-from taskmq.worker.health import Health
+from taskmq.worker.health import Health, app_label, name_label
 from taskmq.worker.heartbeat import Heartbeat
 from taskmq.worker.interpreter import SWITCH_INTERVAL, print_by_line, switching
 from taskmq.worker.left import Left
@@ -309,7 +309,7 @@ class Worker:
         """
         print_by_line()
         # Probes are answered before the first handler runs: what that forks would keep a half-made socket open.
-        with self._signals as signals, switching(SWITCH_INTERVAL), Health(self._ask_store):
+        with self._signals as signals, switching(SWITCH_INTERVAL), Health(self._ask_store, self._labels()):
             self._start(lambda: wait_for(self._reach_store, signals, lambda: self._shutdown.asked))
             while not self._finished.is_set():
                 signals.wait(self._patience())
@@ -322,6 +322,13 @@ class Worker:
     def latest_end(self) -> float:
         """When it must have ended (monotonic), once it was told to stop; infinite before."""
         return self._shutdown.latest_end
+
+    def _labels(self) -> list[str]:
+        """Return the labels by which ``taskmq health`` selects this worker."""
+        labels = [name_label(self.name)]
+        with suppress(ConfigError):  # no module has this app
+            labels.append(app_label(self._import_as or ":".join(find_home(self.app, None).app)))
+        return labels
 
     def _patience(self) -> float | None:
         """How long to sleep before looking whether the store hangs; for ever until a stop is asked for."""
@@ -446,6 +453,7 @@ class Worker:
         for thread in self._threads:
             thread.join(max(0.0, deadline - monotonic()))
         self._pool.stop()
+        self._pool.report_abandoned(self._shutdown.abandoned, self._loop.run)
         with suppress(*FAILURES):
             self._store.forget(self.name)
         self.app.hooks.fire("worker_stop", self, run=self._loop.run)
@@ -459,7 +467,8 @@ class Worker:
 
         path = [entry for entry in sys.path if isinstance(entry, str)]
         level = logging.getLogger("taskmq").getEffectiveLevel()
-        return Hello(path, list(sys.argv), self._home, level, self.name, self.options.queues, format_in_use())
+        queues, max_memory = self.options.queues, self.options.max_memory
+        return Hello(path, list(sys.argv), self._home, level, self.name, queues, format_in_use(), max_memory)
 
     def _configure(self, store: Store, names: Collection[str]) -> None:
         """Set these queues as the app has them, and with the weights that the worker was given.

@@ -7,9 +7,12 @@ import ctypes
 import os
 import select
 import signal
+import subprocess
 import threading
+from contextlib import suppress
 from pathlib import Path
 from time import monotonic
+from typing import Any
 
 from taskmq import App, QueueConfig, Retry, RetryLater, current
 from taskmq.testing.signals import PATIENCE
@@ -200,3 +203,34 @@ def stopped(worker: object) -> None:
 def before(context: object) -> None:
     if "CREW_HOOKS" in os.environ:
         say("before", os.getpid())
+
+
+@app.task
+def newsletter() -> int:
+    say("newsletter")
+    while not current().cancelled:
+        threading.Event().wait(0.002)
+    return 50
+
+
+@app.task
+async def anewsletter() -> int:
+    say("newsletter")
+    while not current().cancelled:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0.002)
+    return 50
+
+
+@app.task(retry=Retry(max_attempts=1))
+def encode(then: str) -> None:
+    say("encoder", subprocess.Popen(["sleep", "60"]).pid)
+    if then == "crash":
+        os._exit(1)
+    threading.Event().wait()
+
+
+@app.on("dead")
+async def died(context: Any, outcome: object) -> None:
+    if "CREW_DEAD" in os.environ:
+        say("dead", context.task_id)

@@ -390,7 +390,7 @@ def test_a_child_that_does_not_freeze_is_not_killed_but_tried_again(
     hung, then = one.tasks.hang.enqueue(), one.tasks.where.enqueue()
     with one.worker() as worker:
         assert worker.drain(LONG)
-        *before, last, end = acts
+        *before, last, end, _group_kill_after_exit = acts
     assert (last, end) == ("freeze", "kill")
     assert len(before) >= 4
     assert before == ["freeze", "thaw"] * (len(before) // 2)
@@ -480,8 +480,7 @@ def test_what_outlasts_the_grace_is_killed_and_given_back(crew: MakeCrew) -> Non
     worker.stop(grace=0)
     assert gone(int(pid))
     task = one.app.get(handle.id)
-    assert (task.state, task.attempt) == (TaskState.QUEUED, 1)
-    assert "worker stopped" in (task.error or "")
+    assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
 
 
 def test_children_end_with_a_worker_that_is_killed(tmp_path: Path) -> None:
@@ -692,3 +691,45 @@ def test_a_store_of_one_process_is_warned_about(crew: MakeCrew, caplog: pytest.L
             one.tasks.hang.enqueue().result(timeout=LONG)
     assert "goes nowhere" in caplog.text
     assert "cannot end a function" not in caplog.text
+
+
+@pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
+@pytest.mark.parametrize("handler", ["newsletter", "anewsletter"])
+def test_handler_that_stops_for_a_shutdown_runs_again(crew: MakeCrew, pool: str, handler: str) -> None:
+    """Its partial result is discarded, and the attempt is not counted."""
+    one = crew()
+    handle = getattr(one.tasks, handler).enqueue()
+    with one.app.worker(pool=pool, concurrency=1, grace=0):
+        one.wire.wait()
+    task = handle.info()
+    assert (task.state, task.attempt, task.result) == (TaskState.QUEUED, 0, None)
+
+
+@pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
+@pytest.mark.parametrize("call", [("newsletter",), ("wait", "stuck")])
+def test_death_by_shutdown_calls_the_dead_hook_once(crew: MakeCrew, pool: str, call: tuple[str, ...]) -> None:
+    one = crew(DEAD="1")
+    handle = getattr(one.tasks, call[0]).using(retry=Retry(max_attempts=1)).enqueue(*call[1:])
+    with one.app.worker(pool=pool, concurrency=1, grace=0):
+        one.wire.wait()
+    one.wire.open()
+    assert (handle.info().state, handle.info().reason) == (TaskState.FAILED, "max_attempts")
+    assert one.wire.drained()[1:] == [["dead", handle.id]]
+
+
+@pytest.mark.parametrize("end", ["timeout", "crash", "shutdown"])
+def test_subprocesses_end_with_their_handler(crew: MakeCrew, end: str) -> None:
+    one = crew()
+    handle = one.tasks.encode.using(timeout=0.5 if end == "timeout" else 60).enqueue(end)
+    with one.worker(grace=0):
+        ((_, pid),) = one.wire.wait()
+        if end != "shutdown":
+            until(lambda: handle.info().state.terminal)
+    until(lambda: gone(int(pid)))
+
+
+def test_child_over_the_memory_limit_starts_no_further_task(crew: MakeCrew) -> None:
+    one = crew()
+    handles = [one.tasks.grow.enqueue(150) for _ in range(3)]
+    with one.worker(max_memory_per_child=140):
+        assert len({handle.result(timeout=LONG) for handle in handles}) == 3

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, Retry, TaskState, current
+from taskmq import App, Retry, TaskState
 from taskmq.outcome import Yield
 from taskmq.testing.faulty import Faulty
 from taskmq.testing.signals import PATIENCE, Gate, Record
@@ -115,12 +115,11 @@ def test_what_outlasts_the_grace_is_given_back_and_its_late_result_changes_nothi
     gate.arrivals.wait()
     worker.stop(grace=0)
     task = app.get(handle.id)
-    assert (task.state, task.attempt) == (TaskState.QUEUED, 1)
-    assert "worker stopped" in (task.error or "")
+    assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
     gate.open()
     ended.wait()
     assert app.get(handle.id).state is TaskState.QUEUED
-    assert worker.stats.retried == 1
+    assert worker.stats.deferred == 1
 
 
 def test_a_last_attempt_that_outlasts_the_grace_is_dead(site: MakeSite) -> None:
@@ -140,27 +139,6 @@ def test_a_last_attempt_that_outlasts_the_grace_is_dead(site: MakeSite) -> None:
     gate.open()
     task = app.get(handle.id)
     assert (task.state, task.reason) == (TaskState.FAILED, "max_attempts")
-
-
-def test_when_grace_is_over_handlers_are_told_and_may_end_by_themselves(site: MakeSite) -> None:
-    """A handler that looks at ``cancelled`` when grace is over still gets its result in."""
-    app: App = site().app
-    arrivals = Record[int]()
-    pause = threading.Lock()
-    pause.acquire()
-
-    @app.task
-    def polite() -> str:
-        arrivals.add(1)
-        while not current().cancelled:
-            pause.acquire(timeout=0.002)
-        return "saved what I had"
-
-    handle = polite.enqueue()
-    with app.worker(concurrency=1) as worker:
-        arrivals.wait()
-        worker.stop(grace=0)
-    assert app.get(handle.id).result == "saved what I had"
 
 
 def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
@@ -382,7 +360,7 @@ def test_a_second_signal_ends_the_grace(process: Process) -> None:
             worker.send_signal(signal.SIGTERM)
             assert worker.wait(10) == 0
         task = app.get(handle.id)
-        assert (task.state, task.attempt) == (TaskState.QUEUED, 1)
+        assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
 
 
 def test_the_signal_handlers_of_the_process_come_back() -> None:

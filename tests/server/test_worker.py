@@ -251,3 +251,24 @@ def test_certificates_are_no_fault_without_tls(own: Running) -> None:
         Worker(api, ["initial"], handlers={"a": lambda _: 1}),
     ):
         assert ended(api, "a").result == 1
+
+
+def test_remote_handler_that_stops_early_has_not_succeeded(own: Running) -> None:
+    """After a cancel the task is CANCELLED. After the worker's shutdown it runs again, as the same attempt."""
+    started = threading.Semaphore(0)
+
+    def newsletter(execution: Execution) -> int:
+        started.release()
+        while not execution.cancelled:
+            threading.Event().wait(0.002)
+        return 50
+
+    with working(own, newsletter=newsletter) as (api, _):
+        cancelled = api.submit_task("one", queue="initial", handler="newsletter").task_id
+        assert started.acquire(timeout=30)
+        api.cancel_task(cancelled)
+        assert api.get_task(cancelled, wait=15).state == "CANCELLED"
+        interrupted = api.submit_task("two", queue="initial", handler="newsletter").task_id
+        assert started.acquire(timeout=30)
+    with working(own, newsletter=lambda execution: execution.task.attempt) as (api, _):
+        assert api.get_task(interrupted, wait=15).result == 1

@@ -259,7 +259,7 @@ def test_texts_are_cut_and_storable(app: App, executor: Executor) -> None:
     assert ended.error.endswith("… (cut)")
     assert ended.traceback is not None
     assert len(ended.traceback.encode()) <= 8192
-    assert ended.traceback.startswith("… (cut")
+    assert "in handler" in ended.traceback
 
 
 def test_causes_are_in_the_traceback(app: App, executor: Executor) -> None:
@@ -526,10 +526,13 @@ def test_a_thread_over_its_timeout_is_told(app: App, executor: Executor, caplog:
         early = current().cancelled
         executor.overdue(math.inf)
         executor.overdue(math.inf)
-        return [before, early, current().cancelled]
+        assert [before, early, current().cancelled] == [False, False, True]
+        return []
 
-    assert run(executor, handler) == outcome.Ack(b"[false,false,true]")
-    assert len(caplog.records) == 1
+    ended = run(executor, handler)
+    assert isinstance(ended, outcome.Retry)
+    assert str(ended.error).startswith("TimeoutError")
+    assert caplog.text.count("runs longer than its timeout") == 1
     assert "longer than its timeout" in caplog.text
 
 
@@ -557,7 +560,9 @@ def test_cancel_sets_the_flag_of_that_delivery_only(app: App, executor: Executor
 
     message = handler.message()
     deliveries.append(deliver(message))
-    assert executor.run(deliveries[0]) == outcome.Ack(b"[false,true]")
+    ended = executor.run(deliveries[0])
+    assert isinstance(ended, outcome.Retry)
+    assert ended.error == "Interrupted: cancelled by the worker"
 
 
 @pytest.mark.parametrize("decorated", [False, True])

@@ -10,11 +10,12 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.transport.base import WAITS, Totals
+from taskmq.worker.failure import STOPPED, after_shutdown
 from taskmq.worker.jobs import NEVER, Job, jobs_of
 from taskmq.worker.left import Left
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.meter import DEAD, FAILED, SUCCEEDED, Meter
-from taskmq.worker.settling import YIELD, Settling, given_up
+from taskmq.worker.settling import YIELD, Settling
 from taskmq.worker.stats import Stats
 
 _ids = count()
@@ -29,6 +30,7 @@ def delivery(
     expires_in: int | None = None,
     lease: int = 30_000_000,
     partition: str | None = None,
+    epoch: int = 1,
 ) -> Delivery:
     now = 1_800_000_000_000_000
     return Delivery(
@@ -39,7 +41,7 @@ def delivery(
         priority=0,
         attempt=attempt,
         max_attempts=max_attempts,
-        epoch=1,
+        epoch=epoch,
         lease_until=now + lease,
         lease=lease,
         expires_at=None if expires_in is None else now + expires_in,
@@ -175,12 +177,12 @@ def test_run_times_and_gaps_are_learned(bench: Bench) -> None:
     assert bench.settling.brisk == 0.0
 
 
-def test_a_started_job_is_given_up_to_be_retried_at_once_or_dead_on_its_last_attempt() -> None:
-    """The end of grace never gives a task one execution more than its budget."""
-    early = jobs_of([delivery(attempt=2, max_attempts=3)], SENT, RECEIVED)[0]
-    last = jobs_of([delivery(attempt=3, max_attempts=3)], SENT, RECEIVED)[0]
-    assert given_up(early) == Retry(0, error="the worker stopped before the task had ended")
-    assert given_up(last) == Dead("max_attempts", error="the worker stopped before the task had ended")
+def test_shutdown_costs_no_attempt_within_bounds() -> None:
+    """A task with one attempt never starts twice, and a task that outlasts every worker eventually fails."""
+    assert after_shutdown(delivery(attempt=3, max_attempts=3, epoch=27)) == Defer(0)
+    assert after_shutdown(delivery(attempt=2, max_attempts=3, epoch=27)) == Retry(0, STOPPED)
+    assert after_shutdown(delivery(attempt=3, max_attempts=3, epoch=28)) == Dead("max_attempts", STOPPED)
+    assert after_shutdown(delivery(attempt=1, max_attempts=1, epoch=1)) == Dead("max_attempts", STOPPED)
 
 
 def test_a_lease_counts_from_the_sending_of_the_reserve() -> None:

@@ -6,10 +6,13 @@ from collections.abc import Callable
 from threading import Lock
 from typing import TYPE_CHECKING, Protocol
 
+from taskmq.outcome import Dead
+from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
 
 if TYPE_CHECKING:
+    from taskmq.hooks import Rest
     from taskmq.worker.executor import Executor
     from taskmq.worker.service import Services
 
@@ -48,9 +51,9 @@ class Pool:
 
     # ── while it runs ──
 
-    def cancel(self, job: Job) -> None:
+    def cancel(self, job: Job, stop: Stop = Stop.CANCEL) -> None:
         """Ask a running job to stop, once: operators want it, its lease is lost, or grace is over. From any thread."""
-        self._executor.cancel(job.delivery)
+        self._executor.cancel(job.delivery, stop)
 
     def overdue(self, now: float) -> None:
         """Tell handlers that nothing can stop that their timeout is over at ``now``. From the heartbeat thread."""
@@ -63,6 +66,12 @@ class Pool:
 
     def abandon(self) -> None:
         """Grace is over and what runs now will be given back: end by force what can be ended."""
+
+    def report_abandoned(self, jobs: list[Job], run: Callable[[Rest], object]) -> None:
+        """Call the ``dead`` hooks of the abandoned jobs that will not run again. ``run`` runs async hooks."""
+        for job in jobs:
+            if isinstance(job.outcome, Dead):
+                self._executor.report_abandoned(job.delivery, job.outcome, run)
 
     def stop(self) -> None:
         """Nothing runs any more, or nobody cares: end what the pool has started."""

@@ -83,7 +83,9 @@ class Listener:
                 self._hear(connection)
             self._heard.clear()
             if not self._closed:
-                if select.select([self._ear], [], [], pause)[0]:
+                poller = select.poll()  # select.select fails for descriptors above 1023
+                poller.register(self._ear, select.POLLIN)
+                if poller.poll(pause * 1000):
                     os.read(self._ear, 4096)
                 pause = min(LAST_RETRY, 2 * pause)
 

@@ -7,21 +7,23 @@ the right to return it. ``async def`` handlers run on an event loop thread of th
 
 The end of the socket means that the worker is gone: then the child ends at once, in the middle of a task if need be,
 since nobody will take its outcome and the task will be run by another worker. SIGINT and SIGTERM are left to the
-worker, who steers: a Ctrl-C in a terminal, or a service manager that stops everything, reaches the children as well.
+worker, who steers: a service manager that stops every process of the unit reaches the children as well.
 """
 
 from __future__ import annotations
 
 import faulthandler
 import os
+import signal
 import socket
 import sys
+from _thread import start_new_thread
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from threading import Lock, Thread
-from typing import TYPE_CHECKING, Any
+from threading import Lock
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from taskmq.app import App
 from taskmq.clock import monotonic
@@ -73,6 +75,7 @@ def main(socket_fd: int, memory_fd: int) -> int:
     print_by_line()
     sys.setswitchinterval(SWITCH_INTERVAL)
     line = socket.socket(fileno=socket_fd)
+    line.setblocking(True)  # a worker under gevent creates non-blocking sockets
     line.set_inheritable(False)
     box = BlackBox(memory_fd)
     os.close(memory_fd)
@@ -95,6 +98,8 @@ class ChildMain:
         self._said: Progress | None = None
         self._kept_since: float | None = None
         self._weighed = 0.0
+        self._max_memory: int | None = None
+        self._over_memory = False
         self._loop = LoopThread()
 
     def serve(self) -> int:
@@ -102,6 +107,7 @@ class ChildMain:
         messages = self._messages()
         hello = next(messages)
         assert isinstance(hello, frames.Hello)
+        self._max_memory = hello.max_memory
         try:
             sys.path[:] = hello.path
             sys.argv[:] = hello.argv  # as for multiprocessing: a program may look at them when it is imported
@@ -117,7 +123,8 @@ class ChildMain:
         self._executor = Executor(app, self._loop, report=self._report, host=waits)
         me = ChildWorker(app, hello.worker, os.getpid())
         app.hooks.fire("worker_start", me, run=self._loop.run)
-        Thread(target=self._read, args=(messages,), name="taskmq-reader", daemon=True).start()
+        # Imported before the app, so this starts a native thread even after gevent's monkey patching.
+        start_new_thread(self._read, (messages,))
         self._send(frames.frame(frames.Ready(sorted(app.handlers), memory_in_use())))
         self._work()
         app.hooks.fire("worker_stop", me, run=self._loop.run)
@@ -149,13 +156,17 @@ class ChildMain:
 
     def _run(self, work: frames.Work) -> frames.Ended:
         now = monotonic()
-        if now >= work.usable_until or (work.queue, work.partition) in self._blocked:
+        if self._over_memory or now >= work.usable_until or (work.queue, work.partition) in self._blocked:
             return frames.Ended(work.number, 0.0, now, _YIELD)
         delivery = frames.delivery(work)
         self._running, self._said = (work.number, delivery), None
         self._box.start(work.number, now)
         outcome = self._executor.run(delivery)
         self._running = None
+        if self._max_memory is not None:
+            memory = memory_in_use()
+            self._box.weigh(memory)  # before the outcome is sent, so that the worker sends no further task
+            self._over_memory = memory > self._max_memory
         if blocked_by(outcome, work.partition):
             self._blocked.add((work.queue, work.partition))
         return frames.Ended(work.number, now, monotonic(), outcome, self._said)
@@ -172,7 +183,7 @@ class ChildMain:
                 self._kept_since = ended.ended
 
     def _weigh(self, now: float) -> None:
-        if now - self._weighed > WEIGHED:
+        if self._max_memory is None and now - self._weighed > WEIGHED:
             self._weighed = now
             self._box.weigh(memory_in_use())
 
@@ -203,7 +214,14 @@ class ChildMain:
         try:
             self._line.sendall(data)
         except OSError:
-            os._exit(ORPHANED)
+            self._exit_orphaned()
+
+    def _exit_orphaned(self) -> NoReturn:
+        """Exit because the worker is gone, killing the subprocesses of a running handler too."""
+        if self._running is not None:
+            with suppress(OSError):
+                os.killpg(os.getpid(), signal.SIGKILL)
+        os._exit(ORPHANED)
 
     # ── the reader ──
 
@@ -223,7 +241,7 @@ class ChildMain:
             elif kind is frames.Cancel:
                 running = self._running
                 if running is not None and running[0] == message.number:
-                    self._executor.cancel(running[1])
+                    self._executor.cancel(running[1], message.stop)
             elif kind is frames.Leave:
                 self._leaving = True
                 self._event.ring()
@@ -247,7 +265,7 @@ class ChildMain:
             except OSError:
                 data = b""
             if not data:
-                os._exit(ORPHANED)
+                self._exit_orphaned()
             for encoded in cut.feed(data):
                 yield frames.to_child.decode(encoded)
 

@@ -44,7 +44,7 @@ class Process:
             command = [sys.executable, *_flags(), "-c", _START, _ROOT, str(theirs.fileno()), str(memory)]
             # A fresh interpreter and no fork: this process has threads, and a fork would copy their locks as they are.
             self._popen = subprocess.Popen(  # noqa: S603  # our own interpreter and module
-                command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(), memory), close_fds=True
+                command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(), memory), close_fds=True, process_group=0
             )
         except BaseException:
             ours.close()
@@ -123,15 +123,17 @@ class Process:
             os.kill(self.pid, signal.SIGCONT)
 
     def kill(self) -> None:
-        """End it now."""
-        self._popen.kill()
+        """Kill the process and its process group."""
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.pid, signal.SIGKILL)
+        self._popen.kill()  # a handler may have moved it to another group
 
     def bury(self) -> str:
         """Wait until it is dead, helping if need be, and say how it died. Its box can still be read."""
         try:
             code = self._popen.wait(BURYING)
         except subprocess.TimeoutExpired:
-            self._popen.kill()
+            self.kill()
             code = self._popen.wait()
         self.line.close()
         if self.death is not None:

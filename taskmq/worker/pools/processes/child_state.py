@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from taskmq.clock import monotonic
+from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import Job
 from taskmq.worker.pools.processes.blackbox import Note
 from taskmq.worker.pools.processes.child_process import Process
@@ -22,11 +23,11 @@ class Flight(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """Why a process is ended by force: for which job, with which error, and whether that had been told to stop."""
+    """Why a process is ended by force: for which job, with which error, and for which reason."""
 
     number: int
     error: BaseException
-    told: bool
+    stop: Stop | None
 
 
 class ChildState:

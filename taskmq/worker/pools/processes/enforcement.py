@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 from taskmq.clock import monotonic
 from taskmq.outcome import Outcome
+from taskmq.worker.attempt import Stop
 from taskmq.worker.failure import interrupted, timed_out
 from taskmq.worker.jobs import Job
 from taskmq.worker.pools.processes import frames
 from taskmq.worker.pools.processes.child_state import ChildState, ProcessDied, Verdict
-from taskmq.worker.settling import given_up
 from taskmq.worker.shutdown import LAST_MOMENT
 
 if TYPE_CHECKING:
@@ -47,14 +47,14 @@ class Enforcement:
             seconds, coroutine = bound
             child.deadline = at + seconds + (COROUTINE_MOMENT if coroutine else 0.0)
             error = timed_out(seconds, "the process that ran it was killed")
-            child.verdict = Verdict(child.running, error, told=False)
+            child.verdict = Verdict(child.running, error, Stop.TIMEOUT)
 
-    def cancel(self, child: ChildState) -> None:
+    def cancel(self, child: ChildState, stop: Stop = Stop.CANCEL) -> None:
         """Tell its running job to stop, once; a moment later its process is ended."""
-        if child.verdict is None or not child.verdict.told:
-            child.process.send(frames.frame(frames.Cancel(child.running)))
+        if child.verdict is None or child.verdict.stop is Stop.TIMEOUT:
+            child.process.send(frames.frame(frames.Cancel(child.running, stop)))
             child.deadline = monotonic() + LAST_MOMENT
-            child.verdict = Verdict(child.running, interrupted("its process was ended"), told=True)
+            child.verdict = Verdict(child.running, interrupted("its process was ended"), stop)
 
     def end(self, child: ChildState) -> list[Any]:
         """The running job's deadline is over: kill the process if it still runs that one. Answers what it has said."""
@@ -83,13 +83,15 @@ class Enforcement:
 
     def outcome(self, child: ChildState, number: int, job: Job, how: str) -> Outcome:
         """How the job ends whose process has died under it."""
+        verdict = child.verdict if child.verdict is not None and child.verdict.number == number else None
         if self.abandoned:
-            return given_up(job)
-        verdict = child.verdict
-        if verdict is None or verdict.number != number or not child.condemned or "SIGKILL" not in how:
-            verdict = Verdict(number, ProcessDied(f"the process that ran it {how}"), told=False)
-        log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
-        return self._executor.perished(job.delivery, verdict.error, told=verdict.told)
+            if verdict is None or verdict.stop is not Stop.CANCEL:
+                verdict = Verdict(number, interrupted("its process was ended"), Stop.SHUTDOWN)
+        elif verdict is None or not child.condemned or "SIGKILL" not in how:
+            verdict = Verdict(number, ProcessDied(f"the process that ran it {how}"), None)
+        if verdict.stop is not Stop.SHUTDOWN:
+            log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
+        return self._executor.perished(job.delivery, verdict.error, verdict.stop, job.started)
 
 
 __all__ = ["Enforcement"]

@@ -14,6 +14,7 @@ import msgspec
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
+from taskmq.worker.attempt import Stop
 from taskmq.worker.pools.processes.home import Home
 
 LENGTH = Layout("<I")
@@ -35,6 +36,7 @@ class Hello(msgspec.Struct, array_like=True, tag=0):
     worker: str
     queues: tuple[str, ...] = ()
     log_format: str | None = None
+    max_memory: int | None = None
 
 
 class Work(msgspec.Struct, array_like=True, gc=False):
@@ -73,6 +75,7 @@ class Cancel(msgspec.Struct, array_like=True, tag=3):
     """Tell this one to stop, if it runs."""
 
     number: int
+    stop: Stop = Stop.CANCEL
 
 
 class Flush(msgspec.Struct, array_like=True, tag=4):

@@ -38,12 +38,11 @@ child may end that task and begin the next. So it is *frozen* first (SIGSTOP), t
 thawed. One that does not stop within 50 ms, since it hangs in the kernel, is thawed and tried again a moment later. A
 coroutine has a second longer than its timeout, since its own event loop ends it, with a traceback; should it block, it
 is killed like the others. A cancel tells the handler first (``current().cancelled``, CancelledError), and kills 0.2 s
-later.
+later. Each child leads its own process group, so a kill or a crash also ends the programs that its handler started.
 
-Recycling. A child that has run ``max_tasks`` tasks, or that has more than ``max_memory`` in memory after a batch, is
-replaced. Its successor is started ahead and stands by, so there is no gap: with half of its tasks left, or when it has
-become too large (it then works on until the successor is there). It never runs more than ``max_tasks``, and never are
-more than ``concurrency`` tasks running.
+Recycling. A child that has run ``max_tasks`` tasks, or that has more than ``max_memory`` in memory after a task, starts
+no further task and is replaced. With ``max_tasks`` the successor starts when half of the tasks are left, so there is no
+gap. With ``max_memory`` the worker slot is empty until the successor has imported the app.
 
 Credentials. We send no URL and nothing of the store. A child imports the app, which then has its URL as the worker's
 own process had it (usually from the environment, which children inherit like everything else that is started). It opens
@@ -69,6 +68,7 @@ from typing import TYPE_CHECKING, Any
 
 from taskmq.clock import monotonic
 from taskmq.outcome import blocked_by
+from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.mailbox import Mailbox
@@ -85,6 +85,7 @@ from taskmq.worker.settling import YIELD
 if TYPE_CHECKING:
     from threading import Thread
 
+    from taskmq.hooks import Rest
     from taskmq.worker.executor import Executor
     from taskmq.worker.news import News
     from taskmq.worker.service import Services
@@ -143,9 +144,9 @@ class ProcessesPool(Pool):
         with suppress(OSError):  # full is as good as rung; closed: nobody listens any more
             os.write(self._pipe[1], b"\0")
 
-    def cancel(self, job: Job) -> None:
+    def cancel(self, job: Job, stop: Stop = Stop.CANCEL) -> None:
         """Tell the handler, and end its process a moment later if it still runs."""
-        self._mail.put(lambda: self._cancel(job))
+        self._mail.put(lambda: self._cancel(job, stop))
 
     def overdue(self, now: float) -> None:
         """Timeouts are enforced here. What the heartbeat needs is who runs, and what they say of their progress."""
@@ -179,6 +180,9 @@ class ProcessesPool(Pool):
         for slot in self._supervisor.slots:
             if slot.child is not None and slot.child.flying:
                 slot.child.process.kill()
+
+    def report_abandoned(self, jobs: list[Job], run: Callable[[Rest], object]) -> None:
+        """Do nothing: the hooks were called when the killed children exited."""
 
     def stop(self) -> None:
         """Let the children leave; kill those that have not left in time."""
@@ -275,7 +279,7 @@ class ProcessesPool(Pool):
         if job.usable_until == NEVER:  # its lease was lost, or it was cancelled, while it was on its way
             self._force.cancel(child)
 
-    def _cancel(self, job: Job) -> None:
+    def _cancel(self, job: Job, stop: Stop) -> None:
         for slot in self._supervisor.slots:
             child = slot.child
             if child is None:
@@ -286,7 +290,7 @@ class ProcessesPool(Pool):
                 continue
             if child.running != number:
                 self._has_started(slot, child, number, at)
-            self._force.cancel(child)
+            self._force.cancel(child, stop)
 
     # ── what children say ──
 
@@ -403,6 +407,7 @@ class ProcessesPool(Pool):
         if victim is None:
             log.warning("child %d %s between two tasks; another takes its place", child.process.pid, how)
         else:
+            child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = victim.job
             job.started, job.ended = at, monotonic()
             self._note(child, number, job, child.process.box.noted())

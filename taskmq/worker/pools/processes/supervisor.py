@@ -118,9 +118,8 @@ class Supervisor:
         if child is None:
             self._promote(slot)
             return
-        successor = slot.next is not None and slot.next.ready
         spent = self._max_tasks is not None and child.count >= self._max_tasks
-        if spent or (successor and self._is_fat(child)):
+        if spent or self._is_fat(child):
             child.retiring = True
         if child.retiring and child.idle:
             self._retire(slot, child)
@@ -174,7 +173,7 @@ class Supervisor:
         if self._max_memory is not None and message.memory > self._max_memory:
             log.warning(
                 "child processes have %d MiB before their first task, more than max_memory_per_child (%d MiB): each "
-                "will run one task, or a few",
+                "will run only one task",
                 message.memory >> 20,
                 self._max_memory >> 20,
             )

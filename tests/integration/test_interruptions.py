@@ -1,0 +1,69 @@
+"""Shutdowns on every store, and workers in unusual processes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import sys
+from pathlib import Path
+from threading import Event
+from types import SimpleNamespace
+
+import pytest
+
+from taskmq import App, Retry
+from taskmq.policy import lease
+from taskmq.testing.clock import FakeClock
+from taskmq.testing.signals import Record
+from taskmq.worker.loop import LoopThread
+from taskmq.worker.os_signals import SignalWaiter
+from tests.stores import STORES, rabbitmq
+
+
+@pytest.mark.parametrize("store", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster", "rabbitmq"])
+def test_shutdowns_cost_attempts_only_beyond_the_bound(
+    store: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lease, "MAX_FREE_CLAIMS", 2)
+    attempts, dead = Record[int](), Record[str]()
+    with App("memory://") as app:
+        app._store = {**STORES, "rabbitmq": rabbitmq}[store](FakeClock(), tmp_path)
+        app.hooks.add("before_run", lambda context: attempts.add(context.attempt))
+        app.hooks.add("dead", lambda _, outcome: dead.add(outcome.reason))
+        started = Event()
+
+        @app.task(retry=Retry(max_attempts=2))
+        async def backfill() -> None:
+            started.set()
+            await asyncio.Event().wait()
+
+        backfill.enqueue()
+        for _ in range(4):
+            started.clear()
+            with app.worker(concurrency=1, grace=0):
+                assert started.wait(30)
+    assert (attempts.items, dead.items) == ([1, 1, 1, 2], ["max_attempts"])
+
+
+def test_signal_waiter_works_with_more_than_1024_open_files() -> None:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(limits[0], 2048), limits[1]))
+    files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1030)]
+    try:
+        with SignalWaiter(lambda: None, lambda: None) as waiter:
+            assert waiter._pipe is not None
+            assert waiter._pipe[0] > 1024
+            waiter.ring()
+            waiter.wait()
+    finally:
+        for file in files:
+            os.close(file)
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+
+def test_uvloop_is_not_used_under_gevent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "gevent.monkey", SimpleNamespace(is_module_patched=lambda _: True))
+    loop = LoopThread()
+    assert isinstance(loop(), asyncio.BaseEventLoop)
+    loop.stop(5)
