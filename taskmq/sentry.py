@@ -3,6 +3,7 @@
     taskmq.sentry.instrument(app)
 
 One event when a task is dead, with the exception of its last attempt, and none for attempts that are tried again.
+Each attempt has its own isolation scope, so its user, tags and breadcrumbs never appear in another task's event.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from taskmq.extras import how_to_install
 
 try:
     import sentry_sdk
-    from sentry_sdk.integrations.logging import ignore_logger
+    from sentry_sdk.integrations import logging as sentry_logging
 except ImportError as error:
     raise ConfigError(f"sentry_sdk is not installed: {how_to_install('sentry')}") from error
 
@@ -29,7 +30,8 @@ _failed: ContextVar[BaseException] = ContextVar("taskmq.failed")
 
 def instrument(app: App, *, every_attempt: bool = False) -> None:
     """Send dead tasks to Sentry, which ``sentry_sdk.init`` has set up; ``every_attempt``: all failed attempts."""
-    ignore_logger("taskmq.worker")  # it logs the same exception, and Sentry makes an event of each logged error
+    # The worker logs the same exception, which would be a second event. sentry-sdk 3 has renamed the function.
+    getattr(sentry_logging, "ignore_logger_for_events", sentry_logging.ignore_logger)("taskmq.worker")
 
     def failed(context: Context, error: BaseException) -> None:
         _failed.set(error)
@@ -41,15 +43,32 @@ def instrument(app: App, *, every_attempt: bool = False) -> None:
         if error is None or not every_attempt:
             _send(context, error, outcome.error or outcome.reason)
 
+    # First, so that the scope also covers hooks that were added earlier.
+    app.hooks.before_run = (_enter_scope, *app.hooks.before_run)
     app.hooks.add("failed", failed)
     app.hooks.add("dead", dead)
 
 
+def _enter_scope(context: Context) -> None:
+    """Give the attempt its own scopes. They are never exited: they end with the attempt's context variables."""
+    with sentry_sdk.isolation_scope() as isolation:
+        current = sentry_sdk.Scope.get_current_scope()
+    isolation.clear_breadcrumbs()
+    isolation.set_new_propagation_context()
+    _describe(isolation, context)
+    sentry_sdk.Scope.set_isolation_scope(isolation)
+    sentry_sdk.Scope.set_current_scope(current)
+
+
+def _describe(scope: sentry_sdk.Scope, context: Context) -> None:
+    scope.set_tag("queue", context.queue)
+    scope.set_tag("handler", context.handler)
+    scope.set_context("task", {"id": context.task_id, "attempt": context.attempt, "partition": context.partition})
+
+
 def _send(context: Context, error: BaseException | None, text: str) -> None:
     with sentry_sdk.new_scope() as scope:
-        scope.set_tag("queue", context.queue)
-        scope.set_tag("handler", context.handler)
-        scope.set_context("task", {"id": context.task_id, "attempt": context.attempt, "partition": context.partition})
+        _describe(scope, context)
         if error is None:
             scope.capture_message(text, level="error")
         else:

@@ -2,7 +2,7 @@
 
     taskmq.trace.instrument(app)
 
-A publish is a span ``enqueue QUEUE``, whose context goes along in the headers ``traceparent`` and ``tracestate``; an
+A publish is a span ``enqueue QUEUE``, whose context goes along in headers, by the configured propagator; an
 attempt is a span ``run HANDLER``, in every pool. It always links to the publish. It is its child, too, where it belongs
 to the same moment: collectors wait for about half a minute before they decide which traces they keep, so later starts
 and retries begin traces of their own.
@@ -13,19 +13,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from time import time_ns
 from typing import TYPE_CHECKING, Any, Literal
 
 from taskmq import __version__
-from taskmq.errors import ConfigError
+from taskmq.context import killed_after
+from taskmq.errors import ConfigError, PayloadTooLarge
 from taskmq.extras import how_to_install
 from taskmq.message import Message
+from taskmq.options import check_labels
 from taskmq.outcome import Dead, Retry
 
 try:
     from opentelemetry import context as contexts
-    from opentelemetry import trace
+    from opentelemetry import propagate, trace
     from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ImportError as error:
     how = how_to_install("trace")
     raise ConfigError(f"traces need OpenTelemetry, which is not installed: {how}") from error
@@ -38,7 +40,6 @@ if TYPE_CHECKING:
 Parent = Literal["soon", "always", "never"]
 SOON = 30_000_000
 """Microseconds after the publish in which a first attempt belongs to its trace."""
-_PROPAGATOR = TraceContextTextMapPropagator()
 _running: ContextVar[Span] = ContextVar("taskmq.span")
 
 
@@ -59,13 +60,15 @@ def instrument(app: App, *, tracer_provider: TracerProvider | None = None, paren
         else:
             attributes["messaging.batch.message_count"] = len(messages)
         name = " ".join(["enqueue", attributes.get("messaging.destination.name", "")]).strip()
-        with tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=attributes):
-            headers: dict[str, str] = {}
-            _PROPAGATOR.inject(headers)
-            yield headers
+        with tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=attributes) as span:
+            try:
+                yield _headers()
+            except Exception as error:
+                span.set_attribute("error.type", type(error).__name__)
+                raise
 
-    def begin(context: Context) -> None:
-        publisher = _PROPAGATOR.extract(context.headers)
+    def begin(context: Context, start_time: int | None = None) -> None:
+        publisher = propagate.extract(context.headers, contexts.Context())
         origin = trace.get_current_span(publisher).get_span_context()
         child = parent == "always" or (parent == "soon" and context.attempt == 1 and context.waited_us < SOON)
         attributes = _attributes("run", "process", context.queue)
@@ -78,18 +81,21 @@ def instrument(app: App, *, tracer_provider: TracerProvider | None = None, paren
             attributes["messaging.destination.partition.id"] = context.partition
         span = tracer.start_span(
             f"run {context.handler}",
-            context=publisher if child and origin.is_valid else contexts.Context(),
+            context=publisher if child else trace.set_span_in_context(trace.INVALID_SPAN, publisher),
             kind=SpanKind.CONSUMER,
             attributes=attributes,
             links=[Link(origin)] if origin.is_valid else [],
+            start_time=start_time,
         )
         _running.set(span)
-        contexts.attach(trace.set_span_in_context(span))  # the attempt's context ends with it
+        contexts.attach(trace.set_span_in_context(span, publisher))  # the attempt's context ends with it
         here = span.get_span_context()
         if here.is_valid:  # without a tracer provider there is no trace
             context.tell_trace(trace.format_trace_id(here.trace_id), trace.format_span_id(here.span_id))
 
     def end(context: Context, outcome: Outcome) -> None:
+        if (seconds := killed_after.get()) is not None:  # the child process died before it could end its span
+            begin(context, time_ns() - round(seconds * 1e9))
         span = _running.get(None)
         if span is None:
             return
@@ -108,6 +114,17 @@ def instrument(app: App, *, tracer_provider: TracerProvider | None = None, paren
     app.hooks.add("before_run", begin)
     app.hooks.add("after_run", end)
     app.hooks.add("worker_stop", flush)
+
+
+def _headers() -> dict[str, str]:
+    """Return the headers of the configured propagator. Baggage that exceeds the size limit is dropped alone."""
+    headers: dict[str, str] = {}
+    propagate.inject(headers)
+    try:
+        check_labels({"headers": headers, "tags": []})
+    except PayloadTooLarge:
+        headers.pop("baggage", None)
+    return headers
 
 
 def _attributes(name: str, kind: str, queue: str | None) -> dict[str, Any]:

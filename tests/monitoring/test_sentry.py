@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 import sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
 from sentry_sdk.transport import Transport
 
 from taskmq import App, Dead, Retry
@@ -61,3 +63,34 @@ def test_a_task_that_declares_itself_dead(events: list[dict[str, Any]]) -> None:
         with app.worker(pool="solo") as worker:
             assert worker.drain(30)
     assert ["the customer is gone" in str(event) for event in events] == [True]
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio"])
+def test_event_has_nothing_of_another_task(events: list[dict[str, Any]], pool: str) -> None:
+    """Also with logged errors as events, a dead task is one event."""
+    sentry_sdk.init(
+        dsn="http://key@sentry.invalid/1",
+        transport=sentry_sdk.get_client().transport,
+        integrations=[LoggingIntegration(event_level=logging.ERROR)],
+    )
+    with App("memory://") as app:
+        instrument(app)
+
+        def bill(customer: str, fail: bool) -> None:
+            sentry_sdk.set_tag(customer, "yes")
+            sentry_sdk.add_breadcrumb(message=f"billing {customer}")
+            if fail:
+                raise ValueError("no card")
+            sentry_sdk.set_user({"id": customer})
+
+        async def abill(customer: str, fail: bool) -> None:
+            bill(customer, fail)
+
+        handler = app.task(retry=Retry(max_attempts=1))(abill if pool == "asyncio" else bill)
+        app.enqueue_many([handler.message("ada", False), handler.message("bob", True)])
+        with app.worker(pool=pool, concurrency=1) as worker:
+            assert worker.drain(30)
+    (event,) = events
+    assert "user" not in event
+    assert event["tags"].keys() == {"bob", "queue", "handler"}
+    assert [crumb["message"] for crumb in event["breadcrumbs"]["values"]] == ["billing bob"]

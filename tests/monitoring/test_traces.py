@@ -13,9 +13,15 @@ from threading import Thread
 from typing import Any
 
 import pytest
+from opentelemetry import baggage, context
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from taskmq import App
+from taskmq import App, IdempotencyConflict, RetryLater
+from taskmq.testing import Sandbox
+from taskmq.trace import instrument
 
 NAME = "tests.monitoring.traced"
 
@@ -134,3 +140,40 @@ def test_whatever_is_carried_goes_along_with_each_task() -> None:
         users = {task.id: task.headers.get("user") for task in app.tasks()}
     assert [users.pop(task.id) for task in (plain, own, full)] == ["kim", "lee", None]
     assert list(users.values()) == ["kim"] * 3
+
+
+def test_baggage_reaches_retries_and_a_failed_enqueue_has_an_error_type() -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    app, seen = App("memory://"), []
+    instrument(app, tracer_provider=provider)
+
+    @app.task(key="one")
+    def work(number: int) -> None:
+        seen.append(baggage.get_baggage("tenant"))
+        if len(seen) == 1:
+            raise RetryLater(0)
+
+    with Sandbox(app) as tasks:
+        token = context.attach(baggage.set_baggage("tenant", "acme"))
+        work.enqueue(1)
+        context.detach(token)
+        with pytest.raises(IdempotencyConflict):
+            work.enqueue(2)
+        tasks.run()
+    assert seen == ["acme", "acme"]
+    assert (exporter.get_finished_spans()[1].attributes or {})["error.type"] == "IdempotencyConflict"
+
+
+def test_attempt_killed_at_its_timeout_has_a_span(
+    spans: tuple[list[Any], str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    found, receiver = spans
+    module = traced(monkeypatch, receiver, tmp_path)
+    with module.app:
+        module.hangs.enqueue()
+        with module.app.worker(pool="processes", concurrency=1, import_as=f"{NAME}:app") as worker:
+            assert worker.drain(60)
+    (span,) = [span for span in found if span.name == f"run {NAME}.hangs"]
+    assert attributes(span)["error.type"] == "TimeoutError"
+    assert span.end_time_unix_nano - span.start_time_unix_nano >= 0.1e9

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from threading import Event
 
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.trace import TracerProvider
@@ -26,3 +27,8 @@ def work(fails: bool) -> None:
 @app.task
 async def awaits() -> None:
     pass
+
+
+@app.task(timeout=0.1, retry=Retry(max_attempts=1))
+def hangs() -> None:
+    Event().wait()
