@@ -1,7 +1,8 @@
 """Values on their way to JSON and back, by what a handler's annotations say.
 
 msgspec does the work. Added to its types are pydantic models, and classes whose text says all of them: paths, IP
-addresses, fractions, time zones.
+addresses, fractions, time zones. Subclasses of str, int, float and bytes and Django's lazy strings are sent as their
+base type.
 
 Where msgspec has no decoder for an annotation, because JSON cannot tell the members of a union apart (``UUID | str``,
 two dataclasses), JSON data arrives as it is, and any other value travels under the name of its class:
@@ -10,6 +11,7 @@ two dataclasses), JSON data arrives as it is, and any other value travels under 
 
 from __future__ import annotations
 
+import sys
 import types
 import typing
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -23,6 +25,12 @@ from taskmq.names import short
 _FROM_TEXT = frozenset({"pathlib", "ipaddress", "fractions", "zoneinfo"})
 """Modules whose classes are built from their own text."""
 _SCALARS = frozenset({str, int, float, bool, type(None)})
+_BASE_TYPES: dict[type, Callable[[Any], Any]] = {
+    str: str.__str__,  # not str(): a subclass may override __str__
+    int: int.__int__,
+    float: float.__float__,
+    bytes: bytes.__bytes__,
+}
 _DATA = _SCALARS | {list, tuple, dict}
 _COLLECTIONS: dict[str, Callable[[Iterable[Any]], Any]] = {"$tuple": tuple, "$set": set, "$frozenset": frozenset}
 
@@ -57,7 +65,21 @@ def _to_data(value: Any) -> Any:
         return msgspec.Raw(_adapter(kind).dump_json(value, by_alias=True, round_trip=True))
     if _is_from_text(kind) or kind is str:  # msgspec before 0.22 asks about the value of an enum that is a key
         return str(value)
-    raise TypeError(f"objects of type {kind.__name__} have no form in JSON")
+    if (base := base_value(value)) is not value:
+        return base
+    raise TypeError(f"Object of type {kind.__name__} is not JSON serializable")
+
+
+def base_value(value: Any) -> Any:
+    """Return a lazy string or an instance of a subclass of a basic type as that type, and other values unchanged."""
+    django = sys.modules.get("django.utils.functional")
+    if django is not None and isinstance(value, django.Promise) and hasattr(value, "_proxy____cast"):
+        evaluated = value._proxy____cast()
+        value = evaluated if isinstance(evaluated, str) else value
+    for base, convert in _BASE_TYPES.items():
+        if issubclass(type(value), base) and type(value) is not bool:
+            return convert(value)
+    return value
 
 
 def from_data(kind: Any, data: Any) -> Any:
@@ -67,6 +89,9 @@ def from_data(kind: Any, data: Any) -> Any:
             return _adapter(kind).validate_json(encode(data))
         except Exception as error:  # whatever its validators raise
             raise ValueError(_in_one_line(error)) from None
+    if isinstance(kind, type) and type(data) in (str, int, float) and issubclass(kind, (str, int, float)):
+        base = next(base for base in _BASE_TYPES if issubclass(kind, base))
+        return kind(msgspec.convert(data, base))
     return kind(data) if isinstance(data, str) and _is_from_text(kind) else data
 
 
@@ -76,7 +101,11 @@ decode_any = msgspec.json.Decoder().decode
 
 def to_builtins(value: Any) -> Any:
     """What JSON has of a value, but for numbers that it does not have."""
-    return msgspec.to_builtins(value, str_keys=True, enc_hook=lambda part: decode_any(encode(part)))
+    return msgspec.to_builtins(value, str_keys=True, enc_hook=_to_builtin)
+
+
+def _to_builtin(value: Any) -> Any:
+    return base_value(value) if isinstance(value, float) else decode_any(encode(value))
 
 
 def changes(value: Any, classes: Collection[type]) -> str | None:

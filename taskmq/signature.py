@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from taskmq.codec import EMPTY_ARGS, EMPTY_KWARGS
-from taskmq.conversion import Converter, changes, lower_first, parts, schema_of, to_builtins
+from taskmq.conversion import Converter, base_value, changes, lower_first, parts, schema_of, to_builtins
 from taskmq.conversion import decode_any as _decode_any
 from taskmq.conversion import encode as _encode
 from taskmq.decorators import may_fit
@@ -431,7 +431,7 @@ def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
     kind = type(value)
     if kind in _ATOMS:
         return None
-    if kind is float:
+    if isinstance(value, float):
         return None if math.isfinite(value) else f"{value} is not a JSON number"
     if isinstance(value, _EQUAL):
         return None
@@ -441,9 +441,11 @@ def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
         items: Any = value
     elif isinstance(value, dict):
         for key in value:
-            if not isinstance(key, str) and not isinstance(key, classes):
+            if not isinstance(base_value(key), str) and not isinstance(key, classes):
                 return f"the key {short(key)} is not text"
         items = value.values()
+    elif type(base_value(value)) is str:  # a lazy string
+        return None
     else:
         return f"{kind.__name__} would not arrive as one"
     for item in items:

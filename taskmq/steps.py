@@ -288,13 +288,19 @@ class Plan:
             call.number = number
 
     def start(
-        self, store: Store, options: PublishOptions, hooks: Hooks, carriers: Sequence[Carrier] = ()
+        self,
+        store: Store,
+        options: PublishOptions,
+        hooks: Hooks,
+        carriers: Sequence[Carrier] = (),
+        workflow: str | None = None,
     ) -> tuple[Receipt, str]:
         """Store it with a root that has these options; the root's receipt and queue.
 
         The hook ``before_enqueue`` and the carriers are called for the root alone; what they carry goes with all steps.
+        ``workflow`` is the id to use, if the caller has already handed it out.
         """
-        workflow, connection = new_workflow(), options.get("connection")
+        workflow, connection = workflow or new_workflow(), options.get("connection")
         root = self._root(workflow, options)
         refuse_old_workers(store)
         if hooks.before_enqueue:

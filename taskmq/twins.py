@@ -5,6 +5,7 @@ A twin runs the call in a thread, so an event loop goes on meanwhile. ``ainfo = 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
@@ -55,6 +56,10 @@ async def beside(call: Callable[[Any], R], connection: Any) -> R:
 
     if hasattr(connection, "run_sync"):
         return cast(R, await connection.run_sync(call))
+    asgiref = sys.modules.get("asgiref.sync")
+    if asgiref is not None and getattr(asgiref.AsyncToSync.executors, "current", None) is not None:
+        # Under async_to_sync, the waiting thread may have a Django transaction that this call must join.
+        return cast(R, await asgiref.sync_to_async(call)(connection))
     return await asyncio.to_thread(call, connection)
 
 

@@ -2,74 +2,257 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
+from uuid import UUID
 
-from django.core import mail
+import msgspec
+from django.db import connections
 
 from taskmq.app import App
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
-from taskmq.django.framework import Task
-from taskmq.django.mapping import to_priority
+from taskmq.django.deferred import DeferredHandle, after_commit, find_deferred, must_defer
+from taskmq.django.joined import join
+from taskmq.django.mapping import NORMAL, to_priority
+from taskmq.django.registry import tasks_for
 from taskmq.django.task import options_of
+from taskmq.django.testing import running_tests
+from taskmq.django.zones import project_zone, zone_for
 from taskmq.errors import ConfigError
+from taskmq.handle import Handle, find_task
+from taskmq.ids import new_workflow
+from taskmq.message import Message
+from taskmq.names import check_id, check_name
+from taskmq.options import PublishOptions
+from taskmq.policy.schedule import Cron, Definition
+from taskmq.schedules import DeclareOptions, Schedule, cron_trigger
 from taskmq.settings import named
+from taskmq.state import TaskInfo
+from taskmq.steps import Plan, decoder
 from taskmq.task import Task as Handler
+from taskmq.task import TaskOptions
 from taskmq.transport.base import Store
+from taskmq.transport.sql.transport import SqlTransport
 
 if TYPE_CHECKING:
     from taskmq.worker.worker import Worker
 
-known_tasks: defaultdict[str, dict[str, Task]] = defaultdict(dict)
-"""By alias and the handler's name: each as its decorator made it."""
+R = TypeVar("R")
 
 
 class DjangoApp(App):
-    """An app whose workers know all tasks of its alias, and serve all its queues.
+    """An app that follows Django's transactions, time zone and default priority, and runs Django's tasks.
 
-    ``database``  the alias of the one that is the store; None: ``settings`` or the surroundings name a URL
-    ``options``   of tasks whose decorators say nothing else
+    ``queues``    ``QUEUES`` of the backend; empty if any queue is allowed
+    ``database``  the alias of the database whose transactions it follows
+    ``shared``    whether that database is also the store; otherwise ``settings`` or the environment name a URL
+    ``test_url``  the store that tests use; None: memory
+    ``options``   defaults for the options of Django's tasks
     """
 
     def __init__(
         self,
         alias: str,
         queues: Collection[str],
-        database: str | None,
+        database: str,
+        shared: bool,
+        test_url: str | None,
         options: Mapping[str, Any],
         settings: Mapping[str, Any],
     ) -> None:
-        super().__init__(**settings if database is None else {**settings, "url": store_url(database)})
+        super().__init__(**{**settings, "url": store_url(database)} if shared else settings)
         self._alias = alias
         self._queues = queues
         self._database = database
+        self._shared = shared
         self._options = options
-        watch(self, known_tasks[alias], alias)
+        self._tasks = tasks_for(alias)
+        self._test_config = replace(self.config, url=test_url or IN_MEMORY)
+        self._real_store: Store | None = None
+        self._default_priority: set[str] = set()
+        self._default_zone: list[Cron] = []
+        watch(self, self._tasks, alias, self._sqlite_connection)
+
+    # ── handlers and schedules ──
 
     @property
     def handlers(self) -> Mapping[str, Handler[..., Any]]:
-        """The registered handlers, and all tasks of Django's that have been imported by now."""
-        tasks = known_tasks[self._alias]
-        for name in tasks.keys() - self._handlers.keys():
-            task = tasks[name]
-            places = {"name": name, "queue": task.queue_name, "priority": to_priority(task.priority)}
-            decorate = self.task(**{**self._options, **options_of(task), **places})
+        """Return the registered handlers, including every Django task that has been imported."""
+        for name in self._tasks.keys() - self._handlers.keys():
+            task = self._tasks[name]
+            queue = task.queue_name if not self._queues or task.queue_name in self._queues else min(self._queues)
+            routing = {"name": name, "queue": queue, "priority": to_priority(task.priority)}
+            decorate = self.task(**{**self._options, **options_of(task), **routing})
             with suppress(ConfigError):  # another thread was quicker
                 decorate(handler_of(task, self._alias))
         return super().handlers
 
     def worker(self, **options: Any) -> Worker:
-        """A worker in this process, for all queues unless others are named."""
+        """Return a worker in this process, for all queues unless others are named."""
         if options.get("queues") is None and named("queues") is None:
-            options["queues"] = sorted({*self._queues, *(task.queue for task in self.handlers.values())})
+            options["queues"] = sorted({*(self._queues or ["default"]), *(one.queue for one in self.handlers.values())})
         return super().worker(**options)
 
+    def _register(self, function: Callable[..., Any], options: TaskOptions) -> Handler[..., Any]:
+        handler = super()._register(function, {"priority": NORMAL, **options})
+        if "priority" not in options:
+            self._default_priority.add(handler.name)
+        return handler
+
+    def cron(self, expression: str, /, *, tz: str | None = None, **options: Unpack[DeclareOptions]) -> Any:
+        """Declare a schedule as ``App.cron`` does. ``tz`` defaults to ``TIME_ZONE``."""
+        trigger = cron_trigger(expression, project_zone() if tz is None else tz)
+        if tz is None:
+            self._default_zone.append(trigger)
+        return self._declare(trigger, options)
+
+    @property
+    def declared(self) -> Mapping[str, Callable[[], Definition]]:
+        """Return the declared schedules: name → function that returns the definition."""
+        return {name: partial(self._define, name, define) for name, define in super().declared.items()}
+
+    def _define(self, name: str, define: Callable[[], Definition]) -> Definition:
+        definition = define()
+        trigger = next((one for one in self._default_zone if one is definition.trigger), None)
+        if trigger is None:
+            return definition
+        zone = zone_for(self._open_store(), name, trigger.expression)
+        return msgspec.structs.replace(definition, trigger=Cron(trigger.expression, zone))
+
+    def schedule(self, name: str, message: Message | None = None, /, **options: Any) -> Schedule:
+        """Return or create a schedule as ``App.schedule`` does. ``tz`` defaults to ``TIME_ZONE``."""
+        if options.get("cron") is not None and "tz" not in options:
+            expression = cron_trigger(options["cron"], "UTC").expression
+            options["tz"] = zone_for(self._open_store(), check_name("schedule", name), expression)
+        return App.schedule(cast(App, _InTransaction(self)), name, cast(Message, message), **options)
+
+    # ── transactions ──
+
+    def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
+        """Enqueue as ``App.enqueue_many`` does. Inside ``atomic()``, the tasks exist only if the block commits."""
+        batch = [self._matching_old_keys(message) for message in messages]
+        enqueue = partial(super().enqueue_many, batch)
+        if connection is None and self.defers() and all(isinstance(message, Message) for message in batch):
+            return self._defer(enqueue, batch, self._typed)
+        handles = enqueue(connection=self._driver_connection() if connection is None else connection)
+        return self._following_transactions(handles)
+
+    def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
+        """Start a workflow as ``App.start`` does. Inside ``atomic()``, it exists only if the block commits."""
+        if options.get("connection") is None and self.defers():
+            return self._defer_workflow(Plan(value, also), decoder(value), options)
+        if options.get("connection") is None and (driver := self._driver_connection()) is not None:
+            options["connection"] = driver
+        return self._following_transactions([super().start(value, *also, **options)])[0]
+
+    def get(self, task_id: str | UUID) -> TaskInfo:
+        """Return a task as ``App.get`` does, including one that the current transaction has enqueued."""
+        deferred = find_deferred(connections[self._database], check_id(task_id))
+        return deferred or find_task(self._open_store(), task_id)
+
+    def defers(self) -> bool:
+        """Return whether an enqueue would now wait for the commit of the current transaction."""
+        return must_defer(connections[self._database]) and self._shared_store() is None
+
+    def _following_transactions(self, handles: list[Handle[R]]) -> list[Handle[R]]:
+        """Make the handles read the store as the caller's transaction sees it at that time."""
+        if self._shared_store() is not None:
+            for handle in handles:
+                handle._source = self._open_store
+        return handles
+
+    def _defer(
+        self, enqueue: Callable[[], list[Handle[Any]]], messages: list[Message], typed: Callable[[TaskInfo], Any]
+    ) -> list[Handle[Any]]:
+        handles: list[DeferredHandle[Any]] = [
+            DeferredHandle(self._open_store, one.id, one.queue, False, typed) for one in messages
+        ]
+
+        def commit() -> None:
+            for handle, stored in zip(handles, enqueue(), strict=True):
+                handle.id, handle.duplicate, handle._source = stored.id, stored.duplicate, stored._source
+
+        deferred = after_commit(connections[self._database], commit, messages)
+        for handle in handles:
+            handle.deferred = deferred
+        return list(handles)
+
+    def _defer_workflow(self, plan: Plan, decode: Callable[[Any], Any], options: PublishOptions) -> Handle[Any]:
+        workflow = new_workflow()
+
+        def start() -> list[Handle[Any]]:
+            receipt, queue = plan.start(self._patient_store, options, self.hooks, self._carriers, workflow)
+            return [Handle(self.store, receipt.id, queue, receipt.duplicate)]
+
+        return self._defer(start, [plan._root(workflow, options)], lambda info: decode(info.result))[0]
+
+    def _matching_old_keys(self, message: Message) -> Message:
+        """Make the message's idempotency key match a task from a release whose default priority was 0."""
+        keyed = isinstance(message, Message) and message.key is not None
+        if not keyed or message.priority != NORMAL or message.handler not in self._default_priority:
+            return message
+        return msgspec.structs.replace(message, same=msgspec.structs.replace(message, priority=0).digests())
+
+    def _shared_store(self) -> SqlTransport | None:
+        """Return the store if it is in Django's database. During tests it is not."""
+        store = self._patient_store if self._shared else None
+        return store if self.config is not self._test_config and isinstance(store, SqlTransport) else None
+
+    def _driver_connection(self) -> Any:
+        """Return the driver's connection of the current transaction, or None if the store cannot join one."""
+        connection = connections[self._database]
+        if connection.connection is None or (connection.autocommit and not connection.in_atomic_block):
+            return None
+        return None if self._shared_store() is None else connection.connection
+
+    def _sqlite_connection(self) -> Any:
+        """Return Django's connection if the store is in its SQLite file."""
+        connection = connections[self._database]
+        return connection if connection.vendor == "sqlite" and self._shared_store() is not None else None
+
+    # ── the store ──
+
+    @property
+    def store(self) -> Store:
+        """Return the open store. During Django's tests, this is the test store."""
+        self._isolate_tests()
+        return super().store
+
+    @property
+    def _patient_store(self) -> Store:
+        self._isolate_tests()
+        return super()._patient_store
+
+    def _open_store(self) -> Store:
+        """Return the store as the current transaction sees it."""
+        if self._driver_connection() is None:
+            return self.store
+        return join(cast(SqlTransport, self.store), connections[self._database])
+
+    def _isolate_tests(self) -> None:
+        """Switch to the test store when tests begin, even if the real store was opened during imports."""
+        if self.config is not self._test_config and running_tests():
+            self.config = self._test_config
+        if self.config is self._test_config and self._store is not None and self._store is self._real_store:
+            store, self._store = self._store, None
+            store.close()
+
     def _open(self) -> Store:
-        # Django's tests drop their databases, which a server refuses as long as a store is connected.
-        if self._database is not None and hasattr(mail, "outbox"):
-            self.config = replace(self.config, url=IN_MEMORY)
-        return super()._open()
+        store = super()._open()
+        if self.config is not self._test_config:
+            self._real_store = store
+        return store
+
+
+class _InTransaction:
+    """A view of an app whose ``store`` follows the caller's transaction."""
+
+    def __init__(self, app: DjangoApp) -> None:
+        self._app = app
+
+    def __getattr__(self, name: str) -> Any:
+        return self._app._open_store() if name == "store" else getattr(self._app, name)

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from django.apps import AppConfig
+from django.db import connections
+from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate
 
 from taskmq.django.backend import TaskmqBackend
 from taskmq.django.framework import task_backends
+from taskmq.django.sqlite import begin_immediately
+from taskmq.errors import TaskMQError
 
 
 class TaskmqConfig(AppConfig):  # type: ignore[misc]  # Django has no types
@@ -19,8 +24,21 @@ class TaskmqConfig(AppConfig):  # type: ignore[misc]  # Django has no types
     verbose_name = "taskmq"
 
     def ready(self) -> None:
-        """Listen to migrations."""
+        """Listen for migrations and new database connections."""
         post_migrate.connect(_make_tables, sender=self)
+        connection_created.connect(_configure_sqlite)
+        for connection in connections.all(initialized_only=True):
+            if connection.connection is not None:
+                _configure_sqlite(connection)
+
+
+def _configure_sqlite(connection: Any, **_: Any) -> None:
+    for backend in task_backends.all() if connection.vendor == "sqlite" else ():
+        if isinstance(backend, TaskmqBackend) and backend.shares_sqlite_file(connection):
+            begin_immediately(connection)
+            # Opening the store may write, which would deadlock inside a transaction. Its first use reports any error.
+            with suppress(TaskMQError):
+                _ = backend.app.store
 
 
 def _make_tables(using: str, **_: Any) -> None:

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, suppress
 from contextvars import ContextVar
 from functools import cached_property, wraps
 from time import time_ns
 from typing import Any
 
 import msgspec
-from asgiref.sync import sync_to_async
-from django.db import close_old_connections
+from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
+from django.db import connections
 
 from taskmq.app import App
 from taskmq.context import Context
 from taskmq.django.framework import Task, TaskContext, task_backends, task_finished, task_started
-from taskmq.django.mapping import to_result
+from taskmq.django.mapping import info_of_message, to_result
+from taskmq.django.sqlite import guard_commits
+from taskmq.django.testing import in_test_case
+from taskmq.errors import TaskNotFound, TransportError
 from taskmq.outcome import Ack, Dead, Outcome
 from taskmq.state import Attempt, TaskInfo, TaskState
 
 _running: ContextVar[TaskInfo | None] = ContextVar("taskmq.django.running", default=None)
+_thread: ContextVar[AsyncExitStack | None] = ContextVar("taskmq.django.thread", default=None)
 
 
 def handler_of(task: Task, backend: str) -> Callable[..., Any]:
@@ -32,7 +38,7 @@ def handler_of(task: Task, backend: str) -> Callable[..., Any]:
     @wraps(function)
     def run(*args: Any, **kwargs: Any) -> Any:
         info = _running.get()
-        assert info is not None, "the task's context could not be read from the store"
+        assert info is not None, "the before_run hook has failed"
         return function(TaskContext(task_result=to_result(info, task, backend)), *args, **kwargs)
 
     signature = inspect.signature(function)
@@ -40,41 +46,92 @@ def handler_of(task: Task, backend: str) -> Callable[..., Any]:
     return run
 
 
-def watch(app: App, tasks: Mapping[str, Task], backend: str) -> None:
-    """Do what Django expects around the attempts of an app's tasks; ``tasks`` are those of Django's, by handler."""
-    attempts = _Attempts(app, tasks, backend)
-    app.hooks.add("before_run", lambda context: attempts.do(attempts.begin, context))
-    app.hooks.add("after_run", lambda context, outcome: attempts.do(attempts.end, context, outcome))
+def watch(app: App, tasks: Mapping[str, Task], backend: str, sqlite: Callable[[], Any]) -> None:
+    """Add the hooks that do what Django expects around each attempt.
+
+    ``tasks`` maps handler names to Django's tasks. ``sqlite`` returns this thread's connection to the store's SQLite
+    file, or None.
+    """
+    attempts = _Attempts(app, tasks, backend, sqlite)
+    app.hooks.add("before_run", attempts.before_run)
+    app.hooks.add("after_run", attempts.after_run)
 
 
 class _Attempts:
-    def __init__(self, app: App, tasks: Mapping[str, Task], backend: str) -> None:
+    def __init__(self, app: App, tasks: Mapping[str, Task], backend: str, sqlite: Callable[[], Any]) -> None:
         self._app = app
         self._tasks = tasks
         self._backend = backend
+        self._sqlite = sqlite
 
-    def do(self, step: Callable[..., None], context: Context, *more: Any) -> Awaitable[None] | None:
-        """Take a step in the thread that has the handler's connections: for a coroutine Django keeps one of its own."""
-        handler = self._app.handlers.get(context.handler)
-        if handler is not None and handler.can_be_cancelled:
-            return sync_to_async(step)(context, *more)
-        step(context, *more)
+    def before_run(self, context: Context) -> Awaitable[None] | None:
+        if self._is_async(context):
+            return self._begin_async(context, [one for one in _connections() if in_test_case(one)])
+        self._begin(context)
         return None
 
-    def begin(self, context: Context) -> None:
-        close_old_connections()
-        if context.handler in self._tasks:
-            info = msgspec.structs.replace(
-                self._app.get(context.task_id), state=TaskState.RUNNING, attempt=context.attempt, started_at=_now()
-            )
-            _running.set(info)
+    def after_run(self, context: Context, outcome: Outcome) -> Awaitable[None] | None:
+        if self._is_async(context):
+            return self._end_async(context, outcome)
+        self._end(context, outcome)
+        return None
+
+    def _is_async(self, context: Context) -> bool:
+        handler = self._app._handlers.get(context.handler)
+        return handler is not None and handler.can_be_cancelled
+
+    async def _begin_async(self, context: Context, of_test: list[Any]) -> None:
+        """Give the attempt its own thread for ORM calls, and so its own connections, as Django does for a request.
+
+        In a ``TestCase``, that thread uses the test's connections. In an async test, the test's thread is used.
+        """
+        if asyncio.get_running_loop() not in AsyncToSync.loop_thread_executors:
+            stack = AsyncExitStack()
+            _thread.set(stack)
+            await stack.enter_async_context(ThreadSensitiveContext())  # type: ignore[no-untyped-call]
+            stack.push_async_callback(sync_to_async(_close_connections), even_usable=True)
+            for connection in of_test:
+                connection.inc_thread_sharing()
+                stack.callback(connection.dec_thread_sharing)
+                await sync_to_async(connections.__setitem__)(connection.alias, connection)
+        await sync_to_async(self._begin)(context)
+
+    async def _end_async(self, context: Context, outcome: Outcome) -> None:
+        async with _thread.get() or AsyncExitStack():
+            await sync_to_async(self._end)(context, outcome)
+
+    def _begin(self, context: Context) -> None:
+        _close_connections()
+        _running.set(self._describe(context))
+        if (connection := self._sqlite()) is not None:
+            guard_commits(connection)
+        if (info := _running.get()) is not None:
             self._tell(task_started, info)
 
-    def end(self, context: Context, outcome: Outcome) -> None:
-        info = _running.get()
-        if info is not None and isinstance(outcome, Ack | Dead):
-            self._tell(task_finished, _ended(info, outcome))
-        close_old_connections()
+    def _end(self, context: Context, outcome: Outcome) -> None:
+        try:
+            # After a child process has died, the worker calls this hook without having called before_run.
+            if isinstance(outcome, Ack | Dead) and (info := _running.get() or self._describe(context)) is not None:
+                self._tell(task_finished, _ended(info, outcome))
+        finally:
+            _close_connections()
+
+    def _describe(self, context: Context) -> TaskInfo | None:
+        """Describe a running Django task from its delivery. Only the errors of earlier attempts need the store."""
+        if context.handler not in self._tasks:
+            return None
+        info = info_of_message(context._delivery)
+        if context.epoch > 1 and self._app.store.capabilities.records:
+            with suppress(TaskNotFound, TransportError):
+                info = self._app.get(context.task_id)
+        return msgspec.structs.replace(
+            info,
+            state=TaskState.RUNNING,
+            attempt=context.attempt,
+            epoch=context.epoch,
+            started_at=_now(),
+            worker=None if context._host is None else context._host.worker,
+        )
 
     def _tell(self, signal: Any, info: TaskInfo) -> None:
         signal.send(self._sender, task_result=to_result(info, self._tasks[info.handler], self._backend))
@@ -82,6 +139,17 @@ class _Attempts:
     @cached_property
     def _sender(self) -> type:
         return type(task_backends[self._backend])
+
+
+def _connections() -> list[Any]:
+    return list(connections.all(initialized_only=True))
+
+
+def _close_connections(*, even_usable: bool = False) -> None:
+    """Close this thread's obsolete connections, or all of them. Those of a ``TestCase`` stay open."""
+    for connection in _connections():
+        if not in_test_case(connection):
+            (connection.close if even_usable else connection.close_if_unusable_or_obsolete)()
 
 
 def _ended(info: TaskInfo, outcome: Ack | Dead) -> TaskInfo:

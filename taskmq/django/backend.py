@@ -7,34 +7,43 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
-from time import time_ns
 from typing import Any
 
-import msgspec
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from taskmq.codec import decode
-from taskmq.django.app import DjangoApp, known_tasks
+from taskmq.django.app import DjangoApp
 from taskmq.django.database import IN_MEMORY, store_url
-from taskmq.django.framework import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, task_enqueued
-from taskmq.django.mapping import to_priority, to_result
+from taskmq.django.deferred import after_commit
+from taskmq.django.framework import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskResult,
+    TaskResultDoesNotExist,
+    task_enqueued,
+)
+from taskmq.django.mapping import info_of_message, to_priority, to_result
+from taskmq.django.registry import declared_queues, is_declared, register, tasks_for
+from taskmq.django.sqlite import configured_mode
 from taskmq.django.task import TaskmqTask
+from taskmq.django.testing import running_tests
 from taskmq.errors import ConfigError, InvalidArgument, TaskNotFound
-from taskmq.message import Message
 from taskmq.settings import named
-from taskmq.state import TaskInfo, TaskState
 from taskmq.task import default_name
-from taskmq.transport.base import Transactional
 from taskmq.transport.registry import open_schema
 
 _OF_TASKS = ("retry", "timeout", "expires", "retention")
 
 _apps: dict[str, DjangoApp] = {}
 """By alias and settings."""
+
+
+class ArgumentTypeError(InvalidArgument, TypeError):
+    """The arguments do not fit the task. Django's own backends raise TypeError for them."""
 
 
 class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
@@ -47,6 +56,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
                   database exists if and only if that commits. Where no ``url`` is named, here or by ``TASKMQ_URL``,
                   this database is the store, and the task is a part of the transaction. Another store gets it right
                   after the commit.
+    ``test_url``  the store to use during Django's tests, default ``"memory://"``
 
     Django's ``@task`` takes the options of ``@app.task``, too: ``@task(retry=Retry(max_attempts=5))``; in Django 6.0 it
     takes its own ones only. ``default_task_backend.app`` is the App, and its workers also run what ``@app.task`` and
@@ -57,19 +67,36 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
 
     supports_defer = True
     supports_async_task = True
-    supports_get_result = True
     supports_priority = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
         self._settings = dict(self.options)
         self._database = self._settings.pop("database", DEFAULT_DB_ALIAS)
+        self._test_url = self._settings.pop("test_url", None)
+        self._lists_queues = "QUEUES" in params
+        if not self._lists_queues:
+            self.queues: set[str] = set()
         self._of_tasks = {name: self._settings.pop(name) for name in _OF_TASKS if name in self._settings}
+
+    @property
+    def supports_get_result(self) -> bool:
+        """Return False on RabbitMQ, which cannot look up a task that is waiting."""
+        url = self._test_url if running_tests() else self._settings.get("url") or named("url")
+        return not str(url).startswith(("amqp:", "amqps:"))
 
     @property
     def app(self) -> DjangoApp:
         """The app of this alias; raises ConfigError or ImproperlyConfigured."""
-        settings = (self.alias, sorted(self.queues), self._home, self._of_tasks, self._settings)
+        settings = (
+            self.alias,
+            sorted(self.queues),
+            self._database,
+            self._home is not None,
+            self._test_url,
+            self._of_tasks,
+            self._settings,
+        )
         key = repr(settings)
         return _apps.get(key) or _apps.setdefault(key, DjangoApp(*settings))
 
@@ -80,43 +107,68 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             _ = self.app.handlers
         except (ConfigError, InvalidArgument, ImproperlyConfigured) as error:
             yield checks.Error(f"TASKS[{self.alias!r}]: {error}", id="taskmq.E001")
+        if self._home in connections:
+            connection = connections[self._home]
+            if self.shares_sqlite_file(connection) and configured_mode(connection) == "DEFERRED":
+                yield checks.Warning(
+                    f"DATABASES[{self._home!r}] has transaction_mode DEFERRED, and workers write to the same SQLite "
+                    'file. Transactions that read before they write will fail with "database is locked".',
+                    hint=f"Remove transaction_mode, or set 'url' in TASKS[{self.alias!r}]['OPTIONS'] to another store.",
+                    id="taskmq.W001",
+                )
+
+    def shares_sqlite_file(self, connection: Any) -> bool:
+        """Return whether this connection of Django's is to an SQLite file that is also the store."""
+        return connection.alias == self._home and connection.vendor == "sqlite" and not connection.is_in_memory_db()
 
     def validate_task(self, task: Task) -> None:
-        """Refuse what Django refuses, and remember the task: this is how Django says that there is one."""
+        """Validate a task and register it. Without ``QUEUES``, the valid queues are those that decorators name."""
         super().validate_task(task)
-        known_tasks[self.alias].setdefault(default_name(task.func), task)
+        may_be_unserved = not self._lists_queues and task.queue_name != "default" and is_declared(task)
+        if may_be_unserved and task.queue_name not in declared_queues():
+            raise InvalidTask(
+                f"Queue {task.queue_name!r} is not valid for backend: no worker would serve it. "
+                f"Add it to TASKS[{self.alias!r}]['QUEUES']."
+            )
+        register(task, self.alias)
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
-        """Publish a task; what does not fit its function's annotations raises InvalidArgument."""
+        """Enqueue a task. Arguments that do not fit raise an error that is both a TypeError and an InvalidArgument."""
         self.validate_task(task)
         app, run_after = self.app, task.run_after
         if run_after is not None and timezone.is_naive(run_after):  # USE_TZ = False
             run_after = timezone.make_aware(run_after)
         handler = app.handlers[default_name(task.func)]
-        options = {"queue": task.queue_name, "priority": to_priority(task.priority), "run_after": run_after}
-        message = handler.using(**options).message(*args, **kwargs)
-        result = to_result(_new(message), task, self.alias)
+        bound = handler.using(queue=task.queue_name, priority=to_priority(task.priority), run_after=run_after)
+        try:
+            message = bound.message(*args, **kwargs)
+        except InvalidArgument as error:
+            if type(error) is not InvalidArgument:
+                raise
+            raise ArgumentTypeError(str(error)) from error
+        result = to_result(info_of_message(message), task, self.alias)
+        (handle,) = app.enqueue_many([message])
 
-        def publish(within: Any = None) -> None:
-            (handle,) = app.enqueue_many([message], connection=within)
-            object.__setattr__(result, "id", handle.id)  # of the first one with its key
+        def announce() -> None:
+            object.__setattr__(result, "id", handle.id)  # of the first task with its key
             task_enqueued.send(type(self), task_result=result)
 
-        connection = connections[self._database]
-        if not connection.in_atomic_block:
-            publish()
-        elif self._home is not None and isinstance(app.store, Transactional):
-            publish(connection.connection)
+        if app.defers():
+            after_commit(connections[self._database], announce)
         else:
-            transaction.on_commit(publish, using=self._database)
+            announce()
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """The task as it stands; raises TaskResultDoesNotExist, also for what is no task of Django's."""
+        """Return a task's current result. Raises TaskResultDoesNotExist, also for a task that is not Django's."""
+        if not self.app.store.capabilities.records:
+            raise NotImplementedError(
+                f"TASKS[{self.alias!r}] cannot retrieve results: RabbitMQ keeps none. Add ?state=URL to its url."
+            )
         try:
-            info, tasks = self.app.get(result_id), known_tasks[self.alias]
-            if info.handler not in tasks:
-                import_string(info.handler)
+            info, tasks = self.app.get(result_id), tasks_for(self.alias)
+            if info.handler not in tasks and isinstance(found := import_string(info.handler), Task):
+                register(found, found.backend)
             return to_result(info, tasks[info.handler], self.alias)
         except (TaskNotFound, InvalidArgument, ImportError, KeyError) as error:
             raise TaskResultDoesNotExist(result_id) from error
@@ -130,22 +182,3 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
     def _home(self) -> str | None:
         """The alias of the database that is the store; None: a URL is named."""
         return None if "url" in self._settings or named("url") else self._database
-
-
-def _new(message: Message) -> TaskInfo:
-    """A task that nobody has looked at yet."""
-    envelope = decode(message.body)
-    return TaskInfo(
-        id=message.id,
-        queue=message.queue,
-        handler=message.handler,
-        state=TaskState.QUEUED,
-        priority=message.priority,
-        seq=0,
-        attempt=0,
-        max_attempts=message.max_attempts,
-        epoch=0,
-        args=msgspec.json.decode(envelope.args),
-        kwargs=msgspec.json.decode(envelope.kwargs),
-        created_at=time_ns() // 1000,
-    )

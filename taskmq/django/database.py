@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -13,6 +14,14 @@ from taskmq.extras import how_to_install
 
 IN_MEMORY = "memory://"
 """The store beside a database in memory, which test runs have."""
+
+_MYSQL_PASSED = ("unix_socket", "connect_timeout", "read_timeout")
+_MYSQL_HANDLED = {"user", "password", "passwd", "database", "db", "host", "port", "ssl", "ssl_mode", *_MYSQL_PASSED}
+_MYSQL_IRRELEVANT = {
+    *("autocommit", "binary_prefix", "charset", "client_flag", "collation", "compress", "conv", "cursorclass"),
+    *("init_command", "local_infile", "multi_statements", "sql_mode", "use_unicode", "write_timeout"),
+}
+"""Options for the application's own statements. The store's connections have their own settings for these."""
 
 
 def store_url(alias: str) -> str:
@@ -39,18 +48,40 @@ def _libpq(alias: str, connection: Any) -> dict[str, Any]:
     found = {name: value for name, value in connection.get_connection_params().items() if name in known}
     if connection.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):  # there is a pooler in transaction mode
         found["prepared"] = "off"
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
+        escaped = re.sub(r"([\s\\])", r"\\\1", role)
+        found["options"] = f"{found.get('options', '')} -c role={escaped}".strip()
     return found
 
 
 def _mysql(alias: str, given: dict[str, Any]) -> str:
     if "read_default_file" in given:
         raise _unusable(alias, "its address is in a file of MySQL's")
-    options = {f"ssl_{name}": given["ssl"][name] for name in ("ca", "cert", "key") if name in given.get("ssl", {})}
-    if "unix_socket" in given:
-        options["unix_socket"] = given["unix_socket"]
-    user, password, database = (quote(str(given.get(name, "")), safe="") for name in ("user", "password", "database"))
-    place = f"{given.get('host', 'localhost')}:{given.get('port', 3306)}"
+    if unknown := sorted(given.keys() - _MYSQL_HANDLED - _MYSQL_IRRELEVANT):
+        raise _unusable(alias, f"the store cannot apply the option {unknown[0]!r}")
+    if re.search(r"\bSET\s+ROLE\b", given.get("init_command") or "", re.IGNORECASE):
+        raise _unusable(alias, "the store cannot apply the SET ROLE in init_command")
+    options = _mysql_tls(alias, given) | {name: given[name] for name in _MYSQL_PASSED if given.get(name)}
+    login = {"password": given.get("passwd", ""), "database": given.get("db", ""), "user": "", **given}
+    user, password, database = (quote(str(login[name]), safe="") for name in ("user", "password", "database"))
+    host = given.get("host", "localhost")
+    place = f"{f'[{host}]' if ':' in host else host}:{given.get('port', 3306)}"
     return f"mysql+mysqldb://{user}:{password}@{place}/{database}?{urlencode(options)}"
+
+
+def _mysql_tls(alias: str, given: dict[str, Any]) -> dict[str, Any]:
+    """Translate ``ssl`` and ``ssl_mode`` into URL options that are at least as strict."""
+    ssl, mode = given.get("ssl") or {}, str(given.get("ssl_mode") or "").upper()
+    if not isinstance(ssl, dict):
+        ssl, mode = {}, mode or "REQUIRED"
+    if unknown := sorted(ssl.keys() - {"ca", "cert", "key"}):
+        raise _unusable(alias, f"the store cannot apply the ssl option {unknown[0]!r}")
+    if mode == "DISABLED":
+        return {}
+    if mode not in ("", "PREFERRED") and not ssl.get("ca"):
+        raise _unusable(alias, f"the store can enforce ssl_mode {mode!r} only with a CA file, 'ssl': {{'ca': …}}")
+    options = {f"ssl_{name}": value for name, value in ssl.items() if value}
+    return options | {"ssl_verify_identity": "off"} if mode in ("REQUIRED", "VERIFY_CA") else options
 
 
 def _unusable(alias: str, why: str) -> ImproperlyConfigured:

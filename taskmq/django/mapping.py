@@ -6,13 +6,19 @@ import builtins
 import math
 import re
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import fields
+from typing import Any
 
+import msgspec
+
+from taskmq.codec import decode
 from taskmq.django.framework import Task, TaskError, TaskResult, TaskResultStatus
+from taskmq.message import Delivery, Message
 from taskmq.state import TaskInfo, TaskState
 
 NORMAL = 4
 """The priority of a task that names none; Django calls it 0."""
+_DAY = 86_400_000_000
 _ABOVE, _BELOW = 20, 25
 _NO_EXCEPTION = "taskmq.errors.TaskFailed"
 
@@ -27,21 +33,59 @@ def from_priority(priority: int) -> int:
     return (priority - NORMAL) * (_ABOVE if priority > NORMAL else _BELOW)
 
 
+def info_of_message(message: Message | Delivery) -> TaskInfo:
+    """Describe a task that has not started, without reading the store."""
+    envelope = decode(message.body)
+    return TaskInfo(
+        id=message.id,
+        queue=message.queue,
+        handler=message.handler,
+        state=TaskState.QUEUED,
+        priority=message.priority,
+        seq=0,
+        attempt=0,
+        max_attempts=message.max_attempts,
+        epoch=0,
+        args=msgspec.json.decode(envelope.args),
+        kwargs=msgspec.json.decode(envelope.kwargs),
+        created_at=message.created_at if isinstance(message, Delivery) else _time_of_id(message.id),
+    )
+
+
+def _time_of_id(task_id: str) -> int:
+    """Return the time in a UUIDv7, in microseconds."""
+    return int(task_id[:12], 16) * 1000
+
+
+def _enqueued_at(info: TaskInfo, starts: list[int]) -> int:
+    """Return the time in the task's id, which ``enqueue`` knows without a read, or the first start if earlier."""
+    from_id = _time_of_id(info.id)
+    return min([from_id if abs(from_id - info.created_at) < _DAY else info.created_at, *starts])
+
+
+def _changed(task: Task, changes: dict[str, Any]) -> Task:
+    """Copy a task without validating it: a stored task may be in a queue that the settings no longer list."""
+    copy = object.__new__(type(task))
+    for field in fields(task):
+        object.__setattr__(copy, field.name, changes.get(field.name, getattr(task, field.name)))
+    return copy
+
+
 def to_result(info: TaskInfo, task: Task, backend: str) -> TaskResult:
     """A task as it stands, of this definition, as the result that Django knows."""
-    changes: dict[str, object] = {"queue_name": info.queue}
+    changes: dict[str, object] = {"queue_name": info.queue, "backend": backend}
     if info.priority != to_priority(task.priority):
         changes["priority"] = from_priority(info.priority)
     if info.state is TaskState.SCHEDULED:
         changes["run_after"] = info.when(info.available_at)
     if any(getattr(task, name) != value for name, value in changes.items()):
-        task = replace(task, **changes)
+        task = _changed(task, changes)
     starts = [start for start in (*(one.started_at for one in info.attempts), info.started_at) if start is not None]
     result = TaskResult(
         task=task,
         id=info.id,
         status=_status(info.state),
-        enqueued_at=info.when(info.created_at),
+        enqueued_at=info.when(_enqueued_at(info, starts)),
         started_at=info.when(min(starts, default=None)),
         finished_at=info.when(info.finished_at),
         last_attempted_at=info.when(max(starts, default=None)),
@@ -89,6 +133,8 @@ def _class_path(error: str | None, traceback: str | None) -> str:
     name = re.match(r"\w+", error or "")
     if name is None:
         return _NO_EXCEPTION
+    if str(error).startswith("InvalidArgument: the result of"):  # Django raises TypeError for such a result
+        return "builtins.TypeError"
     if isinstance(getattr(builtins, name[0], None), type):
         return f"builtins.{name[0]}"
     lines = re.findall(rf"^((?:\w+\.)+{name[0]})(?::|$)", traceback or "", re.MULTILINE)

@@ -11,11 +11,26 @@ from taskmq.task import TaskOptions
 OPTIONS = [name for name in TaskOptions.__annotations__ if name not in ("name", "queue", "priority")]
 """Those for which Django has no word: ``retry``, ``timeout``, ``key``…"""
 
+
+def _post_init(task: Any) -> None:
+    """Accept ``queue=`` as ``@app.task`` does, as another name for ``queue_name=``."""
+    if task.queue is not None:
+        if task.queue_name not in ("default", task.queue):
+            raise TypeError(f"queue={task.queue!r} and queue_name={task.queue_name!r} differ: pass only one of them")
+        object.__setattr__(task, "queue_name", task.queue)
+        object.__setattr__(task, "queue", None)  # or it would override a later using(queue_name=…)
+    Task.__post_init__(task)
+
+
 TaskmqTask: Any = make_dataclass(
     "TaskmqTask",
-    [(name, Any, field(default=None, repr=False, compare=False)) for name in OPTIONS],
+    [(name, Any, field(default=None, repr=False, compare=False)) for name in (*OPTIONS, "queue")],
     bases=(Task,),
-    namespace={"__module__": __name__, "__doc__": "What ``@task(retry=Retry(max_attempts=5))`` makes."},
+    namespace={
+        "__module__": __name__,
+        "__post_init__": _post_init,
+        "__doc__": "What ``@task(retry=Retry(max_attempts=5))`` makes.",
+    },
     frozen=True,
     kw_only=True,
     slots=True,

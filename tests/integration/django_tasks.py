@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from datetime import date
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.contrib.auth.models import User
 
 from taskmq import Retry
@@ -48,3 +50,23 @@ def close(account: int) -> None:
 async def count_users(context: Any) -> list[int]:
     await asyncio.sleep(0)
     return [context.attempt, await User.objects.acount()]
+
+
+@task(queue="mail")
+def greet(name: str) -> str:
+    return name
+
+
+@task(takes_context=True)
+def own_id(context: Any) -> str:
+    return str(context.task_result.id)
+
+
+@task
+async def orm_thread() -> int:
+    """Return the thread of its ORM calls, once another attempt is in such a call too."""
+    await sync_to_async(meeting.wait)(30)
+    return await sync_to_async(threading.get_ident)()
+
+
+meeting = threading.Barrier(2)

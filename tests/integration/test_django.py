@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -11,12 +12,15 @@ from datetime import UTC, date, datetime, timedelta
 from importlib import import_module
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote_plus
 
 import pytest
 
-from taskmq import App, Retry
+from taskmq import App, QueueConfig, Retry, TaskMQError, TaskState
+from taskmq.testing import Sandbox
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.testing.mysqldb import need_mysqldb
+from taskmq.testing.rabbitmq_server import rabbitmq_server
 from taskmq.testing.sql_servers import postgres_server
 
 ROOT = Path(__file__).parents[2]
@@ -60,6 +64,18 @@ def backend(tasks: Any) -> Settings:
             yield app
 
     return settings
+
+
+@contextmanager
+def django_test_run() -> Iterator[None]:
+    """Set up the process as Django's test runner and pytest-django do."""
+    from django.test.utils import setup_test_environment, teardown_test_environment
+
+    setup_test_environment()
+    try:
+        yield
+    finally:
+        teardown_test_environment()
 
 
 def work_off(app: App) -> None:
@@ -171,12 +187,9 @@ def test_another_store_gets_a_task_after_the_commit(tasks: Any, backend: Setting
         assert {task.id for task in app.tasks()} == {kept.id, alone.id}
 
 
-def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings) -> None:
     """Django's tests have their tasks in memory: a server drops no database to which a store is connected."""
-    from django.core import mail
-
-    monkeypatch.setattr(mail, "outbox", [], raising=False)  # as Django's test runner does
-    with backend(namespace="tests") as app:
+    with django_test_run(), backend(namespace="tests") as app:
         tasks.add.enqueue(1)
         assert app.store.name == "memory"
 
@@ -268,3 +281,258 @@ def test_wrong_options(tasks: Any, backend: Settings, options: dict[str, Any], s
 
     with override_settings(TASKS={"default": {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": options}}):
         assert said in next(message.msg for message in run_checks() if message.id == "taskmq.E001")
+
+
+def test_mail_outbox_is_not_taken_for_a_test_run(
+    tasks: Any, backend: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from django.core import mail
+
+    monkeypatch.setattr(mail, "outbox", [], raising=False)
+    with backend(namespace="staging") as app:
+        assert app.store.name == "sqlite"
+
+
+def test_tests_reach_a_real_store_only_through_test_url(tasks: Any, backend: Settings, tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/real.db"
+    with backend(url=url) as app:
+        before = tasks.add.enqueue(1)  # as during an import, before the test runner has set up
+        with django_test_run():
+            tasks.add.enqueue(2)
+            assert app.store.name == "memory"
+    with django_test_run(), backend(url="memory://", test_url=url) as app:
+        assert [task.id for task in app.tasks()] == [before.id]
+
+
+def test_sandbox_runs_tasks_inside_a_test_case(tasks: Any, backend: Settings) -> None:
+    """Handlers see the test's uncommitted rows, and the application's own atomic() blocks commit or roll back."""
+    from django.contrib.auth.models import User
+    from django.db import transaction
+    from django.test import TestCase
+
+    atomics = TestCase._enter_atomics()
+    try:
+        with django_test_run(), backend(namespace="case") as app, Sandbox(app) as sandbox:
+            User.objects.create(username="uncommitted")
+            users = User.objects.count()
+            counted = tasks.count_users.enqueue()
+            with suppress(ZeroDivisionError), transaction.atomic():
+                tasks.add.enqueue(1)
+                _ = 1 / 0
+            with transaction.atomic():
+                tasks.add.enqueue(2)
+                assert len(sandbox.enqueued()) == 1
+            assert sandbox.run() == 2
+            counted.refresh()
+            assert counted.return_value == [1, users]
+            assert User.objects.count() == users
+    finally:
+        TestCase._rollback_atomics(atomics)
+
+
+def test_each_async_attempt_has_its_own_orm_thread(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="threads") as app, app.worker(pool="asyncio"):
+        handles = [app.handle(tasks.orm_thread.enqueue().id) for _ in range(2)]
+        assert len({handle.result(timeout=60) for handle in handles}) == 2
+
+
+@pytest.mark.parametrize("database", [sqlite, postgresql, mariadb, None])
+def test_every_way_to_enqueue_joins_the_transaction(
+    tasks: Any, backend: Settings, tmp_path: Path, database: Callable[[Path], dict[str, Any]] | None
+) -> None:
+    """Reads inside the transaction see its tasks, and waiting for them fails at once. None: a separate store."""
+    from asgiref.sync import async_to_sync
+    from django.core.management import call_command
+    from django.db import transaction
+
+    alias = f"joined_{getattr(database, '__name__', 'other')}"
+    connection = place(alias, (database or sqlite)(tmp_path))
+    with backend(database=alias, **{} if database else {"url": "memory://"}) as app:
+        call_command("migrate", "contenttypes", database=alias, verbosity=0)
+        double = app.task(name="double")(lambda number: 2 * number)
+        schedule = app.schedule("yearly", double.message(5), cron="@yearly")
+
+        def enqueue() -> list[Any]:
+            result = tasks.add.enqueue(1)
+            result.refresh()
+            assert result.status == "READY"
+            workflow = app.start(double.step(double.step(1)))
+            handles = [double.enqueue(3), async_to_sync(double.aenqueue)(4), schedule.run(), workflow]
+            assert handles[0].state() is TaskState.QUEUED
+            with pytest.raises(TaskMQError, match="before the current transaction commits"):
+                handles[0].result(timeout=5)
+            return handles
+
+        with suppress(ZeroDivisionError), transaction.atomic(using=alias):
+            enqueue()
+            _ = 1 / 0
+        assert not list(app.tasks())
+        with transaction.atomic(using=alias):
+            handles = enqueue()
+        with app.worker(concurrency=1):
+            assert [handle.result(timeout=60) for handle in handles] == [6, 8, 10, 4]
+    connection.close()
+
+
+def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Settings, tmp_path: Path) -> None:
+    """Store operations inside them do not deadlock. The system check warns about an explicit DEFERRED."""
+    from django.core.checks import run_checks
+    from django.db import transaction
+
+    connection = place("locking", sqlite(tmp_path))
+    with backend(database="locking", queues={"default": QueueConfig(weight=2)}) as app:
+        with transaction.atomic(using="locking"):
+            handle = app.handle(tasks.add.enqueue(1).id)  # the first use of the store, which has no tables yet
+            assert connection.transaction_mode == "IMMEDIATE"
+            assert handle.cancel() is TaskState.CANCELLED
+            app.schedule("nightly", app.ref("clean").message(), cron="0 3 * * *").pause()
+        assert (handle.state(), app.schedule("nightly").info().status) == (TaskState.CANCELLED, "paused")
+        assert "taskmq.W001" not in [message.id for message in run_checks()]
+        connection.settings_dict["OPTIONS"]["transaction_mode"] = "DEFERRED"
+        assert "taskmq.W001" in [message.id for message in run_checks()]
+    connection.close()
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_sqlite_commit_renews_the_lease_or_is_rejected(
+    tasks: Any, backend: Settings, tmp_path: Path, lost: bool
+) -> None:
+    """A transaction that outlasts the lease is not run again. One whose task was reclaimed is rolled back."""
+    from django.db import connections, transaction
+
+    from taskmq.transport.base import Reserve
+    from taskmq.worker.executor import Executor
+
+    alias = f"slow{lost}"
+    connection = place(alias, sqlite(tmp_path))
+    connection.cursor().execute("CREATE TABLE payments (n)")
+    with backend(database=alias) as app:
+
+        def claim(lease: int) -> Any:
+            return app.store.reserve(Reserve(queues=["default"], limit=1, worker="w", lease=lease)).deliveries
+
+        @app.task
+        def pay() -> None:
+            if lost:
+                time.sleep(1.05)
+                assert claim(60_000_000)
+            with transaction.atomic(using=alias):
+                connections[alias].cursor().execute("INSERT INTO payments VALUES (1)")
+                time.sleep(0 if lost else 1.05)
+            assert not claim(60_000_000)
+
+        pay.enqueue()
+        ended = Executor(app, lambda: pytest.fail("no loop is needed")).run(claim(1_000_000)[0])
+    assert ("lost its lease" in str(ended)) if lost else type(ended).__name__ == "Ack"
+    assert connection.cursor().execute("SELECT count(*) FROM payments").fetchone() == (0 if lost else 1,)
+    connection.close()
+
+
+def test_safe_and_lazy_strings_are_sent_as_text(tasks: Any, backend: Settings) -> None:
+    from django.utils.safestring import mark_safe
+    from django.utils.translation import gettext_lazy
+
+    with backend(url="memory://", namespace="strings") as app:
+        for text in (mark_safe("Hello"), gettext_lazy("Hello")):
+            assert tasks.greet.enqueue(text).args == ["Hello"]
+            assert app.ref("any").enqueue({text: [text]}).info().args == [{"Hello": ["Hello"]}]
+        with pytest.raises(TypeError, match="cannot be sent as JSON"):
+            tasks.greet.enqueue(object())
+
+
+def test_enqueue_and_get_result_return_equal_results(tasks: Any, backend: Settings) -> None:
+    with backend(namespace="equal"):
+        result = tasks.add.enqueue(1, other=2)
+        assert tasks.add.get_result(result.id) == result
+
+
+def test_schedules_use_the_project_zone_and_priority(
+    tasks: Any, backend: Settings, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A schedule that an earlier release stored in UTC keeps its times, with a warning."""
+    from django.test import override_settings
+
+    from taskmq.scheduler import declare
+
+    with override_settings(TIME_ZONE="Asia/Tokyo"), backend(url="memory://", namespace="zones") as app:
+        for name in ("new", "old"):
+            app.cron("30 8 * * *")(app.task(name=name)(lambda: None))
+        earlier = App("memory://")
+        earlier.cron("30 8 * * *")(earlier.task(name="old")(lambda: None))
+        declare(app.store, {"old": earlier.declared["old"]()})
+        definitions = {name: define() for name, define in app.declared.items()}
+        assert {name: one.zone for name, one in definitions.items()} == {"new": "Asia/Tokyo", "old": "UTC"}
+        assert definitions["new"].task.priority == app.handlers["new"].priority == 4
+        assert "schedule old is stored in UTC" in caplog.text
+        made = app.schedule("made", app.ref("new").message(), cron="30 8 * * *")
+        assert made.info().version.definition.zone == "Asia/Tokyo"
+
+
+def test_keys_from_before_the_default_priority_still_match(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="keys") as app:
+        keyed = app.task(name="keyed", key="k")(lambda: None)
+        assert keyed.using(priority=0).enqueue().id == keyed.enqueue().id
+
+
+def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) -> None:
+    """Without QUEUES, the queues that decorators name are valid and served, and others are rejected."""
+    from django.test import override_settings
+
+    from taskmq.django.framework import InvalidTask, task_backends
+
+    bulk = {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": {"url": "memory://"}}
+    with override_settings(TASKS={"default": bulk, "bulk": bulk}), task_backends["bulk"].app as app:
+        assert tasks.greet.queue_name == "mail"
+        assert "tests.integration.django_tasks.greet" in app.handlers
+        result = tasks.greet.using(backend="bulk").enqueue("Ada")
+        work_off(app)
+        result.refresh()
+        assert result.return_value == "Ada"
+        with pytest.raises(InvalidTask, match="QUEUES"):
+            tasks.greet.using(queue_name="typo")
+
+
+@pytest.mark.parametrize("state", [False, True])
+def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
+    from taskmq.django.framework import task_finished
+    from taskmq.testing.signals import Record
+
+    finished = Record[Any]()
+
+    def note(task_result: Any, **_: Any) -> None:
+        finished.add(task_result.return_value)
+
+    task_finished.connect(note)
+    url = rabbitmq_server().url(**{"state": f"sqlite:///{tmp_path}/state.db"} if state else {})
+    with backend(url=url, namespace=f"django{uuid.uuid4().hex[:8]}") as app, app.worker(queues=["default"]):
+        assert not tasks.own_id.get_backend().supports_get_result
+        assert [tasks.own_id.enqueue().id] == finished.wait()
+    task_finished.disconnect(note)
+
+
+@pytest.mark.parametrize(
+    ("engine", "options", "expected"),
+    [
+        ("postgresql", {"assume_role": "shop owner"}, r"options=-c role=shop\ owner"),
+        ("mysql", {"ssl_mode": "VERIFY_CA", "ssl": {"ca": "ca.pem"}}, "ssl_ca=ca.pem&ssl_verify_identity=off"),
+        ("mysql", {"connect_timeout": 3, "charset": "utf8mb4"}, "?connect_timeout=3"),
+        ("mysql", {"ssl_mode": "VERIFY_IDENTITY"}, "only with a CA file"),
+        ("mysql", {"ssl": {"capath": "/certs"}}, "cannot apply the ssl option 'capath'"),
+        ("mysql", {"auth_plugin": "other"}, "cannot apply the option 'auth_plugin'"),
+    ],
+)
+def test_database_options_are_passed_on_or_rejected(
+    site: Any, engine: str, options: dict[str, Any], expected: str
+) -> None:
+    from django.core.exceptions import ImproperlyConfigured
+
+    from taskmq.django.database import store_url
+
+    need_mysqldb()
+    alias = uuid.uuid4().hex
+    place(alias, {"ENGINE": f"django.db.backends.{engine}", "NAME": "shop", "OPTIONS": options})
+    try:
+        found = unquote_plus(store_url(alias))
+    except ImproperlyConfigured as error:
+        found = str(error)
+    assert expected in found

@@ -193,3 +193,28 @@ def test_a_changed_model_is_another_signature() -> None:
     assert inspect.formatannotation(more) == inspect.formatannotation(Line)
     assert len({handler_of(kind).mark for kind in (Line, more, list[Line], list[more])}) == 4
     assert handler_of(Line).mark == handler_of(Line).mark
+
+
+def test_subclasses_of_basic_types_are_sent_as_their_base_type() -> None:
+    """An annotation that names the subclass gets it back."""
+
+    class Count(int): ...
+
+    class Ratio(float): ...
+
+    class Markup(str):
+        __slots__ = ()
+
+        def __str__(self) -> str:
+            return "overridden"
+
+    def handler(text, anything):  # type: ignore[no-untyped-def]
+        return None
+
+    handler.__annotations__ = {"text": Markup}
+    signature = Signature("handler", handler)
+    wire = signature.encode([Markup("<b>"), {Markup("k"): [Count(1), Ratio(0.5)]}], {})
+    (text, anything), _ = signature.decode(*wire)
+    assert (type(text), text, anything) == (Markup, "<b>", {"k": [1, 0.5]})
+    with pytest.raises(InvalidArgument, match="nan is not a JSON number"):
+        signature.encode([Markup(""), Ratio("nan")], {})

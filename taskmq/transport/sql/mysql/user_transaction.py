@@ -80,7 +80,7 @@ class GuestSession(MysqlSession):
     def _one_by_one(self, statement: str, names: Collection[str]) -> list[tuple[Any, ...]]:
         """The guards of these names. With IN a small table is scanned, and a scan locks all of it."""
         values = [value for name in sorted(names) for value in (self.namespace, name)]
-        return self._rows(" UNION ALL ".join([statement] * len(names)), values)
+        return self._rows(" UNION ALL ".join([statement] * len(names)), values) if names else []
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         """Store new tasks, and choose the slot of their counts: one that no transaction has had for long."""

@@ -1,0 +1,88 @@
+"""Enqueue after the commit, for stores that cannot join Django's transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
+
+from taskmq.django.mapping import info_of_message
+from taskmq.django.testing import in_own_savepoint, in_test_case
+from taskmq.durations import Duration
+from taskmq.errors import TaskMQError
+from taskmq.handle import Handle
+from taskmq.message import Message
+from taskmq.state import TaskInfo
+
+R = TypeVar("R")
+
+
+class Deferred:
+    """An ``on_commit`` callback that runs at most once. ``messages`` are the tasks that it will enqueue."""
+
+    def __init__(self, action: Callable[[], object], messages: Sequence[Message]) -> None:
+        self._action = action
+        self.messages = {message.id: message for message in messages}
+        self.done = False
+
+    def __call__(self) -> None:
+        """Run the action, unless it has run."""
+        if not self.done:
+            self.done = True
+            self._action()
+
+
+class DeferredHandle(Handle[R]):
+    """The handle of a task that is enqueued when a transaction commits."""
+
+    __slots__ = ("deferred",)
+    deferred: Deferred
+
+    def info(self) -> TaskInfo:
+        """Return the task's current state, which is QUEUED until the commit."""
+        return super().info() if self.deferred.done else info_of_message(self.deferred.messages[self.id])
+
+    def result(self, timeout: Duration | None = None) -> R:
+        """Wait for the result. Raises TaskMQError before the commit."""
+        if not self.deferred.done:
+            raise uncommitted(self.id)
+        return super().result(timeout)
+
+
+def uncommitted(task_id: str) -> TaskMQError:
+    """Return the error for waiting for a task inside a transaction that would have to end first."""
+    return TaskMQError(
+        f"cannot wait for task {task_id} before the current transaction commits: wait after the atomic() block"
+    )
+
+
+def must_defer(connection: Any) -> bool:
+    """Return whether this connection is in a transaction. The one that wraps a ``TestCase`` does not count."""
+    return bool(connection.in_atomic_block) and (not in_test_case(connection) or in_own_savepoint(connection))
+
+
+def after_commit(connection: Any, action: Callable[[], object], messages: Sequence[Message] = ()) -> Deferred:
+    """Run ``action`` when the connection's transaction commits, and never if it is rolled back."""
+    deferred = Deferred(action, messages)
+    connection.on_commit(deferred)
+    if in_test_case(connection) and _run_after_release not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _run_after_release)  # execute_wrapper() blocks pop from the end
+    return deferred
+
+
+def find_deferred(connection: Any, task_id: str) -> TaskInfo | None:
+    """Return the task with this id if the connection's transaction will enqueue it."""
+    message = next((one.messages[task_id] for one in _waiting(connection) if task_id in one.messages), None)
+    return None if message is None else info_of_message(message)
+
+
+def _waiting(connection: Any) -> Iterator[Deferred]:
+    return (one for _, one, *_ in connection.run_on_commit if isinstance(one, Deferred) and not one.done)
+
+
+def _run_after_release(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
+    """In a ``TestCase``, treat the end of the outermost ``atomic()`` block of the code under test as a commit."""
+    result, connection = execute(sql, params, many, context), context["connection"]
+    if str(sql).startswith("RELEASE SAVEPOINT") and not must_defer(connection):
+        for deferred in list(_waiting(connection)):
+            deferred()
+    return result

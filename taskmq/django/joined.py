@@ -1,0 +1,72 @@
+"""A store in Django's database, as seen from inside one of Django's transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar, cast
+
+from taskmq.django.deferred import uncommitted
+from taskmq.state import TaskInfo
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.inspect import task_info
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
+from taskmq.transport.sql.sqlite.errors import map_errors
+from taskmq.transport.sql.statements.queries import Queries
+from taskmq.transport.sql.transport import SqlTransport
+
+T = TypeVar("T")
+
+
+def join(store: SqlTransport, connection: Any) -> SqlTransport:
+    """Return a view of ``store`` that is valid during the current transaction of Django's ``connection``."""
+    if connection.vendor == "sqlite":
+        return _SqliteView(cast(Engine, _JoinedEngine(store._engine, connection.connection)))
+    return _ServerView(store._engine, connection.connection)
+
+
+class _ServerView(SqlTransport):
+    """On a database server: also finds the tasks that the transaction has enqueued."""
+
+    def __init__(self, engine: Engine, connection: Any) -> None:
+        super().__init__(engine)
+        self._connection = connection
+
+    def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
+        committed = super().get(task_ids)
+        missing = [task_id for task_id, info in zip(task_ids, committed, strict=True) if info is None]
+        if not missing:
+            return committed
+        rows = self._engine.within(self._connection, (), lambda session: session.tasks_by_id(missing))
+        own = {row["id"]: task_info(row, self.now()) for row in rows}
+        return [info or own.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
+
+    def watch(self, task_id: str, timeout: float) -> bool:
+        if super().get([task_id])[0] is None:
+            raise uncommitted(task_id)
+        return super().watch(task_id, timeout)
+
+
+class _SqliteView(SqlTransport):
+    """On SQLite: no worker can finish a task while the transaction holds the write lock."""
+
+    def watch(self, task_id: str, timeout: float) -> bool:
+        raise uncommitted(task_id)
+
+
+class _JoinedEngine:
+    """Runs every read and write in the transaction. SQLite has one write lock, so another connection would deadlock."""
+
+    def __init__(self, engine: Engine, connection: Any) -> None:
+        self._engine = engine
+        self._connection = connection
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._engine, name)
+
+    def write(self, work: Callable[[Session], T], **_: bool) -> T:
+        return self._engine.within(self._connection, (), work)
+
+    def read(self, work: Callable[[Queries], T], **_: bool) -> T:
+        with map_errors():
+            return work(Queries(asker(self._connection), DIALECT, self._engine.namespace))

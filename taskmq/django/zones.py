@@ -1,0 +1,31 @@
+"""The time zone of cron schedules that do not name one."""
+
+from __future__ import annotations
+
+import logging
+
+from django.conf import settings
+
+from taskmq.policy.schedule import Cron
+from taskmq.scheduler import read_all
+from taskmq.transport.base import Store
+
+log = logging.getLogger("taskmq.app")
+
+
+def project_zone() -> str:
+    """Return ``TIME_ZONE``."""
+    return str(settings.TIME_ZONE or "UTC")
+
+
+def zone_for(store: Store, name: str, expression: str) -> str:
+    """Return ``TIME_ZONE``, or UTC if this schedule already runs in UTC, which earlier releases used by default."""
+    zone = project_zone()
+    stored = [one.schedule.versions[-1].definition.trigger for one in read_all(store, [name])]
+    if zone == "UTC" or stored != [Cron(expression, "UTC")]:
+        return zone
+    log.warning(
+        "schedule %s is stored in UTC and stays in UTC, although TIME_ZONE is %s: pass tz=%r or tz='UTC'",
+        *(name, zone, zone),
+    )
+    return "UTC"
