@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import logging
 import threading
@@ -36,7 +37,7 @@ from taskmq.why import why
 
 if TYPE_CHECKING:
     from taskmq.policy.schedule import Cron, Definition, Interval
-    from taskmq.schedules import DeclareOptions, Schedule, ScheduleOptions
+    from taskmq.schedules import Declaration, DeclareOptions, Schedule, ScheduleOptions
     from taskmq.worker.worker import Worker
 
 H = TypeVar("H", bound=Hook)
@@ -51,15 +52,6 @@ class TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
-
-
-class ScheduleDecorator(Protocol):
-    """What ``app.cron(…)`` and ``app.every(…)`` return; for handlers without parameters."""
-
-    @overload
-    def __call__(self, function: Callable[[], Coroutine[Any, Any, R]], /) -> AsyncTask[[], R]: ...
-    @overload
-    def __call__(self, function: Callable[[], R], /) -> Task[[], R]: ...
 
 
 class App:
@@ -77,7 +69,10 @@ class App:
         self._carriers: tuple[Carrier, ...] = ()
         self._handlers: dict[str, Task[..., Any]] = {}
         self._typed = typed_by(self._handlers)
-        self._declared: dict[str, Callable[[], Definition]] = {}
+        self._declared: dict[str, Declaration] = {}
+        self._created_on_import: dict[str, str] = {}
+        self._registered_by_schedule: set[Task[..., Any]] = set()
+        """Handlers that ``cron`` or ``every`` registered with default options; ``task`` may still replace them."""
         self._store: Store | None = None
         self._closed = False
         renew_in_forks(self, App._make_lock)
@@ -174,16 +169,17 @@ class App:
 
     # ── schedules ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def cron(self, expression: str, /, *, tz: str = "UTC", **options: Unpack[DeclareOptions]) -> ScheduleDecorator:
+    def cron(self, expression: str, /, *, tz: str = "UTC", **options: Unpack[DeclareOptions]) -> TaskDecorator:
         """Run the decorated handler when this cron expression fires in this time zone: ``@app.cron("0 3 * * *")``.
 
-        Workers declare it at their start; see ``ScheduleOptions``, and model.md §12. Raises InvalidArgument.
+        The schedule runs while a live worker's code declares it. ``args`` and ``kwargs`` are passed to the handler;
+        see ``DeclareOptions`` and model.md §12. ``@app.task`` may go above or below. Raises InvalidArgument.
         """
         from taskmq.schedules import cron_trigger  # who has no schedules never pays for them
 
         return self._declare(cron_trigger(expression, tz), options)
 
-    def every(self, interval: Duration, /, **options: Unpack[DeclareOptions]) -> ScheduleDecorator:
+    def every(self, interval: Duration, /, **options: Unpack[DeclareOptions]) -> TaskDecorator:
         """Run the decorated handler every so often, from 1 second to 365 days: ``@app.every("5m")``; see ``cron``."""
         from taskmq.schedules import interval_trigger
 
@@ -209,37 +205,67 @@ class App:
         What is made so stays in the store until it is deleted. The same call again changes nothing, other content is a
         new version. Raises InvalidArgument and TransportError.
         """
+        from taskmq.policy.schedule import Once
         from taskmq.schedules import Schedule, make_definition, put, take_trigger
 
         check_name("schedule", name)
         if message is not None or options:
             trigger = take_trigger(options)
-            put(self.store, name, make_definition(self._of_a_tick(message), trigger, options))
+            definition = make_definition(self._of_a_tick(message), trigger, options)
+            put(self.store, name, definition)
+            if not isinstance(trigger, Once) and _is_importing():
+                self._created_on_import[name] = definition.digest()
         return Schedule(self, name)
+
+    @property
+    def created_on_import(self) -> Mapping[str, str]:
+        """Return the digests of the recurring schedules that ``schedule`` created during an import, by name."""
+        return MappingProxyType(self._created_on_import)
 
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
         """The schedules that ``cron`` and ``every`` declare: name → what makes its definition."""
         return MappingProxyType(self._declared)
 
-    def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> ScheduleDecorator:
-        from taskmq.schedules import DeclareOptions, check_options, make_definition, needs_no_arguments
+    def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> TaskDecorator:
+        from taskmq.schedules import Declaration, check_declare_options
 
-        refuse_unknown("option", options, DeclareOptions.__annotations__)
-        rest: dict[str, Any] = {**options}
-        given = rest.pop("name", None)
-        check_options(rest)
+        check_declare_options(options)
 
         def declare(function: Any) -> Any:
-            task = function if isinstance(function, Task) else self.task(function)
-            needs_no_arguments(task.name, task.function)
-            name = check_name("schedule", task.name if given is None else given)
-            if name in self._declared:
-                raise ConfigError(f"two schedules are named {name!r}: give one of them another name, name=…")
-            self._declared[name] = lambda: make_definition(self._of_a_tick(task.message()), trigger, rest)
+            task = function
+            if not isinstance(task, Task):
+                task = self.task(function)
+                self._registered_by_schedule.add(task)
+            self._add_declaration(Declaration(task, trigger, options))
             return task
 
-        return cast(ScheduleDecorator, declare)
+        return cast(TaskDecorator, declare)
+
+    def _add_declaration(self, declaration: Declaration) -> None:
+        if declaration.name in self._declared:
+            raise ConfigError(f"two schedules are named {declaration.name!r}: give one of them another name, name=…")
+        self._declared[declaration.name] = declaration
+
+    def _replace_scheduled(
+        self, old: Task[..., Any], function: Callable[..., Any], options: TaskOptions
+    ) -> Task[..., Any]:
+        """Apply an ``@app.task`` that is written above ``@app.cron`` or ``@app.every``.
+
+        ``function`` is ``old``, which the schedule's decorator registered, or another decorator's wrapper around it.
+        """
+        self._registered_by_schedule.remove(old)
+        with self._lock:
+            for name in (old.name, *old.aliases):
+                del self._handlers[name]
+        if "name" not in options and not isinstance(aliases := options.get("aliases", ()), str):
+            # Earlier releases enqueued tasks of such a handler under this name.
+            earlier = {f"taskmq.task.{old.__name__}"} - self._handlers.keys()
+            options = {**options, "name": old.name, "aliases": [*aliases, *old.aliases, *earlier]}
+        task = self._register(old.function if function is old else function, options)
+        for name in [name for name, declaration in self._declared.items() if declaration.task is old]:
+            self._add_declaration(dataclasses.replace(self._declared.pop(name), task=task))
+        return task
 
     def _of_a_tick(self, message: Any) -> Any:
         """A schedule's message without its handler's own key, for each tick is a task."""
@@ -410,6 +436,10 @@ class App:
     def _register(self, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
         if not callable(function):
             raise InvalidArgument(f"app.task takes a function, not {short(function)}; a name is given as name=…")
+        if self._registered_by_schedule:
+            inner = inspect.unwrap(function, stop=lambda one: isinstance(one, Task))
+            if isinstance(inner, Task) and inner in self._registered_by_schedule:
+                return self._replace_scheduled(inner, function, options)
         kind = AsyncTask if gives_coroutine(function) else Task
         task: Task[..., Any] = kind(self, function, options)
         names = (task.name, *task.aliases)
@@ -456,6 +486,16 @@ def _tell_file(url: str) -> None:
         log.log(level, "no store is named, by TASKMQ_URL or otherwise: tasks are in %s", file)
     elif file is not None and str(file) not in url:
         log.info("tasks are in %s", file)
+
+
+def _is_importing() -> bool:
+    """Return whether the caller runs as part of a module's top-level code, other than that of the main script."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__":
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _place(function: Callable[..., Any]) -> str:

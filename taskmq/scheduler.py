@@ -16,13 +16,15 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq import codec
+from taskmq import schedule_health as health
 from taskmq.durations import as_datetime
 from taskmq.errors import InvalidArgument, QueueFull, TaskMQError, TransportUnavailable
 from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Decision, Definition, State, Version
-from taskmq.transport.base import PUBLISH_BATCH, Store
+from taskmq.state import TaskInfo
+from taskmq.transport.base import PUBLISH_BATCH, Store, WorkerInfo
 from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
 
 log = logging.getLogger("taskmq.schedule")
@@ -82,10 +84,10 @@ def _read_or_tell(row: ScheduleRow) -> Stored | None:
         return None
 
 
-def declared_by(store: Store) -> dict[str, set[str]]:
-    """What live workers declare: schedule → digests of its versions."""
+def declared_by(workers: Iterable[WorkerInfo]) -> dict[str, set[str]]:
+    """Return the digests of the versions that these workers declare, by schedule name."""
     found: dict[str, set[str]] = {}
-    for worker in store.workers():
+    for worker in workers:
         for name, digest in worker.schedules.items():
             found.setdefault(name, set()).add(digest)
     return found
@@ -147,15 +149,38 @@ def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None 
 def declare(store: Store, definitions: Mapping[str, Definition]) -> None:
     """Add what a worker declares, where it is new. Its row must be written before: only what is declared runs."""
     rows = {row.name: row for row in scheduling(store).schedules(list(definitions))}
-    declared, began = declared_by(store), store.now()
+    workers, began = store.workers(), store.now()
+    declared = declared_by(workers)
     for name, definition in definitions.items():
         wanted = partial(_declare, name, definition, declared.get(name, set()))
         try:
             known = read(rows[name]).schedule if name in rows else None
             if wanted(known, began) is not None:
-                change(store, name, wanted)
+                known = change(store, name, wanted)
+            if known is not None:
+                _warn_about_declaration(known, workers)
         except InvalidArgument as error:  # this one is damaged: the others run
             log.error("%s", error)
+
+
+def _warn_about_declaration(schedule: policy.Schedule, workers: Sequence[WorkerInfo]) -> None:
+    if schedule.state.moved is not None:
+        log.warning("schedule %s stays paused in this store because it was moved to another one", schedule.name)
+    elif (conflict := health.find_conflict(schedule, workers)) is not None:
+        _log_once(logging.WARNING, f"schedule {schedule.name}: {conflict}; {health.CONFLICT_FIX}")
+
+
+def mark_created_on_import(store: Store, names: Collection[str]) -> None:
+    """Record that a worker's code calls ``app.schedule`` for these names, so that doctor notices a removed call."""
+
+    def marked(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
+        if schedule is None or schedule.state.created_on_import:
+            return None
+        return schedule._replace(state=replace(schedule.state, created_on_import=True))
+
+    for stored in read_all(store, list(names)) if names else ():
+        if not stored.schedule.state.created_on_import:
+            change(store, stored.row.name, marked)
 
 
 def _declare(
@@ -197,8 +222,9 @@ def _decided(
 ) -> list[tuple[Stored | None, WriteSchedule]]:
     found = [(row, _read_or_tell(row)) for row in rows]
     readable = [stored for _, stored in found if stored is not None]
-    declared = declared_by(store) if any(stored.schedule.state.declared for stored in readable) else {}
-    unfinished = _unfinished(store, readable)
+    unfinished = health.unfinished_tasks(store, filter(_may_overlap, (stored.schedule for stored in readable)))
+    workers = store.workers() if unfinished or any(stored.schedule.state.declared for stored in readable) else []
+    declared = declared_by(workers)
     writes: list[tuple[Stored | None, WriteSchedule]] = []
     for row, stored in found:
         if stored is None:  # not each second again
@@ -206,28 +232,57 @@ def _decided(
             writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=later)))
             continue
         try:
-            decided = policy.decide(stored.schedule, now, declared.get(row.name, ()), unfinished, new_id, room)
+            decided = _decide(stored.schedule, now, declared.get(row.name, ()), unfinished, workers, room)
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
-            _tell_once(f"schedule {row.name} does not run on this machine: {error}")
+            _log_once(logging.ERROR, f"schedule {row.name} does not run on this machine: {error}")
             continue
         writes.append((stored, writing(stored, row.name, decided.schedule, decided.due_at, decided.messages)))
     return writes
 
 
+def _decide(
+    schedule: policy.Schedule,
+    now: int,
+    declared: Collection[str],
+    unfinished: Mapping[str, TaskInfo],
+    workers: Sequence[WorkerInfo],
+    room: int,
+) -> policy.Decided:
+    """Decide the due ticks of one schedule, and log whatever keeps it from running."""
+    version = schedule.in_force(declared)
+    if version is None or schedule.state.paused:
+        return policy.decide(schedule, now, declared, (), new_id, room)
+    if len(declared) > 1:
+        _warn_about_declaration(schedule, workers)
+    blocking = {task for task in schedule.state.tasks if task in unfinished}
+    for task in health.abandoned_tasks(schedule, version, unfinished, workers):
+        blocking.discard(task.id)
+        if task.partition == policy.partition_code(schedule.name, schedule.state.generation):
+            schedule = schedule._replace(state=replace(schedule.state, generation=schedule.state.generation + 1))
+        _log_once(
+            logging.WARNING,
+            f"schedule {schedule.name} no longer waits for task {task.id} of an earlier version, because no live "
+            f"worker can run {task.handler} in queue {task.queue}; start one, or run `taskmq task cancel {task.id}`",
+        )
+    decided = policy.decide(schedule, now, declared, blocking, new_id, room)
+    if decided.schedule is None or not blocking:
+        return decided
+    block = health.find_block(decided.schedule, version, unfinished, workers, now)
+    state = decided.schedule.state
+    if block is None or not block.long or (state.warned_at is not None and now - state.warned_at < policy.HOUR):
+        return decided
+    log.warning("schedule %s is blocked: %s; %s", schedule.name, block.text, block.fix)
+    return decided._replace(schedule=decided.schedule._replace(state=replace(state, warned_at=now)))
+
+
 @lru_cache(maxsize=1024)
-def _tell_once(text: str) -> None:
-    log.error("%s", text)
+def _log_once(level: int, text: str) -> None:
+    log.log(level, "%s", text)
 
 
-def _unfinished(store: Store, found: Iterable[Stored]) -> Collection[str]:
-    """Those of the schedules' last tasks that have not ended, as far as that matters."""
-    tasks = [
-        task
-        for stored in found
-        if stored.schedule.versions[-1].definition.overlap != "allow" or len(stored.schedule.versions) > 1
-        for task in stored.schedule.state.tasks
-    ]
-    return {info.id for info in store.get(tasks) if info is not None and not info.state.terminal} if tasks else ()
+def _may_overlap(schedule: policy.Schedule) -> bool:
+    """Return whether an unfinished task can make this schedule skip a tick."""
+    return schedule.versions[-1].definition.overlap != "allow" or len(schedule.versions) > 1
 
 
 def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedule]], now: int) -> int:
@@ -261,15 +316,15 @@ def _write_what_fits(store: Store, stored: Stored, count: int, now: int, full: Q
     return 0
 
 
-def made_by_hand(name: str, version: Version, now: int, at: int | None = None) -> Message:
+def made_by_hand(name: str, version: Version, now: int, at: int | None = None, generation: int = 0) -> Message:
     """A task of it for now, or for the past tick ``at``, of which there is one; raises InvalidArgument."""
     if at is None:
-        return policy.message(name, version, now, now, now, new_id())
+        return policy.message(name, version, now, now, now, new_id(), generation)
     if at > now:
         when = as_datetime(at, version.definition.zone).isoformat()
         raise InvalidArgument(f"at {when} is in the future: the schedule sees to that by itself")
     key = f"schedule:{name}:{at}"
-    return replace(policy.message(name, version, at, now, now, new_id()), key=key, content=key)
+    return replace(policy.message(name, version, at, now, now, new_id(), generation), key=key, content=key)
 
 
 def task_of(schedule: policy.Schedule, tick: int) -> str | None:
@@ -305,6 +360,7 @@ __all__ = [
     "declared_by",
     "delete",
     "made_by_hand",
+    "mark_created_on_import",
     "note_run",
     "read",
     "read_all",

@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, Protocol, TypedDict, get_args
 
 from msgspec.structs import replace
 
+from taskmq import schedule_health as health
 from taskmq.decorators import may_fit
 from taskmq.durations import Duration, as_datetime, microseconds, moment
 from taskmq.errors import InvalidArgument, ScheduleNotFound
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Message
-from taskmq.names import short
+from taskmq.names import check_name, short
 from taskmq.options import refuse_unknown
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Misfire, Once, Overlap, Version
+from taskmq.schedule_health import Block
 from taskmq.scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
-from taskmq.state import Record
+from taskmq.state import Record, TaskInfo
 from taskmq.task import Publisher, Task
-from taskmq.transport.base import Store
+from taskmq.transport.base import Store, WorkerInfo
 from taskmq.twins import twin
 
 _YEAR, _HOUR, _DAY = 365 * 86400.0, 3600.0, 86400.0
@@ -45,9 +48,16 @@ class ScheduleOptions(TypedDict, total=False):
 
 
 class DeclareOptions(ScheduleOptions, total=False):
-    """The same, and the schedule's ``name``; default: the handler's."""
+    """Options of ``app.cron`` and ``app.every``, in addition to ``ScheduleOptions``.
+
+    ``name``    the schedule's name; default: the handler's
+    ``args``    positional arguments for the handler, as a list or tuple
+    ``kwargs``  keyword arguments for the handler
+    """
 
     name: str
+    args: list[Any] | tuple[Any, ...]
+    kwargs: Mapping[str, Any]
 
 
 # ── what users write ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -126,19 +136,55 @@ def _moment(name: str, value: Any) -> int:
     return moment(name, value).us
 
 
-def needs_no_arguments(name: str, function: Callable[..., Any]) -> None:
-    """Raise InvalidArgument for a handler that a schedule could not call."""
-    try:
-        inspect.signature(function).bind()
-    except TypeError:
-        if may_fit(function, (), {}):
-            return
-        short_name = name.rpartition(".")[2]
-        raise InvalidArgument(
-            f"{name} needs arguments: app.schedule({name!r}, {short_name}.message(…), cron=…)"
-        ) from None
-    except ValueError:  # some callables in C tell nothing about themselves
-        pass
+@dataclass(frozen=True, slots=True)
+class Declaration:
+    """A schedule declared with ``app.cron`` or ``app.every``. Call it to build the ``Definition``.
+
+    The definition is built late because the handler's annotations may name types that are defined further down.
+    """
+
+    task: Task[..., Any]
+    trigger: Cron | Interval
+    options: DeclareOptions
+
+    def __post_init__(self) -> None:
+        args, kwargs = self.options.get("args", ()), self.options.get("kwargs", {})
+        try:
+            inspect.signature(self.task.function).bind(*args, **kwargs)
+        except TypeError as error:
+            if not may_fit(self.task.function, tuple(args), dict(kwargs)):
+                raise InvalidArgument(
+                    f"the schedule cannot call {self.task.name} ({error}): pass the handler's arguments to the "
+                    "decorator as args=(…) or kwargs={…}"
+                ) from None
+        except ValueError:  # some callables written in C have no signature
+            pass
+
+    @property
+    def name(self) -> str:
+        """Return the schedule's name; raise InvalidArgument if it is invalid."""
+        given = self.options.get("name")
+        return check_name("schedule", self.task.name if given is None else given)
+
+    def __call__(self) -> Definition:
+        message = self.task.message(*self.options.get("args", ()), **self.options.get("kwargs", {}))
+        return make_definition(self.task.keyless(message), self.trigger, _schedule_options(self.options))
+
+
+def check_declare_options(options: DeclareOptions) -> None:
+    """Raise InvalidArgument for an unknown or invalid option of ``app.cron`` or ``app.every``."""
+    refuse_unknown("option", options, DeclareOptions.__annotations__)
+    args: object = options.get("args", ())
+    kwargs: object = options.get("kwargs", {})
+    if not isinstance(args, (list, tuple)):
+        raise InvalidArgument(f"args must be a list or tuple, not {short(args)}: write args=({short(args)},)")
+    if not isinstance(kwargs, Mapping) or not all(isinstance(name, str) for name in kwargs):
+        raise InvalidArgument(f"kwargs must map parameter names to values, not {short(kwargs)}")
+    check_options(_schedule_options(options))
+
+
+def _schedule_options(options: DeclareOptions) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if name in ScheduleOptions.__annotations__}
 
 
 # ── what users steer ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -153,6 +199,9 @@ class ScheduleInfo(Record, frozen=True, kw_only=True):
     ``version``    the one in force, or that was; ``versions`` all that are kept, the oldest first
     ``next_at``    when its next task may start
     ``decisions``  what became of its ticks, the oldest first
+    ``block``      the unfinished task that makes a ``waiting`` schedule skip its ticks, if there is one
+    ``conflict``   a description of the different versions that live workers declare, if they disagree
+    ``removed_from_code``  workers used to create the schedule with ``app.schedule`` on import, and no longer do
     """
 
     name: str
@@ -165,10 +214,18 @@ class ScheduleInfo(Record, frozen=True, kw_only=True):
     versions: Sequence[Version]
     next_at: int | None
     decisions: Sequence[Decision]
+    block: Block | None = None
+    conflict: str | None = None
+    removed_from_code: bool = False
 
 
-def info_of(stored: Stored, declared: Mapping[str, Collection[str]], now: int) -> ScheduleInfo:
-    """What there is to say of a schedule."""
+def _info(
+    stored: Stored,
+    declared: Mapping[str, Collection[str]],
+    unfinished: Mapping[str, TaskInfo],
+    workers: Sequence[WorkerInfo],
+    now: int,
+) -> ScheduleInfo:
     schedule = stored.schedule
     state, version = schedule.state, schedule.in_force(declared.get(schedule.name, ()))
     known = version or schedule.versions[-1]
@@ -178,7 +235,10 @@ def info_of(stored: Stored, declared: Mapping[str, Collection[str]], now: int) -
         next_at = next(iter(policy.next_starts(schedule, known, now, 1)), None)
     except InvalidArgument as error:
         unknown = f"it does not run on this machine: {error}"
-    if state.paused:
+    block = None
+    if state.paused and state.moved is not None:
+        status, why = "paused", "`taskmq move` moved it to another store; resume it only if it no longer runs there"
+    elif state.paused:
         status, why = "paused", f"it is paused: taskmq schedule resume {schedule.name}"
     elif version is None:
         status = "resting"
@@ -193,6 +253,8 @@ def info_of(stored: Stored, declared: Mapping[str, Collection[str]], now: int) -
         why = f"its tick is overdue: {reason}"
     elif next_at is None:
         status, why = "over", "it has no further ticks"
+    elif block := health.find_block(schedule, known, unfinished, workers, now):
+        why = f"{block.text}; {block.fix}"
     return ScheduleInfo(
         name=schedule.name,
         status=status,
@@ -204,14 +266,18 @@ def info_of(stored: Stored, declared: Mapping[str, Collection[str]], now: int) -
         versions=schedule.versions,
         next_at=next_at if status == "waiting" else None,
         decisions=state.decisions,
+        block=block,
+        conflict=health.find_conflict(schedule, workers) if len(declared.get(schedule.name, ())) > 1 else None,
+        removed_from_code=status == "waiting" and health.is_removed_from_code(schedule, workers),
     )
 
 
 def infos_of(store: Store, found: Sequence[Stored]) -> list[ScheduleInfo]:
-    """The same of several, as they stand now."""
-    declared = declared_by(store) if found else {}
-    now = store.now()
-    return [info_of(stored, declared, now) for stored in found]
+    """Return the current status of these schedules."""
+    workers = store.workers() if found else []
+    skipping = (stored.schedule for stored in found if health.skipped_runs(stored.schedule))
+    declared, unfinished, now = declared_by(workers), health.unfinished_tasks(store, skipping), store.now()
+    return [_info(stored, declared, unfinished, workers, now) for stored in found]
 
 
 def list_schedules(store: Store) -> list[ScheduleInfo]:
@@ -221,7 +287,7 @@ def list_schedules(store: Store) -> list[ScheduleInfo]:
 
 def version_in_force(store: Store, schedule: policy.Schedule) -> Version:
     """The version that would fire now; of a schedule that rests the newest."""
-    declared = declared_by(store) if schedule.state.declared else {}
+    declared = declared_by(store.workers()) if schedule.state.declared else {}
     return schedule.in_force(declared.get(schedule.name, ())) or schedule.versions[-1]
 
 
@@ -280,7 +346,7 @@ class Schedule:
         store = self._app.store
         schedule = self._find().schedule
         version, tick = version_in_force(store, schedule), None if at is None else _moment("at", at)
-        message = made_by_hand(self.name, version, store.now(), tick)
+        message = made_by_hand(self.name, version, store.now(), tick, schedule.state.generation)
         made = None if tick is None else task_of(schedule, tick)
         if made is not None:
             return Handle(store, made, message.queue, duplicate=True, typed=typed_by(self._app.handlers))
@@ -341,4 +407,4 @@ def put(store: Store, name: str, definition: Definition) -> None:
     change(store, name, wanted)
 
 
-__all__ = ["DeclareOptions", "Schedule", "ScheduleInfo", "ScheduleOptions", "list_schedules"]
+__all__ = ["Block", "DeclareOptions", "Schedule", "ScheduleInfo", "ScheduleOptions", "list_schedules"]

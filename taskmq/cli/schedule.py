@@ -74,7 +74,8 @@ def show(target: Target, name: str, as_json: bool) -> None:
     definition, task = info.version.definition, info.version.definition.task
     fields = {
         "schedule": info.name,
-        "status": f"{info.status}: {info.why}",
+        "status": f"{_status(info)}: {info.why}",
+        "conflict": info.conflict,
         "when": when(definition.trigger),
         "next": iso(info.next_at),
         "handler": task.handler,
@@ -83,7 +84,7 @@ def show(target: Target, name: str, as_json: bool) -> None:
         "misfire": definition.misfire,
         "overlap": definition.overlap,
         "jitter": duration(definition.jitter) if definition.jitter else None,
-        "declared": "in code" if info.declared else "by hand",
+        "declared": _origin(info),
         "versions": ", ".join(_version(version, info) for version in info.versions),
     }
     for field, text in fields.items():
@@ -160,12 +161,22 @@ def when(trigger: Cron | Interval | Once) -> str:
     return f"every {duration(kind.every)}" if hasattr(trigger, "every") else f"at {short_time(kind.at)}"
 
 
+def _status(info: ScheduleInfo) -> str:
+    return info.status if info.block is None else "blocked"
+
+
+def _origin(info: ScheduleInfo) -> str:
+    if info.removed_from_code:
+        return "by an app.schedule() call that is no longer in the workers' code"
+    return "in code" if info.declared else "by hand"
+
+
 def _cells(info: ScheduleInfo) -> tuple[str, ...]:
     definition = info.version.definition
     last = next((one for one in reversed(info.decisions) if one.outcome == "fired"), None)
     return (
         info.name,
-        info.status,
+        _status(info),
         when(definition.trigger),
         definition.task.queue,
         definition.task.handler,
@@ -191,6 +202,8 @@ def _json(info: ScheduleInfo) -> dict[str, Any]:
         "name": info.name,
         "status": info.status,
         "why": info.why,
+        "blocked_by": None if info.block is None else info.block.task,
+        "conflict": info.conflict,
         "declared": info.declared,
         "when": when(definition.trigger),
         "handler": task.handler,

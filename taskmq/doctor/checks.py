@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Literal
 
 from taskmq.doctor.facts import Facts
+from taskmq.doctor.schedules import schedule_health
 from taskmq.plural import counted
 from taskmq.policy import pace
 from taskmq.state import UNKNOWN, TaskInfo
@@ -331,6 +332,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     rates,
     housekeeping,
     schedules,
+    schedule_health,
     workflows,
     dead_letters,
     settings,

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import islice, takewhile
+from itertools import islice, takewhile, zip_longest
 from typing import Literal, NamedTuple, get_args
 
 import msgspec
@@ -40,6 +41,8 @@ PENDING = 10_000_000
 """A tick not older than this is just being decided: it outlives a change of its schedule."""
 _UNFINISHED = {"skip": 1, "queue": 2, "allow": MOST}
 """So many of the last two tasks must be unfinished for a tick to be left out."""
+_COMPARED_TICKS = 1000
+"""Number of upcoming ticks that must be equal for two definitions to have the same times."""
 
 
 class Cron(msgspec.Struct, frozen=True, tag="cron"):
@@ -133,6 +136,17 @@ class Decision(msgspec.Struct, frozen=True):
 _OUTCOMES: dict[str, Outcome] = {outcome[0]: outcome for outcome in get_args(Outcome)}
 
 
+class Moved(msgspec.Struct, frozen=True):
+    """Marks a schedule that ``taskmq move`` has paused at the old store.
+
+    ``was_paused``  whether an operator had paused the schedule before
+    ``complete``    whether the new store has the schedule
+    """
+
+    was_paused: bool
+    complete: bool = False
+
+
 class State(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How a schedule stands.
 
@@ -144,6 +158,10 @@ class State(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ``refused_at``  since then a tick is due whose queue is full
     ``tasks``       the last two tasks of its ticks
     ``history``     lines of the last decisions, the oldest first
+    ``warned_at``   when the current block was last logged
+    ``generation``  suffix of the partition for ``overlap="queue"``; changes when an abandoned task blocks the old one
+    ``moved``       set while the schedule is paused because another store runs it
+    ``created_on_import``  a worker's code has created the schedule with ``app.schedule`` at module level
     """
 
     at: int
@@ -155,6 +173,14 @@ class State(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     refused_at: int | None = None
     tasks: tuple[str, ...] = ()
     history: str = ""
+    warned_at: int | None = None
+    generation: int = 0
+    moved: Moved | None = None
+    created_on_import: bool = False
+
+    def recent_decisions(self) -> Iterator[Decision]:
+        """Iterate over the history from the newest decision to the oldest."""
+        return map(Decision.of_line, reversed(self.history.split()))
 
     @property
     def decisions(self) -> list[Decision]:
@@ -288,6 +314,8 @@ def decide(
     ``room``: make at most so many tasks; later ticks stay due.
     """
     state, version = schedule.state, schedule.in_force(declared)
+    if state.moved is not None and state.paused:  # kept forever, or a worker at the old store would declare it again
+        return Decided(schedule, None)
     if version is None:
         state = replace(state, resting_at=now if state.resting_at is None else state.resting_at)
         if now - (state.resting_at or now) >= FORGET:
@@ -331,14 +359,25 @@ def _decide(
         fired = fired[:room]
     decisions = [] if missed is None else [Decision("missed", first, now, version.number, last=missed)]
     messages = []
-    if fired and sum(task in unfinished for task in state.tasks) >= _UNFINISHED[definition.overlap]:
+    if fired and overlaps(definition, sum(task in unfinished for task in state.tasks)):
         decisions.append(Decision("overlap", fired[0], now, version.number, last=fired[-1]))
     else:
         for tick in fired:
             start = tick + delay(name, tick, definition.jitter)
-            messages.append(message(name, version, tick, start, now, new_id()))
+            messages.append(message(name, version, tick, start, now, new_id(), state.generation))
             decisions.append(Decision("fired", tick, now, version.number, task=messages[-1].id))
-    return noted(replace(state, at=fired[-1] if fired else missed or first), decisions), messages, upcoming
+    state = replace(state, at=fired[-1] if fired else missed or first, warned_at=None if messages else state.warned_at)
+    return noted(state, decisions), messages, upcoming
+
+
+def overlaps(definition: Definition, unfinished: int) -> bool:
+    """Return whether a tick is skipped while this many of the schedule's last two tasks are unfinished."""
+    return unfinished >= _UNFINISHED[definition.overlap]
+
+
+def partition_code(name: str, generation: int) -> str:
+    """Return the ordered partition in which the tasks of a schedule with ``overlap="queue"`` wait."""
+    return f"!schedule:{name}#{generation}" if generation else f"!schedule:{name}"
 
 
 class _Due(NamedTuple):
@@ -373,7 +412,7 @@ def noted(state: State, decisions: list[Decision]) -> State:
     return replace(state, tasks=(*state.tasks, *tasks)[-2:], history=" ".join(lines))
 
 
-def message(name: str, version: Version, tick: int, start: int, now: int, task_id: str) -> Message:
+def message(name: str, version: Version, tick: int, start: int, now: int, task_id: str, generation: int = 0) -> Message:
     """The task of a tick, with all values of the version that fires it. Its durations count from ``start``."""
     definition, tag = version.definition, f"schedule:{name}"
     task = definition.task
@@ -387,7 +426,7 @@ def message(name: str, version: Version, tick: int, start: int, now: int, task_i
         run_after=Moment(start, relative=False) if start > now else None,
         expires=_from(start, task.expires),
         deadline=_from(start, task.deadline),
-        partition=Partition(f"!schedule:{name}") if definition.overlap == "queue" else task.partition,
+        partition=Partition(partition_code(name, generation)) if definition.overlap == "queue" else task.partition,
     )
 
 
@@ -432,7 +471,7 @@ def pause(schedule: Schedule, now: int, paused: bool) -> Schedule | None:
         return None
     state = schedule.state
     at = state.at if paused else now
-    return schedule._replace(state=replace(state, paused=paused, at=at, revision=state.revision + 1))
+    return schedule._replace(state=replace(state, paused=paused, at=at, revision=state.revision + 1, moved=None))
 
 
 def _new(name: str, definition: Definition, now: int) -> Schedule:
@@ -448,15 +487,27 @@ def _with_version(schedule: Schedule, definition: Definition, now: int) -> Sched
 
 
 def _put_in_force(changed: Schedule, before: Schedule, now: int, version: Version | None = None) -> Schedule:
-    """Another version is in force: it counts from now, but for a tick of the one before that is just being decided."""
-    number = (version or changed.versions[-1]).number
+    """Activate another version.
+
+    If its times are unchanged, undecided ticks stay due and ``misfire`` applies. Otherwise the version counts from now,
+    except for a tick that is being decided at this moment.
+    """
+    version = version or changed.versions[-1]
     at, old = now, next((one for one in before.versions if one.number == before.state.version), None)
     if old is not None and not before.state.paused:
-        try:
-            tick = next(ticks(old.definition, max(_trusted(before.state.at, now), now - PENDING)), None)
-        except InvalidArgument:  # this machine does not know the old zone
-            tick = None
-        if tick is not None and tick <= now:
-            at = tick - 1
+        decided = _trusted(before.state.at, now)
+        with suppress(InvalidArgument):  # this machine does not know the old time zone
+            if same_times(old.definition, version.definition, decided):
+                at = decided
+            elif (tick := next(ticks(old.definition, max(decided, now - PENDING)), None)) is not None and tick <= now:
+                at = tick - 1
     state = changed.state
-    return changed._replace(state=replace(state, version=number, at=at, revision=state.revision + 1))
+    return changed._replace(state=replace(state, version=version.number, at=at, revision=state.revision + 1))
+
+
+def same_times(one: Definition, other: Definition, after: int) -> bool:
+    """Return whether both definitions have the same ticks after this time, however their triggers are spelled."""
+    if (one.trigger, one.start_at, one.end_at) == (other.trigger, other.start_at, other.end_at):
+        return True
+    pairs = zip_longest(ticks(one, after), ticks(other, after))
+    return all(first == second for first, second in islice(pairs, _COMPARED_TICKS))

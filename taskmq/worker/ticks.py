@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from taskmq.clock import monotonic
 from taskmq.errors import ConfigError
-from taskmq.scheduler import Looked, decide_due, declare
+from taskmq.scheduler import Looked, decide_due, declare, mark_created_on_import
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.worker.backoff import FAILURES, Outage, Trouble
 
@@ -68,6 +68,7 @@ class Ticks:
     ) -> None:
         self._store = store
         self._declared = declared
+        self._is_declared = False
         self._row = row
         self._lease = lease
         self._looks = Looks(store, mine)
@@ -84,7 +85,7 @@ class Ticks:
         pause = 0.0
         while not self._stopped.wait(pause):
             try:
-                if self._declared:
+                if not self._is_declared:
                     self._declare()
                 looked = self._looks.look()
                 pause = 0.0 if looked.more else LOOK
@@ -100,14 +101,18 @@ class Ticks:
         if isinstance(error, ConfigError):
             with suppress(*FAILURES):
                 self._store.heartbeat(self._row(), self._lease)
-                return self._missing.failed(error) if self._declared else MIGRATED
+                return self._missing.failed(error) if self._declared and not self._is_declared else MIGRATED
         return self._outage.failed(error)
 
     def _declare(self) -> None:
-        """Once: the worker's row first, for only what a live worker declares runs."""
-        self._store.heartbeat(self._row(), self._lease)
-        declare(self._store, self._declared)
-        self._declared = {}
+        """Register the worker, then its schedules: a declared schedule only runs while its worker is registered."""
+        row = self._row()
+        if row.schedules:
+            self._store.heartbeat(row, self._lease)
+            mark_created_on_import(self._store, row.schedules.keys() - self._declared.keys())
+        if self._declared:
+            declare(self._store, self._declared)
+        self._is_declared = True
 
 
 __all__ = ["Looks", "Ticks"]

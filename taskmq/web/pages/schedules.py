@@ -39,7 +39,7 @@ def schedules(look: Look) -> Page:
     words = {
         "rows": [_row(look, info, tasks) for info in shown],
         "all": len(infos),
-        "waiting": sum(info.status != "waiting" or info.late for info in infos),
+        "waiting": sum(info.status != "waiting" or info.late or info.block is not None for info in infos),
         "more": shown[-1].name if shown and shown[-1].name != infos[-1].name else None,
         "missing": None,
     }
