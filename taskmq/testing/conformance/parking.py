@@ -418,3 +418,16 @@ def parked_head_is_overtaken_by_a_more_urgent_task(kit: Kit) -> None:
     assert kit.claim(9) == []
     kit.publish("urgent", partition="!x", priority=5)
     assert kit.claim(9) == ["urgent"]
+
+
+def replay_promotes_due_tasks_of_the_queue_it_leaves(kit: Kit) -> None:
+    """A replay into another queue promotes what is due in both, which decides whether a task is parked (§8)."""
+    limit = Limit("k", 1)
+    kit.publish("dead")
+    assert kit.claim() == ["dead"]
+    kit.die("dead")
+    kit.publish("due", partition="b", limit=limit, delay=1)
+    kit.advance(2)
+    assert kit.partition("b") is None
+    kit.replay("dead", queue="other")
+    assert kit.partition("b") is not None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import LEASE, Kit, names
+from taskmq.transport.base import Settle, Settlement
 
 
 def _run(kit: Kit, count: int = 3) -> list[str]:
@@ -82,6 +83,15 @@ def settle_refuses_a_follower_before_its_head(kit: Kit) -> None:
     assert [kit.settle("T2", outcome) for outcome in outcomes] == [False] * 4
     assert kit.settle_all([("T3", Ack()), ("T1", Ack()), ("T2", Ack())]) == [False, True, True]
     assert kit.states("T1", "T2", "T3") == [TaskState.SUCCEEDED, TaskState.SUCCEEDED, TaskState.RUNNING]
+
+
+def refused_settle_records_no_start(kit: Kit) -> None:
+    """A refused settle changes nothing, even if the same call then ends the follower with its run (§6)."""
+    _run(kit)
+    kit.cancel("T2")
+    items = [Settlement(kit.delivery("T2"), Ack(), 1000), Settlement(kit.delivery("T1"), Defer(0), 0)]
+    assert kit.store.settle(Settle(items=items)) == [False, True]
+    assert (kit.state("T2"), kit.info("T2").started_at) == (TaskState.CANCELLED, None)
 
 
 def settle_keeps_a_partition_in_hands_until_its_run_is_over(kit: Kit) -> None:

@@ -291,3 +291,13 @@ def stats_show_everybody_the_same(kit: Kit) -> None:
     kit.claim(store=other)
     assert other.stats() == kit.store.stats()
     assert (kit.stats().running, dict(kit.stats().by_handler)) == (1, {"a": 3})
+
+
+def stats_report_no_negative_age(kit: Kit) -> None:
+    """A task that becomes claimable before the end of its retry delay has an age of zero (base.py)."""
+    kit.publish("A", partition="!x")
+    assert kit.claim() == ["A"]
+    kit.retry("A", delay=5)
+    kit.publish("urgent", partition="!x", priority=5)
+    assert kit.store.skip_head("q", "!x")
+    assert kit.stats().oldest_ready_age == 0

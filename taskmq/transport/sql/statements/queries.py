@@ -233,7 +233,7 @@ class Queries:
         for queue_id, priority, since in self._ask(_next_in_turn(wanted), **names):
             if since is not None:
                 ages = oldest.setdefault(queue_id, {})
-                ages[priority] = max(now - since, ages.get(priority, now - since))
+                ages[priority] = max(now - since, ages.get(priority, 0))
         return [
             queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
             for row in self._ask(_queues(wanted), now=now, **names)

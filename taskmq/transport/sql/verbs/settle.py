@@ -130,6 +130,8 @@ class Endings:
 
     def settle(self, task: TaskRow, outcome: Outcome, started_ago: int | None) -> bool:
         """One outcome; False if the task stands behind the head of its run."""
+        if self._mates and not isinstance(outcome, Yield) and self._is_follower(task):
+            return False  # a follower before its head is as stale as an old epoch
         if started_ago is not None:
             task.started_at = self.now - started_ago
         if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned: nobody waits for it
@@ -138,8 +140,6 @@ class Endings:
             return True
         queue_state = self.queue_states[task.queue_id]
         flow = queue_state.lane(task.lane)
-        if not isinstance(outcome, Yield) and any(mate.key < task.key for mate in self._running_mates(task)):
-            return False  # a follower before its head is as stale as an old epoch
         forced = self.forced_state(task)
         delay = outcome.delay if isinstance(outcome, (Retry, Defer)) and forced is None else 0
         again_at = self.now + delay if delay else None
@@ -238,6 +238,9 @@ class Endings:
                 digest=None if outcome == "lease expired" else self.receipt,
             ),
         )
+
+    def _is_follower(self, task: TaskRow) -> bool:
+        return any(mate.key < task.key for mate in self._running_mates(task))
 
     def _running_mates(self, task: TaskRow) -> list[TaskRow]:
         return [mate for mate in self._mates.get(task.lane, ()) if mate.state == RUNNING]
