@@ -21,7 +21,14 @@ from taskmq.transport.sql.codes import DUE
 
 MIB = 1 << 20
 MOUNTS = Path("/proc/mounts")
-NETWORK = frozenset({"afs", "ceph", "cifs", "glusterfs", "lustre", "ncpfs", "nfs", "nfs4", "smb3", "smbfs", "9p"})
+NETWORK = frozenset(
+    {"afs", "beegfs", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2"}
+    | {"smb3", "smbfs"}
+)
+VM_SHARES = frozenset({"9p", "drvfs", "fakeowner", "prl_fs", "vboxsf", "virtiofs", "vmhgfs"})
+"""Folders that a virtual machine shares with its host, which does not see the guest's shared memory."""
+LOCAL_FUSE = frozenset({"fuse.fuse-overlayfs"})
+"""The root file system of rootless containers. Any other FUSE mount may be remote."""
 LITTLE_ROOM, NO_ROOM = 256 * MIB, 32 * MIB
 BIG_WAL = 256 * MIB
 """The log is cut back to 64 MiB at each checkpoint that gets through."""
@@ -107,15 +114,22 @@ def writable(path: str) -> Iterator[Finding]:
 
 
 def filesystem(path: str) -> Iterator[Finding]:
-    """A file system on which locks and shared memory cannot be relied on."""
-    kind = file_system(path)
+    """Warn about a file system that may not support SQLite's locks and shared memory."""
+    kind = file_system(path) or ""
     if kind in NETWORK:
-        yield Finding(
-            check="filesystem",
-            level="warning",
-            text=f"{path} lies on a network file system ({kind}), where SQLite's locks and its log are not safe",
-            fix="put it on a local disk, or use a store with a server",
-        )
+        place = "a network file system"
+    elif kind in VM_SHARES:
+        place = "a folder shared with a virtual machine"
+    elif kind.partition(".")[0] == "fuse" and kind not in LOCAL_FUSE:
+        place = "a FUSE file system"
+    else:
+        return
+    yield Finding(
+        check="filesystem",
+        level="warning",
+        text=f"{path} is on {place} ({kind}), where SQLite's locks and write-ahead log are not safe",
+        fix="put it on a local disk, or use a store with a server",
+    )
 
 
 def file_system(path: str) -> str | None:

@@ -23,6 +23,7 @@ from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction
 from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
+from taskmq.transport.sql.sqlite.file_identity import FileIdentity
 from taskmq.transport.sql.sqlite.forks import ForkGate
 from taskmq.transport.sql.sqlite.ranking import WatchedCrowd
 from taskmq.transport.sql.sqlite.session import SqliteSession
@@ -106,6 +107,7 @@ class SqliteEngine:
             self._connection = connect(self.settings)
             self._turnstile = Turnstile(path, self.settings.patience)
             prepare_schema(self._connection, self._turnstile, path)
+            self._files = FileIdentity(path, self._connection)
         self._wakeup = Wakeup()
         self._writer = Writer(self._connection, self._turnstile, self._gate)
         self._session = SqliteSession(self._connection, self.namespace, self.clock)
@@ -122,6 +124,7 @@ class SqliteEngine:
         self._check()
 
         def run() -> T:
+            self._files.check()
             began = time.thread_time()
             try:
                 self._session.look_at_clock()
@@ -134,6 +137,7 @@ class SqliteEngine:
     def within(self, connection: object, queues: Sequence[str], work: Callable[[SqliteSession], T]) -> T:
         """Run ``work`` in a user's transaction, which has the file's one writer's place until it ends."""
         self._check()
+        self._files.check()
         user = driver_connection(connection, sqlite3.Connection, "a sqlite3.Connection", "aiosqlite")
         if not user.in_transaction:
             if user.isolation_level is None:
@@ -168,6 +172,7 @@ class SqliteEngine:
     def reader(self) -> Iterator[sqlite3.Connection]:
         """A connection for reading, for one caller at a time."""
         self._check()
+        self._files.check()
         with map_errors():
             try:
                 connection = self._idle.pop()

@@ -123,7 +123,8 @@ class SqliteSession(Rare):
         parameters = {"namespace": self.namespace, "names": as_json_list(wanted)}
         rows = self._run(statements.LOCK_QUEUES, parameters).fetchall()
         if new and len(rows) < len(wanted):
-            self._run(statements.NEW_QUEUES, (self.namespace, parameters["names"]))
+            for name in wanted:
+                self._run(statements.NEW_QUEUE, (self.namespace, name))
             rows = self._run(statements.LOCK_QUEUES, parameters).fetchall()
         return [QueueRow(*row) for row in sorted(rows)]
 

@@ -48,9 +48,8 @@ WHERE namespace=:namespace AND q.name=:queue AND keyed=0 AND max_queued IS NULL 
   AND NOT ({any_due(TASK, BLOCK)})
   AND NOT EXISTS (SELECT 1 FROM taskmq_tasks WHERE id=:id) AND NOT EXISTS (SELECT 1 FROM taskmq_history WHERE id=:id)
 """
-NEW_QUEUES = """
-INSERT INTO taskmq_queues(namespace, name) SELECT ?, value FROM json_each(?) WHERE true ON CONFLICT DO NOTHING
-"""
+NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (?, ?) ON CONFLICT DO NOTHING"
+"""One row per statement: from the second row on, SQLite 3.37 rejects the defaults of REAL columns in a STRICT table."""
 WRITE_QUEUE = """
 UPDATE taskmq_queues SET served=?, v=?, j=?, utag=?, ulive=?, flows=?, level=?, level_at=?, open_at=?, limited=?
 WHERE queue_id=?
