@@ -27,8 +27,8 @@ from taskmq.settings import DEFAULT_URL, named
 from taskmq.state import TaskInfo, TaskState
 from taskmq.steps import Plan, decoder
 from taskmq.task import AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
-from taskmq.transport import keyed
-from taskmq.transport.base import PUBLISH_BATCH, Finding, Publish, Receipt, Store, Transactional
+from taskmq.transport import batching, keyed
+from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional
 from taskmq.transport.outage import RESTART, until_back
 from taskmq.transport.registry import open_store
 from taskmq.twins import twin
@@ -278,7 +278,7 @@ class App:
         """Publish messages (``send.message(…)``), in order, and return a handle for each.
 
         Up to 1,000 are stored all or none. More are sent in chunks of 1,000, each of them all or none: if one fails,
-        the chunks before it are stored and the error is raised.
+        the chunks before it are stored and the error is raised. On Redis a chunk also ends at 4 MiB of arguments.
 
         ``connection``: publish in the open transaction of this connection to the store's own database (a driver's or
         SQLAlchemy's), without committing it. The tasks exist if and only if it commits.
@@ -298,14 +298,14 @@ class App:
             return self._in_chunks([with_headers(message, headers) for message in batch], connection)
 
     def _in_chunks(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
-        if 0 < len(batch) <= PUBLISH_BATCH:
+        if len(batch) == 1:
             return self._publish(batch, connection)
         handles: list[Handle[Any]] = []
-        for start in range(0, len(batch), PUBLISH_BATCH):
-            handles += self._publish(batch[start : start + PUBLISH_BATCH], connection)
+        for chunk in batching.batches(self._patient_store, batch) if batch else ():
+            handles += self._publish(chunk, connection)
         return handles
 
-    def _publish(self, messages: list[Message], connection: Any) -> list[Handle[Any]]:
+    def _publish(self, messages: Sequence[Message], connection: Any) -> list[Handle[Any]]:
         store = self._patient_store
 
         def send(messages: Sequence[Message]) -> list[Receipt]:

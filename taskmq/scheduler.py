@@ -24,7 +24,8 @@ from taskmq.message import Message
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Decision, Definition, State, Version
 from taskmq.state import TaskInfo
-from taskmq.transport.base import PUBLISH_BATCH, Store, WorkerInfo
+from taskmq.transport import batching
+from taskmq.transport.base import Store, WorkerInfo
 from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
 
 log = logging.getLogger("taskmq.schedule")
@@ -231,8 +232,10 @@ def _decided(
             later = replace(row, due_at=now + policy.HOUR, revision=random.getrandbits(53))
             writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=later)))
             continue
+        size = max(len(version.definition.task.body) for version in stored.schedule.versions)
+        fitting = max(1, min(room, batching.max_batch_bytes(store) // max(1, size)))
         try:
-            decided = _decide(stored.schedule, now, declared.get(row.name, ()), unfinished, workers, room)
+            decided = _decide(stored.schedule, now, declared.get(row.name, ()), unfinished, workers, fitting)
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
             _log_once(logging.ERROR, f"schedule {row.name} does not run on this machine: {error}")
             continue
@@ -288,7 +291,7 @@ def _may_overlap(schedule: policy.Schedule) -> bool:
 def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedule]], now: int) -> int:
     """All in one go, or half by half where they are too many tasks for that or a queue is full. How many fired."""
     half = len(writes) // 2
-    if not half or sum(len(write.messages) for _, write in writes) <= PUBLISH_BATCH:
+    if not half or batching.fits(store, [message for _, write in writes for message in write.messages]):
         try:
             done = scheduling(store).write_schedules([write for _, write in writes])
             return sum(len(write.messages) for (_, write), fresh in zip(writes, done, strict=True) if fresh)

@@ -65,6 +65,7 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.outage import RESTART, ServerAway, until_stored
+from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
 from taskmq.transport.settings import config_drift
 from taskmq.urls import without_secrets
 from taskmq.wire import verbs
@@ -393,7 +394,11 @@ class ServerStore:
             differs = [] if made else config_drift(wanted, known, known.paused)
             unset = queue.revision == 1 and known == _DEFAULTS  # a publish has made it
             if differs and (overwrite or unset):
-                self._run(calls.update_queue(queue.queue_id, None, as_server(asdict(wanted))))
+                settings = asdict(wanted)
+                if not overwrite and queues_to_sort(self, {name: wanted}):  # a server only reorders empty queues
+                    settings |= {setting: getattr(known, setting) for setting in ORDER_SETTINGS}
+                    drift[name] = [setting for setting in differs if setting in ORDER_SETTINGS]
+                self._run(calls.update_queue(queue.queue_id, None, as_server(settings)))
             elif differs:
                 drift[name] = differs
         return drift

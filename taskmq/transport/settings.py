@@ -14,6 +14,7 @@ from taskmq.errors import QueueFull
 from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.reordering import ORDER_SETTINGS, without_blocking_reorders
 
 
 class StoredConfig(NamedTuple):
@@ -24,7 +25,10 @@ class StoredConfig(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """A setting that was not as the app wants it. ``held``: it still is not, because an operator has set it."""
+    """A stored setting that differed from the app's.
+
+    ``held``: the stored value stays, because an operator has set it or because a change would sort waiting tasks.
+    """
 
     queue: str
     setting: str
@@ -57,10 +61,18 @@ def queue_names(store: Store) -> list[str]:
 
 
 def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) -> list[Difference]:
-    """Set queues at the start of a worker, ``force``: whatever operators have set; what differed before, if not."""
+    """Apply an app's queue settings when a worker starts, and return the differences.
+
+    ``force`` overwrites what operators have set; only a change of order that would block the store is left out.
+    """
     if force:
-        store.configure_queues(queues, overwrite=True)
-        return []
+        allowed = without_blocking_reorders(store, queues)
+        store.configure_queues(allowed, overwrite=True)
+        return [
+            Difference(name, setting, getattr(allowed[name], setting), getattr(wanted, setting), held=True)
+            for name, wanted in queues.items()
+            for setting in config_drift(wanted, allowed[name], wanted.paused)
+        ]
     if hasattr(store, "follow_apps"):
         return cast(FollowsApps, store).follow_apps(queues)
     drift = store.configure_queues(queues)
@@ -72,18 +84,26 @@ def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) 
     ]
 
 
-def follow(queue: str, wanted: QueueConfig, known: StoredConfig | None) -> tuple[StoredConfig, list[Difference]]:
-    """The settings of a queue when a worker starts whose app wants these. ``known`` None: nobody has set any."""
+def follow(
+    queue: str, wanted: QueueConfig, known: StoredConfig | None, keep_order: bool = False
+) -> tuple[StoredConfig, list[Difference]]:
+    """Return the settings to store when a worker starts whose app wants ``wanted``, and the differences.
+
+    ``known`` is None for a queue that was never configured. ``keep_order`` leaves ``order`` and ``aging_step`` alone.
+    """
     if known is None:
-        return StoredConfig(wanted), []
+        if not keep_order:
+            return StoredConfig(wanted), []
+        known = StoredConfig(replace(wanted, **{name: getattr(QueueConfig(), name) for name in ORDER_SETTINGS}))
     stored, marked = known
     drift = config_drift(wanted, stored, stored.paused)
-    held = frozenset(drift if marked is None else marked.intersection(drift))
+    marked = frozenset(drift if marked is None else marked.intersection(drift))
+    held = marked | ORDER_SETTINGS if keep_order else marked
     taken = {name: getattr(wanted, name) for name in drift if name not in held}
     differences = [
         Difference(queue, name, getattr(stored, name), getattr(wanted, name), name in held) for name in drift
     ]
-    return StoredConfig(replace(stored, **taken), held), differences
+    return StoredConfig(replace(stored, **taken), marked), differences
 
 
 def change(known: StoredConfig, changes: Mapping[str, Any]) -> StoredConfig:

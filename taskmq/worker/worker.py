@@ -61,6 +61,7 @@ from taskmq.queue import QueueConfig
 from taskmq.settings import complete
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.transport.outage import check_writable
+from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
 from taskmq.transport.scheduling import keeps_schedules, scheduling
 from taskmq.transport.settings import set_queues
 from taskmq.worker.auto_reset_event import AutoResetEvent
@@ -379,6 +380,7 @@ class Worker:
         )
         self._maintenance = Maintenance(store, self.name, trouble)
         self._digests = {name: definition.digest() for name, definition in self._schedules.items()}
+        self._digests |= self.app.created_on_import
         self._ticks = Ticks(
             store, self._schedules, self._row, options.lease, lambda: self._maintenance.right.mine, trouble
         )
@@ -486,7 +488,9 @@ class Worker:
             log.warning("the store fails (%s): whether the queues' settings are the app's is not known", error)
             return
         for queue, setting, stored, wanted, held in differences:
-            if held:
+            if held and setting in ORDER_SETTINGS:
+                log.warning("queue %s: %s stays %r, the app has %r: %s", queue, setting, stored, wanted, ORDER_KEPT)
+            elif held:
                 text = "queue %s: %s is %r in the store, set by an operator, and %r in the app; --apply-config sets it"
                 log.warning(text, queue, setting, stored, wanted)
             else:

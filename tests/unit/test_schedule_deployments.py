@@ -6,7 +6,6 @@ import functools
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,13 +13,12 @@ import pytest
 
 from taskmq import App, Retry, TaskState
 from taskmq.outcome import Ack
-from taskmq.scheduler import decide_due, declare
+from taskmq.scheduler import decide_due
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
-from taskmq.transport.base import Reserve, Settle, Settlement, Store, WorkerInfo
+from taskmq.transport.base import Reserve, Settle, Settlement, Store
+from tests.deployments import YEAR, deploy
 from tests.stores import STORES
-
-YEAR = 365 * 86_400_000_000
 
 
 @pytest.fixture
@@ -32,25 +30,6 @@ def clock() -> FakeClock:
 def store(request: pytest.FixtureRequest, clock: FakeClock, tmp_path: Path) -> Iterator[Store]:
     with closing(STORES[getattr(request, "param", "memory")](clock, tmp_path)) as store:
         yield store
-
-
-def deploy(
-    store: Store,
-    worker: str = "w",
-    handler: str = "old",
-    queue: str = "default",
-    cron: str = "* * * * *",
-    **options: Any,
-) -> App:
-    """Register a worker whose code declares the schedule ``sync``, replacing the worker of that name."""
-    app = App("memory://")
-    app._store = store
-    app.cron(cron, name="sync", **options)(app.task(name=handler, queue=queue)(lambda *args: None))
-    definition = app.declared["sync"]()
-    row = WorkerInfo(id=worker, host="h", pid=1, queues=[queue], pool="solo", concurrency=1, version="", started_at=0)
-    store.heartbeat(replace(row, handlers=[handler], schedules={"sync": definition.digest()}), YEAR)
-    declare(store, {"sync": definition})
-    return app
 
 
 def tick(store: Store, clock: FakeClock, minutes: int = 1) -> int:

@@ -17,6 +17,7 @@ from taskmq import codec
 from taskmq.policy.order import Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport import reordering
 from taskmq.transport.base import (
     Find,
     Finding,
@@ -222,7 +223,8 @@ class MemoryInspect(MemoryWorkflows):
             return False
         own = task.queue
         target = own if queue is None else self._queue(queue)
-        self._promote(target, now)
+        for one in sorted({own.name, target.name}):
+            self._promote(self._queue(one), now)
         if target is not own:
             self._free_key(task, delete=True)
         if self._holds(task):
@@ -415,6 +417,7 @@ class MemoryInspect(MemoryWorkflows):
             return [worker for worker, end in (self._workers[i] for i in sorted(self._workers)) if end > now]
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
+        reordering.check_changes(self, queue, changes)
         with self._lock:
             self._now()
             record = self._queue(queue)

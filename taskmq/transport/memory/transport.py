@@ -26,6 +26,7 @@ from taskmq.policy.limits import PARK, Parking
 from taskmq.policy.steps import Ledger, next_look
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
+from taskmq.transport import reordering
 from taskmq.transport.base import (
     Capabilities,
     Maintain,
@@ -438,24 +439,26 @@ class MemoryTransport(MemorySettle, MemoryMoving):
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         drift: dict[str, list[str]] = {}
+        allowed = reordering.allowed_settings(self, queues, overwrite)
         with self._lock:
             self._now()
             for name, config in queues.items():
                 queue = self._queue(name)
                 if overwrite or not queue.configured:
-                    queue.configure(config)
-                elif differs := config_drift(config, queue.config, queue.paused):
+                    queue.configure(allowed[name])
+                if differs := config_drift(config, queue.config, queue.paused):
                     drift[name] = differs
             self._work.notify_all()
         return drift
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
         differences: list[Difference] = []
+        in_use = reordering.queues_to_sort(self, queues)
         with self._lock:
             self._now()
             for name, wanted in queues.items():
                 queue = self._queue(name)
-                stored, found = follow(name, wanted, queue.known() if queue.configured else None)
+                stored, found = follow(name, wanted, queue.known() if queue.configured else None, name in in_use)
                 queue.configure(*stored)
                 differences += found
             self._work.notify_all()

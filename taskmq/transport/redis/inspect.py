@@ -15,6 +15,7 @@ import msgspec
 from taskmq.clock import Clock
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
+from taskmq.transport import reordering
 from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.exchange import Command
@@ -93,13 +94,19 @@ class RedisInspect:
     def _each_home(
         self, which: Script, first: Sequence[Any], task_ids: Sequence[str], missing: Any, *, again: bool = False
     ) -> list[Any]:
-        """Run a script with the ids of each home; its reply has an item for each."""
+        """Run a script with the ids of each home, and return one result per id.
+
+        A script that stops early because the records are large is called again with the remaining ids.
+        """
         by_home = self._by_home(task_ids)
-        calls = [self._call(which, *first, *(task_ids[i] for i in at), home=home) for home, at in by_home.items()]
         answers = [missing] * len(task_ids)
-        for at, reply in zip(by_home.values(), self._replies(calls, again=again), strict=True):
-            for i, answer in zip(at, reply, strict=True):
-                answers[i] = answer
+        while by_home:
+            calls = [self._call(which, *first, *(task_ids[i] for i in at), home=home) for home, at in by_home.items()]
+            replies = dict(zip(by_home, self._replies(calls, again=again), strict=True))
+            for home, reply in replies.items():
+                for i, answer in zip(by_home[home], reply, strict=False):
+                    answers[i] = answer
+            by_home = {home: rest for home, at in by_home.items() if (rest := at[len(replies[home]) :])}
         return answers
 
     def _commands(self, commands: Sequence[Any]) -> list[Any]:
@@ -170,9 +177,7 @@ class RedisInspect:
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete ended tasks' records now."""
-        ids = list(dict.fromkeys(task_ids))
-        calls = [self._call(PURGE, *(ids[i] for i in at), home=home) for home, at in self._by_home(ids).items()]
-        return sum(map(int, self._replies(calls, again=True)))
+        return sum(self._each_home(PURGE, (), list(dict.fromkeys(task_ids)), 0, again=True))
 
     def watch(self, task_id: str, timeout: float) -> bool:
         """Block until the task has ended or is gone."""
@@ -200,14 +205,16 @@ class RedisInspect:
         def changed(stored: bytes) -> StoredConfig:
             return change(records.stored_config(stored) or StoredConfig(records.config(stored)), changes)
 
+        reordering.check_changes(self, queue, changes)
         return self._revise(queue, changed).config
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
         """Set queues as the app has them, except for what operators have set since."""
         differences: dict[str, list[Difference]] = {}
+        in_use = reordering.queues_to_sort(self, queues)
 
         def followed(name: str, stored: bytes) -> StoredConfig:
-            after, differences[name] = follow(name, queues[name], records.stored_config(stored))
+            after, differences[name] = follow(name, queues[name], records.stored_config(stored), name in in_use)
             return after
 
         for name in queues:
@@ -368,7 +375,7 @@ def _stats(name: str, answer: Sequence[Any], now: int) -> QueueStats:
     for spec, number in zip(specs[::2], specs[1::2], strict=True):
         handler = spec.partition(b"\0")[0].decode()
         by_handler[handler] = by_handler.get(handler, 0) + count.get(f"h{int(number)}", 0)
-    ages = {p: now - int(since) for p, since in enumerate(oldest.split(b",")) if since}
+    ages = {p: max(0, now - int(since)) for p, since in enumerate(oldest.split(b",")) if since}
     unfinished = sum(number for field, number in count.items() if field[0] == "h")
     return QueueStats(
         name=name,

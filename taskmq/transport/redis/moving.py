@@ -33,7 +33,7 @@ class RedisMoving(RedisFinding):
     def _messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
         """Those of these tasks that wait, as messages."""
         at, now = self._at_queue(queue), self.now()
-        texts = self._runner.command("MGET", *map(at.task, task_ids))
+        texts = self._commands([("GET", at.task(task_id)) for task_id in task_ids])  # one MGET could block the server
         found = {i: records.Record(text) for i, text in zip(task_ids, texts, strict=True) if text is not None}
         found = {i: one for i, one in found.items() if one.state != records.RUNNING and one.state not in records.ENDED}
         keyed = [(i, one.texts[b"k"]) for i, one in found.items() if b"k" in one.texts]

@@ -41,8 +41,8 @@ from taskmq.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
+from taskmq.transport import batching, reordering
 from taskmq.transport.base import (
-    PUBLISH_BATCH,
     Capabilities,
     Extend,
     Maintain,
@@ -96,6 +96,9 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     capabilities = Capabilities(durable=True, shared=True)
     limitations: Mapping[str, str] = {}
 
+    max_batch_bytes = 4 << 20
+    """Total size of the bodies in one publish. The server answers no other client while the script copies them."""
+
     many = 50
     """From so many queues on, the server gets their names once and keeps them ranked; calls send only a digest."""
 
@@ -143,7 +146,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     def _publish_as_one(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> bool:
         """Store the messages of several publishes with one script. False: they are too many, or one is refused."""
         together = [message for call in calls for message in call.wish]
-        if len(together) > PUBLISH_BATCH:
+        if not batching.fits(self, together):
             return False
         answer = self._run(PUBLISH, *records.batch(together), home="")
         if refused(answer):
@@ -325,16 +328,18 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         if not queues:
             return {}
         how = "overwrite" if overwrite else "seed"
+        stored = self._configs(list(queues))
+        reordered = {name: config for name, config in queues.items() if config.aging_us != stored[name].aging_us}
+        allowed = {**queues, **reordering.allowed_settings(self, reordered, overwrite)}
         calls = [
             self._call(CONFIGURE, how, name, records.conf(config), home=self._home(name))
-            for name, config in queues.items()
+            for name, config in allowed.items()
         ]
         drift: dict[str, list[str]] = {}
         for (name, wanted), (text,) in zip(queues.items(), self._replies(calls, again=True), strict=True):
-            if text and not overwrite:
-                known = records.config(text)
-                if differs := config_drift(wanted, known, known.paused):
-                    drift[name] = differs
+            known = records.config(text) if text and not overwrite else allowed[name]
+            if differs := config_drift(wanted, known, known.paused):
+                drift[name] = differs
         return drift
 
     def close(self) -> None:

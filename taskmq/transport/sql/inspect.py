@@ -15,6 +15,7 @@ from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
+from taskmq.transport import reordering
 from taskmq.transport.attempts import decode_log
 from taskmq.transport.base import (
     Find,
@@ -169,6 +170,7 @@ class SqlInspect:
         return self._engine.read(lambda queries: queries.queue_names())
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
+        reordering.check_changes(self, queue, changes)
         config = self._engine.write(lambda session: control.change_queue(session, queue, changes))
         self._engine.signal()
         return config

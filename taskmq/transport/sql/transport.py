@@ -17,6 +17,7 @@ from taskmq.policy.allowance import SUBMITS
 from taskmq.policy.rivals import Line
 from taskmq.policy.steps import Stage, next_look
 from taskmq.queue import QueueConfig
+from taskmq.transport import reordering
 from taskmq.transport.base import (
     Extend,
     Maintain,
@@ -332,7 +333,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             return {}
         known = self._engine.read(lambda queries: queries.queue_configs(list(queues)))
         if overwrite or known.keys() != queues.keys():
-            known = self._engine.write(lambda session: self._configure(session, queues, overwrite))
+            allowed = reordering.allowed_settings(self, queues, overwrite)
+            known = {name: StoredConfig(config) for name, config in allowed.items()}
+            known |= self._engine.write(lambda session: self._configure(session, allowed, overwrite))
             self._engine.signal()
         drift = {
             name: config_drift(queues[name], stored.config, stored.config.paused) for name, stored in known.items()
@@ -353,16 +356,17 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
         if not queues:
             return []
-        differences = self._engine.write(lambda session: self._follow(session, queues))
+        in_use = reordering.queues_to_sort(self, queues)
+        differences = self._engine.write(lambda session: self._follow(session, queues, in_use))
         self._engine.signal()
         return differences
 
-    def _follow(self, session: Session, queues: Mapping[str, QueueConfig]) -> list[Difference]:
+    def _follow(self, session: Session, queues: Mapping[str, QueueConfig], in_use: set[str]) -> list[Difference]:
         differences: list[Difference] = []
         rows = {row.name: row for row in session.lock_queues(list(queues))}
         known = session.queue_configs(list(queues))
         for name, wanted in queues.items():
-            stored, found = follow(name, wanted, known.get(name))
+            stored, found = follow(name, wanted, known.get(name), name in in_use)
             if stored != known.get(name):
                 control.configure(session, rows[name], stored)
             differences += found

@@ -493,7 +493,7 @@ class RedisClusterTransport(ClusterWorkflows):
             elif queue and queue != home:
                 answers += [self._move(task_id, home, queue) for task_id in ids]
             else:
-                reply = self._run(REPLAY, "", *ids, home=home)
+                reply = self._each_home(REPLAY, ("",), ids, 48)
                 answers += [
                     self._move(task_id, home, home) if answer == 50 else answer == 49
                     for task_id, answer in zip(ids, reply, strict=True)

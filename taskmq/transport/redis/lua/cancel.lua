@@ -4,8 +4,9 @@
 --        or how the tasks end that wait (line 5 of their records): then those that run go on
 -- reply  for each the letter of its state afterwards (format.lua), "" if there is no such task
 --        or 1 for those that it has ended, 0 for the others
+--        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local ids, outcome = load_tasks(ARGV, 4), ARGV[3] ~= '' and ARGV[3]
+local ids, outcome = load_batch(ARGV, 4), ARGV[3] ~= '' and ARGV[3]
 local out = {}
 for i = 1, #ids do
   local t = task(ids[i])

@@ -13,7 +13,7 @@ if not redis.call('GET', K('state', name)) then return 2 end
 local q = queue(name)
 local ids = redis.call('ZRANGE', K('done', name), 0, 999)
 if #ids > 0 then
-  load_tasks(ids)
+  ids = load_batch(ids)
   for i = 1, #ids do
     if task(ids[i]) then delete(q, task(ids[i])) else zrem(queue_set(q, 'done'), ids[i]) end
   end

@@ -13,7 +13,7 @@ for _ = 1, most do
   local id, i = id_in(m), #ids + 1
   if number(seq_in(m)) <= last and not is_step(id) then members[i], lines[i], ids[i] = m, line, id end
 end
-load_tasks(ids)
+ids = load_batch(ids)
 
 local n, done, till = 0, queue_set(q, 'done'), now + 7 * DAY
 local times = 'f' .. I(now) .. 'z' .. I(till)

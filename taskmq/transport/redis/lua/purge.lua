@@ -1,11 +1,13 @@
 -- Purge: delete the records of ended tasks. A partition that one of them held goes on.
 --
 -- ARGV   ids, each once
--- reply  how many were deleted
+-- reply  for each id 1 if the record was deleted, else 0
+--        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local ids, n = load_tasks(ARGV, 3), 0
+local ids, out = load_batch(ARGV, 3), {}
 for i = 1, #ids do
   local t = task(ids[i])
+  out[i] = 0
   if t and match(t.state, '[SFCE]') then
     local q = queue(t.texts.queue)
     local f = flow(q, code(t))
@@ -16,9 +18,9 @@ for i = 1, #ids do
       update_eligibility(q, f)
     end
     delete(q, t)
-    n = n + 1
+    out[i] = 1
   end
 end
 for i = 1, #QN do finish_verb(QN[i]) end
 commit()
-return n
+return out

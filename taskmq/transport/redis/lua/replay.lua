@@ -2,8 +2,9 @@
 --
 -- ARGV   3 queue, or "" for the queue of each, then ids
 -- reply  a string with "1" for each, "0" if it is no dead letter, "2" if it is moving to another queue (depart.lua)
+--        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local ids = load_tasks(ARGV, 4)
+local ids = load_batch(ARGV, 4)
 local out = {}
 for i = 1, #ids do
   local t = task(ids[i])
@@ -14,6 +15,7 @@ for i = 1, #ids do
     out[i] = '1'
     local own = queue(t.texts.queue)
     local target = ARGV[3] == '' and own or queue(ARGV[3])
+    if target ~= own then promote(own) end
     promote(target)
     if target ~= own then task_key.free(t, true) end
     local f = flow(own, code(t))

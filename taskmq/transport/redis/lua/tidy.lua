@@ -44,7 +44,8 @@ while #ids < most do
   if not id or at > now then break end
   ids[#ids + 1] = id
 end
-load_tasks(ids)
+local more_done
+ids, more_done = load_batch(ids)
 for i = 1, #ids do
   local t = task(ids[i])
   if t and not t.deleted then delete(q, t) else zrem(queue_set(q, 'done'), ids[i]) end
@@ -67,5 +68,5 @@ if home then
 end
 if q.v > 2 ^ 48 and q.aging == 0 then turn_back(q) end
 commit()
-more = more or more_ended or reaped >= most or more_late or #ids == BATCH
+more = more or more_ended or reaped >= most or more_late or more_done or #ids == BATCH
 return {promoted, reaped, expired, #ids, more and 1 or 0}

@@ -313,8 +313,9 @@ function expire(q, most)
     if not m or at > now then break end
     late[#late + 1], ids[#ids + 1] = m, id_in(m)
   end
+  ids = load_batch(ids)
   load_with_flows(q, ids)
-  for i = 1, #late do
+  for i = 1, #ids do
     local t = task(ids[i])
     if t then
       local f, in_flow = flow(q, code(t)), t.state ~= 'D'
@@ -325,7 +326,7 @@ function expire(q, most)
       zrem(set, late[i])
     end
   end
-  return #late, #late == most
+  return #ids, #late == most or #ids < #late
 end
 
 -- What every script does last to a queue that it has changed.

@@ -165,7 +165,8 @@ end
 local effort -- what this call has spent on promotion: 1 for a task, 2 if it has a partition or a limit
 resets[#resets + 1] = function() effort = 0 end
 
--- The next k members of what is due, each with its set. Their tasks and flows are read.
+-- The next k members of what is due, each with its set. Their tasks and flows are read. The second result is true
+-- if the page was cut short because the records are large.
 local function due_page(q, entries, blocks, k)
   local page, ids = {}, {}
   while #page < k do
@@ -174,8 +175,12 @@ local function due_page(q, entries, blocks, k)
     page[#page + 1] = {m, z}
     if z ~= blocks then ids[#ids + 1] = id_in(m) end
   end
-  load_with_flows(q, ids)
-  return page
+  local loaded, cut = load_batch(ids)
+  for _ = #loaded + 1, #ids do
+    while table.remove(page)[2] == blocks do end
+  end
+  load_with_flows(q, loaded)
+  return page, cut
 end
 
 local function enter_due(q, t, m, aside)
@@ -203,7 +208,7 @@ function promote(q, most)
   local entries, done = walk({delayed, retries, blocks}, 1, HALF), 0
   while done < most and effort < BATCH do
     local asked = min(HALF, most - done)
-    local page = due_page(q, entries, blocks, asked)
+    local page, cut = due_page(q, entries, blocks, asked)
     for i = 1, #page do
       local m, z = page[i][1], page[i][2]
       local t = z ~= blocks and task(id_in(m))
@@ -215,7 +220,7 @@ function promote(q, most)
       end
     end
     done = done + #page
-    if #page < asked then return done, false end
+    if cut then effort = BATCH elseif #page < asked then return done, false end
   end
   return done, true
 end

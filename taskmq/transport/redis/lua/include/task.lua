@@ -34,6 +34,20 @@ local function load_tasks(list, from)
   return ids
 end
 
+-- Read the first tasks of a list, starting at `from`, until their records add up to about 1 MiB. Returns the ids that
+-- were read, and whether any were left out. A script's run time grows with the bytes it reads, and blocks the server.
+local function load_batch(list, from)
+  local ids, bytes = {}, 0
+  for first = from or 1, #list, 8 do
+    if bytes > 1048576 then return ids, true end
+    local page = load_tasks({unpack(list, first, min(first + 7, #list))})
+    for i = 1, #page do
+      ids[#ids + 1], bytes = page[i], bytes + #(raw[page[i]] or '')
+    end
+  end
+  return ids, false
+end
+
 local function task(id)
   local t = T[id]
   if t == nil then

@@ -1,0 +1,88 @@
+"""Decide when a queue's ``order`` or ``aging_step`` may change.
+
+A store sorts all unfinished tasks of the queue in one step, which blocks the queue, and on Redis and SQLite the whole
+store. An explicit change is therefore limited to short queues, and a starting worker only changes empty ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Protocol
+
+from taskmq.errors import InvalidArgument
+from taskmq.plural import counted
+from taskmq.queue import QueueConfig
+from taskmq.transport.base import QueueStats
+
+ORDER_SETTINGS = frozenset({"order", "aging_step"})
+MAX_TASKS = 5000
+"""Largest number of unfinished tasks that a change of order may sort."""
+MAX_PARTITIONS = 500
+"""Largest number of partitions that a change of order may sort; each costs as much as many tasks."""
+ORDER_KEPT = (
+    "a worker does not change the order of a queue that has tasks or that an operator has configured; use `taskmq "
+    f"queue configure` or --apply-config while it has at most {MAX_TASKS:,} tasks and {MAX_PARTITIONS:,} partitions"
+)
+"""The reason that a worker logs when it leaves the order of a queue unchanged."""
+
+
+class HasStats(Protocol):
+    """The part of a store that these checks read."""
+
+    def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]: ...
+
+
+def _unfinished(stats: QueueStats) -> int:
+    return stats.scheduled + stats.ready + stats.retrying + stats.running
+
+
+def _would_block(stats: QueueStats, wanted: QueueConfig) -> bool:
+    too_long = _unfinished(stats) > MAX_TASKS or stats.partitions > MAX_PARTITIONS
+    return too_long and wanted.aging_us != stats.config.aging_us
+
+
+def check_reorder(stats: QueueStats, wanted: QueueConfig) -> None:
+    """Raise InvalidArgument if giving the queue these settings would sort too many tasks."""
+    if _would_block(stats, wanted):
+        order = f"aging with a step of {wanted.aging_us / 1e6:g} s" if wanted.aging_us else "strict"
+        raise InvalidArgument(
+            f"cannot change the order of queue {stats.name!r} to {order}: sorting its "
+            f"{counted(_unfinished(stats), 'task')} in {counted(stats.partitions, 'partition')} would block the store. "
+            f"Wait until it has at most {MAX_TASKS:,} tasks and {MAX_PARTITIONS:,} partitions, or use a new queue"
+        )
+
+
+def check_changes(store: HasStats, queue: str, changes: Mapping[str, Any]) -> None:
+    """Raise InvalidArgument if these changes of a queue's settings would sort too many tasks."""
+    for stats in store.stats([queue]) if ORDER_SETTINGS.intersection(changes) else ():
+        check_reorder(stats, replace(stats.config, **changes))
+
+
+def without_blocking_reorders(store: HasStats, queues: Mapping[str, QueueConfig]) -> dict[str, QueueConfig]:
+    """Return these settings, with the stored order for each queue that is too long to sort."""
+    allowed = dict(queues)
+    for stats in store.stats(list(queues)) if queues else ():
+        if _would_block(stats, queues[stats.name]):
+            allowed[stats.name] = replace(
+                queues[stats.name], order=stats.config.order, aging_step=stats.config.aging_step
+            )
+    return allowed
+
+
+def allowed_settings(store: HasStats, queues: Mapping[str, QueueConfig], overwrite: bool) -> dict[str, QueueConfig]:
+    """Return the settings that ``configure_queues`` may store.
+
+    An app's first settings never fail: a long queue keeps its order. With ``overwrite``, raise InvalidArgument instead.
+    """
+    if not overwrite:
+        return without_blocking_reorders(store, queues)
+    for stats in store.stats(list(queues)) if queues else ():
+        check_reorder(stats, queues[stats.name])
+    return dict(queues)
+
+
+def queues_to_sort(store: HasStats, queues: Mapping[str, QueueConfig]) -> set[str]:
+    """Return the names of the queues whose unfinished tasks these settings would sort."""
+    found = store.stats(list(queues)) if queues else []
+    return {one.name for one in found if _unfinished(one) and one.config.aging_us != queues[one.name].aging_us}
