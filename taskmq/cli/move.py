@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
+from itertools import islice
 
 import click
 
 from taskmq.cli.exits import FAILED, INTERRUPTED, OK, CliError, explain
+from taskmq.cli.move_order import PartitionKey
 from taskmq.cli.moving import Left, Move, waiting
 from taskmq.cli.output import echo_json, echo_table, json_option, progress
 from taskmq.errors import ConfigError, TaskMQError
@@ -19,11 +21,17 @@ from taskmq.urls import sqlite_file
 
 _STAYS = {
     "running": "that run: they end there; repeat this then, for those that are retried",
-    "behind": "in partitions that stand still, for a running task, a delay or a dead task: repeat this later",
+    "behind": "in partitions that are blocked by a running, delayed, dead or rejected task, or by a workflow: "
+    "repeat this later",
     "steps": "of workflows: they end there, once `taskmq queue resume` lets their queues go on",
     "dead": "that are dead: `taskmq dead replay` there makes them wait; then repeat this",
+    "conflicts": "with an idempotency key that the new store has for another task: cancel each at the old store, "
+    "then repeat this",
+    "full": "that exceed max_queued at the new store: raise the limit or wait for room, then repeat this",
 }
 """What is said of each field of ``Left``."""
+_NAMED = 20
+"""Number of tasks or partitions that a message names; ``--json`` lists all of them."""
 
 
 @click.command("move")
@@ -41,9 +49,10 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
     move, too, and the settings of queues that are new there.
       What runs stays and ends where it is, and so do workflows, ended tasks and dead letters.
       The queues are paused in both stores. At the end they go on at the new one; at the old one they stay paused.
+      Start the new store's workers afterwards, or they may run newer tasks of an ordered partition first.
       It can be interrupted at any moment: the same command goes on from there. Until then leave the queues paused.
 
-    Exit code 1: something runs there, waits behind it, or belongs to a workflow. Dead letters do not count.
+    Exit code 1: tasks other than dead letters are left at the old store, or a partition stays paused at the new one.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     _refuse_new_file(source)
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
@@ -92,12 +101,45 @@ def _show(found: Sequence[QueueStats], as_json: bool) -> None:
 
 
 def _tell(move: Move, left: Left, as_json: bool) -> int:
-    """Say what was done, and of what stays why, and how it goes on; the exit code."""
+    """Report what has moved, what is left and how to continue. Return the exit code."""
     if as_json:
-        echo_json({"moved": move.moved, "schedules": move.schedules, **left._asdict()})
+        details = {
+            "conflicting_tasks": list(move.conflicts),
+            "paused_partitions": [
+                {"queue": queue, "code": code} for queue, code in sorted(move.paused | move.unsorted)
+            ],
+        }
+        echo_json({"moved": move.moved, "schedules": move.schedules, **left._asdict(), **details})
     else:
         click.echo(f"moved {move.moved:,}, schedules {move.schedules:,}")
-        for name, count in left._asdict().items():
-            if count:
-                click.echo(f"taskmq: the old store keeps {count:,} {_STAYS[name]}", err=True)
-    return FAILED if any(left[:-1]) else OK
+        for line in _remarks(move, left):
+            click.echo(f"taskmq: {line}", err=True)
+    return FAILED if any(left._replace(dead=0)) or move.paused or move.unsorted else OK
+
+
+def _remarks(move: Move, left: Left) -> Iterator[str]:
+    for name, count in left._asdict().items():
+        if count:
+            yield f"the old store keeps {count:,} {_STAYS[name]}"
+    for task_id, conflict in islice(move.conflicts.items(), _NAMED):
+        yield f"task {task_id} was not moved: {conflict}"
+    if move.paused:
+        yield (
+            f"the new store keeps {_partitions(move.paused)} paused, so that no task overtakes those at the old store: "
+            "repeat this when they have finished or can move"
+        )
+    if move.unsorted:
+        yield (
+            f"the new store keeps {_partitions(move.unsorted)} paused, because newer tasks stand ahead of moved ones: "
+            "stop the publishers and repeat this, or accept the order with `taskmq partition resume`"
+        )
+    if move.overtaken:
+        yield (
+            "workers were already running at the new store, so they may have run newer tasks of "
+            f"{_partitions(move.overtaken)} before the moved ones"
+        )
+
+
+def _partitions(keys: Collection[PartitionKey]) -> str:
+    names = ", ".join(f"{code!r} of queue {queue}" for queue, code in sorted(keys)[:_NAMED])
+    return f"{counted(len(keys), 'partition')} ({names}{', …' if len(keys) > _NAMED else ''})"

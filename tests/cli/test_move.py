@@ -12,8 +12,7 @@ from taskmq import App
 from taskmq.cli.moving import Move
 from taskmq.outcome import Ack, Dead
 from taskmq.testing.signals import PATIENCE
-from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.scheduling import scheduling
+from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
 from tests.cli.project import Taskmq
 
 OLD, NEW = "sqlite:///old.db?synchronous=off", "sqlite:///new.db?synchronous=off"
@@ -53,7 +52,7 @@ def test_tasks_and_schedules_are_at_one_store_only(taskmq: Taskmq, old: App, new
     assert (ran.code, ran.out, ran.err) == (0, "moved 3, schedules 1\n", "")
     assert [(old.get(task_id).state, old.get(task_id).reason) for task_id in ids] == [("CANCELLED", "moved")] * 3
     assert [held.delivery.id for held in claim(new, 5)] == ids
-    assert [one.name for app in (old, new) for one in scheduling(app.store).schedules()] == ["yearly"]
+    assert "moved it to another store" in old.schedule("yearly").info().why
     assert new.schedule("yearly").info().status == "waiting"
     assert taskmq(*MOVE).out == "moved 0, schedules 0\n"
 
@@ -65,7 +64,8 @@ def test_partition_stays_while_a_task_of_it_runs(taskmq: Taskmq, old: App, new: 
     other = send(old)
     ran = taskmq(*MOVE)
     assert (ran.code, ran.out) == (1, "moved 1, schedules 0\n")
-    assert [line.split()[5:7] for line in ran.err.splitlines()] == [["1", "that"], ["2", "in"]]
+    assert [line.split()[5:7] for line in ran.err.splitlines()] == [["1", "that"], ["2", "in"], ["1", "partition"]]
+    send(new, partition="!a")
     assert [one.delivery.id for one in claim(new, 5)] == [other]
     old.store.settle(Settle(items=held))
     assert (taskmq(*MOVE).code, [one.delivery.id for one in claim(new, 5)]) == (0, ids[1:2])
@@ -157,7 +157,7 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
         (("--from", "sqlite:///none.db", "--to", NEW), 2, "there is no store to move from: no file"),
         (("--from", OLD, "--to", NEW, "--queue", "nosuch"), 2, "has no queue 'nosuch'"),
         (("--from", OLD, "--to", NEW, "--queue", "full"), 1, "queue 'full' has 1 task waiting at the new store and"),
-        (("--from", OLD, "--to", NEW, "--queue", "keyed"), 1, "key 'k' of queue 'keyed' is taken by task"),
+        (("--from", OLD, "--to", NEW, "--queue", "small"), 1, "queue 'small' has 1 task waiting at the new store and"),
     ],
 )
 def test_what_cannot_move_is_told_in_one_line(
@@ -165,11 +165,74 @@ def test_what_cannot_move_is_told_in_one_line(
 ) -> None:
     """Each bad input has its own error, and nothing has moved."""
     send(old, queue="full")
-    send(old, 1, queue="keyed", key="k")
+    send(old, queue="small")
+    old.queue("small").configure(max_queued=1)
     new.queue("full").configure(max_queued=1)
     send(new, queue="full")
-    send(new, 2, queue="keyed", key="k")
+    send(new, queue="small")
     ran = taskmq("move", *words)
     assert (ran.code, ran.out, ran.err.count("\n")) == (code, "", 1)
     assert told in ran.err
     assert {task.state for task in old.tasks()} == {"QUEUED"}
+    assert not any(stats.config.paused for app in (old, new) for stats in app.store.stats())
+
+
+def drain(app: App) -> list[str]:
+    """Finish every task that can run, and return the ids in order."""
+    ids = []
+    while held := claim(app):
+        app.store.settle(Settle(items=held))
+        ids.append(held[0].delivery.id)
+    return ids
+
+
+def test_key_conflict_is_named_and_other_tasks_move(taskmq: Taskmq, old: App, new: App) -> None:
+    ids = [send(old, n, key=f"k{n}") for n in range(9)]
+    holder = send(new, -1, key="k7")
+    for moved in (8, 0):
+        ran = taskmq(*MOVE)
+        assert (ran.code, ran.out) == (1, f"moved {moved}, schedules 0\n")
+        assert f"task {ids[7]} was not moved: key 'k7' of queue 'default' is taken by task {holder}" in ran.err
+    assert drain(new) == [holder, *ids[:7], ids[8]]
+
+
+def test_key_conflict_in_ordered_partition_keeps_the_order(taskmq: Taskmq, old: App, new: App) -> None:
+    ids = [send(old, n, key=f"k{n}", partition="!a") for n in range(3)]
+    holder = send(new, -1, key="k1", partition="!a")
+    assert "1 partition ('!a' of queue default) paused" in taskmq(*MOVE).err
+    old.queue("default").resume()
+    assert drain(old) == drain(new) == []
+    old.store.cancel([ids[1]])
+    assert taskmq(*MOVE).code == 0
+    assert drain(new) == [ids[0], ids[2], holder]
+
+
+@pytest.mark.parametrize("step_is_old", [True, False])
+def test_partition_with_workflow_step_finishes_at_old_store(
+    taskmq: Taskmq, old: App, new: App, step_is_old: bool
+) -> None:
+    first = send(old, partition="!a")
+    app = old if step_is_old else new
+    app.start(app.ref("send", partition="!a").step(), queue="roots")
+    behind, last = send(old, partition="!a"), send(new, partition="!a")
+    assert taskmq(*MOVE).code == 1
+    assert drain(new) == []
+    old.queue("default").resume()
+    assert [task_id for task_id in drain(old) if task_id in (first, behind)] == [first, behind]
+    taskmq(*MOVE)
+    assert drain(new)[-1] == last
+
+
+def test_queue_that_fills_up_during_the_move_continues(old: App, new: App) -> None:
+    ids = [send(old, n) for n in range(4)]
+    new.queue("default").configure(max_queued=4)
+    late: list[str] = []
+    left = Move(old.store, new.store, batch=2).run(lambda _: late or late.append(send(new)))  # type: ignore[arg-type]
+    assert (left.full, drain(new)) == (1, [*ids[:2], *late, ids[2]])
+
+
+def test_workers_started_before_the_move_get_a_warning(taskmq: Taskmq, old: App, new: App) -> None:
+    send(old, partition="!a")
+    row = WorkerInfo(id="w", host="h", pid=1, queues=["*"], pool="solo", concurrency=1, version="", started_at=0)
+    new.store.heartbeat(row, 60_000_000)
+    assert "may have run newer tasks of 1 partition ('!a' of queue default)" in taskmq(*MOVE).err

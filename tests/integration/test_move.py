@@ -20,10 +20,12 @@ from taskmq.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import Limit, Partition, QueueConfig
+from taskmq.scheduler import decide_due
 from taskmq.testing.clock import FakeClock
 from taskmq.transport import keyed
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
 from taskmq.transport.moving import MovingStore, moving
+from tests.deployments import deploy
 from tests.stores import STORES
 
 SECOND = 1_000_000
@@ -191,3 +193,82 @@ def test_two_moves_into_a_store_do_not_run_at_once(tmp_path: Path) -> None:
     with pytest.raises(CliError, match="another taskmq move into this store is under way"):
         Move(old, new, sleep=other_goes_on).run()
     assert (new.stats(), [stats.config.paused for stats in old.stats()]) == ([], [False] * len(QUEUES))
+
+
+def interleave(old: Store, new: Store, clock: FakeClock) -> list[str]:
+    """Enqueue into one ordered partition of both stores, as during a rolling switch. Return the ids in order."""
+    send(old, [done := message("q", 99, key="k5")])  # the old store keeps this key, which the new one has too
+    old.cancel([done.id])
+    messages = [message("q", n, partition=Partition("!a"), key=f"k{n}") for n in range(16)]
+    for store, start, end in ((old, 0, 2), (new, 2, 8), (old, 8, 14), (new, 14, 16)):
+        clock.advance(1)
+        send(store, messages[start:end])
+    return [one.id for one in messages]
+
+
+def drain(store: Store) -> list[str]:
+    ids = []
+    while held := claim(store, "q"):
+        store.settle(Settle(items=[Settlement(held[0], Ack(), 0)]))
+        ids.append(held[0].id)
+    return ids
+
+
+@pytest.mark.parametrize(("source", "target"), list(pairwise(RING)))
+def test_partition_in_both_stores_runs_in_order_of_acceptance(source: str, target: str, tmp_path: Path) -> None:
+    clock, places = FakeClock(), [tmp_path / name for name in ("merge-a", "merge-b")]
+    for place in places:
+        place.mkdir()
+    with closing(STORES[source](clock, places[0])) as old, closing(STORES[target](clock, places[1])) as new:
+        ids = interleave(old, new, clock)
+        move = Move(moving(old), moving(new), batch=BATCH)
+        assert not any(move.run())
+        assert move.moved == 8
+        assert send(new, [message("q", 5, partition=Partition("!a"), key="k5")]) == [Receipt(ids[5], True)]
+        assert drain(new) == ids
+
+
+def test_merge_of_a_partition_can_be_killed_anywhere(tmp_path: Path) -> None:
+    for calls_made in count(1):
+        clock = FakeClock()
+        old, new = (STORES["memory"](clock, tmp_path) for _ in range(2))
+        ids = interleave(old, new, clock)
+        died = killed(old, new, lambda calls, n=calls_made: len(calls) == n)  # type: ignore[misc]
+        assert not any(Move(moving(old), moving(new), batch=BATCH, sleep=clock.advance).run())
+        assert drain(new) == ids, calls_made
+        if not died:
+            break
+
+
+def test_task_enqueued_while_a_partition_is_sorted_stays_last(tmp_path: Path) -> None:
+    clock = FakeClock()
+    old, new = (STORES["memory"](clock, tmp_path) for _ in range(2))
+    ids = interleave(old, new, clock)
+
+    def enqueue(calls: list[str]) -> bool:
+        if calls[-1] == "let_go" and len(ids) < 30:
+            clock.advance(0.001)
+            ids.append(send(new, [message("q", partition=Partition("!a"))])[0].id)
+        return False
+
+    assert not killed(old, new, enqueue)
+    assert drain(new) == ids
+
+
+@pytest.mark.parametrize("declared_first", [False, True])
+def test_moved_schedule_fires_in_one_store_only(tmp_path: Path, declared_first: bool) -> None:
+    clock = FakeClock(1_800_000_000 * SECOND)
+    old, new = (moving(STORES["memory"](clock, tmp_path)) for _ in range(2))
+    deploy(old, overlap="allow")
+    clock.advance(90)  # a run falls due while no worker decides it
+    if declared_first:
+        deploy(new, overlap="allow")
+    for source, target in ((old, new), (new, old)):
+        Move(source, target).run()
+        for store in (old, new):
+            deploy(store, overlap="allow")
+        assert [decide_due(store).fired for store in (source, target)] == [0, 1]
+        source.forget("w")
+        for _ in range(2):
+            clock.advance(8 * 86400)
+            decide_due(source)
