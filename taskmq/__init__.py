@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from taskmq.queue import Limit, Partition, QueueConfig, Rate
     from taskmq.signals import Dead, Defer, RetryLater
     from taskmq.state import TaskInfo, TaskState
-    from taskmq.steps import ended, failed
+    from taskmq.steps import ended, failed, optional
     from taskmq.task import Task
     from taskmq.worker.worker import Worker
 
@@ -90,6 +90,7 @@ __all__ = [
     "current",
     "ended",
     "failed",
+    "optional",
 ]
 
 

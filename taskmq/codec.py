@@ -61,13 +61,20 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 class Returned(msgspec.Struct, frozen=True, omit_defaults=True):
     """A value that steps of a workflow make: what a handler returned, or what a workflow was started for.
 
-    ``replays``  how often its task had been replayed when it last began to wait for them
+    ``replays``   how often its task had been replayed when it last began to wait for them
+    ``optional``  the positions in ``places`` whose steps need not succeed
     """
 
     workflow: str
     value: msgspec.Raw = msgspec.Raw(b"null")
     places: list[Place] = []
     replays: int = 0
+    optional: list[int] = []
+
+    def required(self) -> list[int]:
+        """Return the steps that must succeed, in order."""
+        optional = set(self.optional)
+        return sorted({n for at, place in enumerate(self.places) if at not in optional for n in place.numbers()})
 
 
 class Misfit(msgspec.Struct, frozen=True):
@@ -99,6 +106,15 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     returned: Returned | None = None
     """What its steps will make of it; then the handler is not called any more."""
     misfit: Misfit | None = None
+    optional: list[int] = []
+    """The positions in ``places`` whose steps need not succeed."""
+    guards: list[str] = []
+    """Of a step: the ids of the enclosing tasks that have a deadline. The step does not start once one has expired."""
+
+    @property
+    def needs_store(self) -> bool:
+        """Whether a worker must read other tasks before it can run this one."""
+        return bool(self.places or self.guards) or self.returned is not None
 
 
 DAMAGED = "its stored arguments are damaged"

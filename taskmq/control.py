@@ -9,14 +9,17 @@ import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any
 
+from taskmq import purging
 from taskmq.errors import InvalidArgument
+from taskmq.ids import is_step
 from taskmq.names import check_code, check_id, check_key, check_name, short
 from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
+from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store, Workflows
 from taskmq.transport.emptying import Emptying
 from taskmq.twins import StoreUser, twin, twin_of_iterator
+from taskmq.workflow import cancel_tasks
 
 PAGE = 100
 """How many tasks one call acts on, and how many the first page has."""
@@ -60,11 +63,22 @@ class TaskQuery(StoreUser):
                 yield task
 
     def cancel_all(self) -> int:
-        """Cancel those that have not ended (running ones are asked to stop); returns how many were."""
-        cancelled = 0
-        for ids in self._ids(lambda task: not task.state.terminal):
-            cancelled += sum(state is not None for state in self._store.cancel(ids))
-        return cancelled
+        """Cancel the unfinished tasks and the steps that they wait for; return how many of the tasks there were.
+
+        Running tasks are asked to stop.
+        """
+        of_workflows: list[str] = []  # these are cancelled together, so that none starts because of another
+
+        def is_plain(task: TaskInfo) -> bool:
+            if task.state.terminal:
+                return False
+            if is_step(task.id) or task.returned is not None:
+                of_workflows.append(task.id)
+                return False
+            return True
+
+        plain = sum(state is not None for ids in self._ids(is_plain) for state in self._store.cancel(ids))
+        return plain + sum(state is not None for state in cancel_tasks(self._store, of_workflows))
 
     def retry_all(self, queue: str | None = None) -> int:
         """Queue those that ended FAILED again, each with a new budget, in ``queue`` or their own; returns how many."""
@@ -73,8 +87,16 @@ class TaskQuery(StoreUser):
         return sum(sum(self._store.replay(ids, target)) for ids in self._ids(lambda task: task.state is _DEAD))
 
     def purge_all(self) -> int:
-        """Delete the records of those that have ended; returns how many there were."""
-        return sum(self._store.purge(ids) for ids in self._ids(lambda task: task.state.terminal))
+        """Delete the records of the finished tasks and return how many there were.
+
+        A step that has succeeded is kept while its workflow is unfinished or can be retried.
+        """
+        guard = purging.ResultGuard(self._store)
+
+        def deletable(task: TaskInfo) -> bool:
+            return task.state.terminal and (task.state is not TaskState.SUCCEEDED or guard.user_of(task) is None)
+
+        return sum(self._store.purge(ids) for ids in self._ids(deletable))
 
     acancel_all = twin(cancel_all)
     aretry_all = twin(retry_all)
@@ -112,11 +134,18 @@ class QueueControl(StoreUser):
         return self._store.change_queue(self.name, changes)
 
     def purge(self) -> int:
-        """Cancel everything that waits in it; running tasks go on. Returns how many tasks were cancelled."""
+        """Cancel everything that waits in the queue and return how many tasks that was. Running tasks continue.
+
+        Steps that would start because of this (``failed``, ``ended``, ``optional``) are cancelled too, in any queue.
+        """
         return _cancel_waiting(self._store, self.name)
 
     def delete(self) -> None:
-        """Forget the queue, its history and keys; raises InvalidArgument while it has unfinished tasks."""
+        """Delete the queue with its history and keys.
+
+        Raises InvalidArgument while it has unfinished tasks, or results that a workflow still needs.
+        """
+        check_deletable(self._store, self.name)
         if not self._store.delete_queue(self.name):
             raise InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it, and let its running ones end")
 
@@ -229,10 +258,29 @@ def task_query(
     )
 
 
+def check_deletable(store: Store, queue: str) -> None:
+    """Raise InvalidArgument if a workflow still needs the record of a step in this queue."""
+    if not isinstance(store, Workflows) or any(any(found.by_handler.values()) for found in store.stats([queue])):
+        return  # the store itself rejects a queue with unfinished tasks
+    guard = purging.ResultGuard(store, queue)
+    for task in task_query(store, queue=queue):
+        if (user := guard.user_of(task)) is not None:
+            fix = f"wait until it has finished, or taskmq workflow cancel {user.id}"
+            if user.state is TaskState.FAILED:
+                fix = f"it has failed, so taskmq workflow retry {user.id}, or delete it: taskmq dead purge {user.id}"
+            raise InvalidArgument(f"queue {queue!r} has step {task.id}, which workflow {user.id} still needs: {fix}")
+
+
 def _cancel_waiting(store: Store, queue: str, partition: str | None = None) -> int:
-    if isinstance(store, Emptying):
-        return store.cancel_waiting(queue, partition)
-    return task_query(store, queue=queue, partition=partition, state=WAITING).cancel_all()
+    def cancel_selected() -> int:
+        if isinstance(store, Emptying):
+            return store.cancel_waiting(queue, partition)
+        return task_query(store, queue=queue, partition=partition, state=WAITING).cancel_all()
+
+    def selects(task: TaskInfo) -> bool:
+        return task.state in WAITING and task.queue == queue and partition in (None, task.partition)
+
+    return purging.purge(store, selects, cancel_selected)
 
 
 def _target(queue: str | None) -> str | None:

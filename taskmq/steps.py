@@ -18,12 +18,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 
 import msgspec
 
 from taskmq import codec
+from taskmq.blockers import awaits_turn
 from taskmq.carry import Carrier, carried, with_headers
+from taskmq.clock import SECOND, monotonic
 from taskmq.codec import Envelope, Place, Returned
 from taskmq.durations import TEN_YEARS, Moment
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
@@ -32,13 +34,15 @@ from taskmq.ids import is_step, new_workflow, step_id, workflow_of
 from taskmq.message import Message
 from taskmq.names import short
 from taskmq.options import Fields, PublishOptions, check_options
-from taskmq.policy.steps import Edge, When, arrange
+from taskmq.policy.steps import Edge, When, arrange, until_its_turn
 from taskmq.signature import Signature
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import keyed
 from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, Workflows
 from taskmq.transport.outage import RESTART, until_back
-from taskmq.workflow import ROOT, tasks_of, withdraw, workflows_in
+from taskmq.workflow import ROOT, STALLED_AFTER, START, tasks_of, withdraw, workflows_in
+
+T = TypeVar("T")
 
 MAX_STEPS = 1_000_000
 MAX_FOLLOWERS = 1000
@@ -50,7 +54,6 @@ _OF_ROOT = frozenset(
     ("queue", "priority", "key", "key_ttl", "key_until", "deadline", "retention", "headers", "tags", "connection")
 )
 _NOT_OF_STEPS = ("key", "key_ttl", "key_until", "retention", "connection")
-_TIMES = ("run_after", "expires", "deadline")
 
 _created = itertools.count()
 NO_HEADERS: Mapping[str, str] = {}
@@ -99,7 +102,7 @@ class Call:
         plain_args = [_cut(value, (at,), gaps) for at, value in enumerate(args)]
         plain_kwargs = {at: _cut(value, (at,), gaps) for at, value in kwargs.items()}
         wire = signature.encode_with_gaps(plain_args, plain_kwargs, {gap.path[0] for gap in gaps})
-        edges = dict.fromkeys(("ok", call) for gap in gaps for call in gap.calls)
+        edges = dict.fromkeys(("ended" if gap.optional else "ok", call) for gap in gaps for call in gap.calls)
         for when, call in _wishes(options.get("after")):
             if when == "failed" and ("ok", call) in edges:
                 raise InvalidArgument(f"{name} takes the result of {call.name} and runs only if that fails")
@@ -107,27 +110,30 @@ class Call:
         depth = max((call.depth + 1 for _, call in edges), default=0)
         return cls(name, signature, fields, *wire, gaps, list(edges), depth, next(_created))  # type: ignore[arg-type]
 
-    def message(self, workflow: str, *, gated: bool) -> Message:
-        """The task; ``gated``: it waits even if it waits for no other step."""
-        envelope = Envelope(args=self.args, kwargs=self.kwargs, places=_places(self.gaps), **self.fields.envelope)
+    def message(self, workflow: str, *, gated: bool, guards: Sequence[str] = ()) -> Message:
+        """Build the task. ``gated`` makes it WAITING even if it waits for no step; see ``Envelope.guards``."""
+        envelope = Envelope(
+            args=self.args,
+            kwargs=self.kwargs,
+            places=_places(self.gaps),
+            optional=_optional(self.gaps),
+            guards=list(guards),
+            **self.fields.envelope,
+        )
         fields = {**self.fields.message, "retention": KEEP}
-        if gated or self.edges:
-            fields["run_after"] = fields.get("run_after") or Moment(0, relative=True)
-            for name in _TIMES:
-                moment = fields.get(name)
-                if moment is not None and moment.relative:
-                    fields[name] = Moment(UNKNOWN + moment.us, relative=False)
-        return Message(id=step_id(workflow, self.number), handler=self.name, body=codec.encode(envelope), **fields)
+        message = Message(id=step_id(workflow, self.number), handler=self.name, body=codec.encode(envelope), **fields)
+        return until_its_turn(message) if gated or self.edges else message
 
 
 class Step:
     """Stands for what a handler will return."""
 
-    __slots__ = ("_call",)
+    __slots__ = ("_call", "_optional")
     __hash__ = object.__hash__
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: Call, *, optional: bool = False) -> None:
         self._call = call
+        self._optional = optional
 
     def __repr__(self) -> str:
         return f"<Step {self._call.name}>"
@@ -163,21 +169,48 @@ class After(NamedTuple):
 
 
 def ended(*steps: object) -> After:
-    """For ``using(after=…)``: run when these steps have ended, however; raises InvalidArgument for what is no step."""
-    return After("ended", _calls("ended", steps))
+    """Make a step run once these steps have finished or can no longer run: ``using(after=ended(a, b))``.
+
+    With no steps, or an empty list of them, there is nothing to wait for. Raises InvalidArgument for other values.
+    """
+    return After("ended", tuple(call for step in steps for call in _calls("ended", step)))
 
 
 def failed(step: object, /) -> After:
-    """For ``using(after=…)``: run only if this step ends without success; raises InvalidArgument for what is none."""
-    return After("failed", _calls("failed", step))
+    """Make a step run only if this step does not succeed, or is blocked by a failure: ``using(after=failed(a))``.
+
+    Raises InvalidArgument if ``step`` is not a step.
+    """
+    calls = _calls("failed", step)
+    if not calls:
+        raise InvalidArgument(f"failed takes a step, as shop.fetch.step(7) makes them, not {short(step)}")
+    return After("failed", calls)
+
+
+def optional(step: T, /) -> T | None:
+    """Stand for the result of a step, or for None if the step does not succeed.
+
+    ``merge.step([optional(part) for part in parts])`` runs when all parts have finished, and receives the results that
+    exist. Raises InvalidArgument if ``step`` is not a single step.
+    """
+    if not isinstance(step, Step):
+        raise InvalidArgument(f"optional takes one step, not {short(step)}: write [optional(one) for one in steps]")
+    return cast(T, Step(step._call, optional=True))
 
 
 def _calls(what: str, value: object) -> tuple[Call, ...]:
     gaps: list[Gap] = []
     _cut(value, (), gaps)
-    if not gaps:
+    if not gaps and not _has_empty_group(value):
         raise InvalidArgument(f"{what} takes steps, as shop.fetch.step(7) makes them, not {short(value)}")
     return tuple(call for gap in gaps for call in gap.calls)
+
+
+def _has_empty_group(value: Any) -> bool:
+    """Return whether a value is or contains an empty list, tuple or dict, which may be a group without steps."""
+    if type(value) not in (list, tuple, dict):
+        return False
+    return not value or any(map(_has_empty_group, value.values() if type(value) is dict else value))
 
 
 def _wishes(after: object) -> Iterator[tuple[When, Call]]:
@@ -187,7 +220,8 @@ def _wishes(after: object) -> Iterator[tuple[When, Call]]:
         for one in after:  # type: ignore[attr-defined]
             yield from _wishes(one)
     elif after is not None:
-        yield from (("ok", call) for call in _calls("after", after))
+        when: When = "ended" if type(after) is Step and after._optional else "ok"
+        yield from ((when, call) for call in _calls("after", after))
 
 
 # ── steps in values ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -199,16 +233,17 @@ class Gap(NamedTuple):
     path: tuple[int | str, ...]
     calls: Sequence[Call]
     whole: bool
+    optional: bool
 
 
 def _cut(value: Any, path: tuple[int | str, ...], gaps: list[Gap]) -> Any:
     """The value without its steps, which are noted in ``gaps``."""
     kind = type(value)
     if kind is Step:
-        gaps.append(Gap(path, [value._call], whole=False))
+        gaps.append(Gap(path, [value._call], whole=False, optional=value._optional))
         return None
-    if kind in (list, tuple) and value and all(type(item) is Step for item in value):
-        gaps.append(Gap(path, [item._call for item in value], whole=True))
+    if kind in (list, tuple) and value and _is_group(value):
+        gaps.append(Gap(path, [item._call for item in value], whole=True, optional=value[0]._optional))
         return []
     known = len(gaps)
     if kind in (list, tuple):
@@ -218,10 +253,19 @@ def _cut(value: Any, path: tuple[int | str, ...], gaps: list[Gap]) -> Any:
     return value if len(gaps) == known else cut
 
 
+def _is_group(items: Sequence[Any]) -> bool:
+    """Return whether these are all steps, and either all optional or all required."""
+    return all(type(item) is Step and item._optional == items[0]._optional for item in items)
+
+
+def _optional(gaps: Sequence[Gap]) -> list[int]:
+    return [at for at, gap in enumerate(gaps) if gap.optional]
+
+
 def _places(gaps: Sequence[Gap]) -> list[Place]:
     """The gaps by numbers; what follows one another takes no more room however much it is."""
     places = []
-    for path, calls, whole in gaps:
+    for path, calls, whole, _ in gaps:
         steps: list[int] = []
         for call in calls:
             if steps and steps[-1] == call.number - 1:
@@ -251,7 +295,8 @@ def refuse_steps(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> N
 def decoder(value: Any) -> Callable[[Any], Any]:
     """What turns a stored value into the types that the handlers of its steps return."""
     if type(value) is Step:
-        return value._call.signature.decode_result
+        decode = value._call.signature.decode_result
+        return (lambda found: None if found is None else decode(found)) if value._optional else decode
     if type(value) in (list, tuple):
         items = [decoder(item) for item in value]
         return lambda found: type(value)(decode(item) for decode, item in zip(items, found, strict=True))
@@ -267,14 +312,17 @@ def decoder(value: Any) -> Callable[[Any], Any]:
 class Plan:
     """A workflow that is not stored yet: what a value and some other steps need, numbered.
 
-    Raises InvalidArgument when there is no step in it, one that was started before, or too many.
+    ``queue`` is where the root goes if there are no steps. Raises InvalidArgument for a value that has neither steps
+    nor an empty group, for a step that was started before, and for too many steps.
     """
 
-    def __init__(self, value: Any, also: Sequence[object] = ()) -> None:
+    def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default") -> None:
+        self._queue = queue
+        self._guarded = False
         gaps: list[Gap] = []
         self._value = msgspec.Raw(msgspec.json.encode(_cut(value, (), gaps)))
         self._gaps = gaps
-        if not gaps:
+        if not gaps and not _has_empty_group(value):
             raise InvalidArgument(f"start takes a step, as shop.fetch.step(7) makes them, not {short(value)}")
         wanted = [call for gap in gaps for call in gap.calls]
         for other in also:
@@ -302,6 +350,7 @@ class Plan:
         """
         workflow, connection = workflow or new_workflow(), options.get("connection")
         root = self._root(workflow, options)
+        self._guarded = root.deadline is not None
         refuse_old_workers(store)
         if hooks.before_enqueue:
             hooks.fire("before_enqueue", root)
@@ -313,7 +362,8 @@ class Plan:
     ) -> Receipt:
         workflows = workflows_in(store)
         found: Receipt | None = None
-        pieces: Iterable[Start] = self.pieces(workflow, root.id, first=root, headers=headers)
+        began = monotonic()
+        pieces: Iterable[Start] = self._own_pieces(workflow, root, headers)
         if connection is not None:  # one refusal must undo all of it, and nothing else of the transaction
             first, *more = pieces
             pieces = [msgspec.structs.replace(first, more=more)]
@@ -332,17 +382,28 @@ class Plan:
                 withdraw(store, stored, with_root=root.key_ttl is None)  # such a key would outlive it
             raise
         assert found is not None
+        if connection is None and (monotonic() - began) * SECOND > STALLED_AFTER:  # maintenance may have given up on it
+            self._complete(store, workflow_of(found.id), headers)
         for call in self.calls:
             call.workflow = workflow_of(found.id)
         return found
 
+    def _own_pieces(self, workflow: str, root: Message | None, headers: Mapping[str, str]) -> Iterator[Start]:
+        """Return the pieces of a workflow that has a root of its own; without ``root``, that is stored already."""
+        root_id = step_id(workflow, 0)
+        return self.pieces(workflow, root_id, first=root, headers=headers, guards=[root_id] if self._guarded else [])
+
     def _complete(self, store: Store, workflow: str, headers: Mapping[str, str]) -> None:
-        """Store what a start that broke off has left out: the piece with the first steps comes last."""
-        last_piece = range((len(self.calls) - 1) % PUBLISH_BATCH + 2)
-        root, *steps = store.get([step_id(workflow, number) for number in last_piece])
-        if root is not None and root.state is TaskState.WAITING and None in steps:
-            for piece in self.pieces(workflow, step_id(workflow, 0), headers=headers):
+        """Store what an interrupted start has left out, and retry the root if it has failed for that reason."""
+        free = sum(not call.edges for call in self.calls[:PUBLISH_BATCH])  # these are stored and released last
+        root, *steps = store.get([step_id(workflow, number) for number in range(free + 1)])
+        gave_up = root is not None and root.state is TaskState.FAILED and root.reason == START
+        waiting = root is not None and root.state is TaskState.WAITING
+        if (gave_up or waiting) and any(step is None or awaits_turn(step) for step in steps):
+            for piece in self._own_pieces(workflow, None, headers):
                 workflows_in(store).start_steps(piece)
+        if gave_up:
+            store.replay([step_id(workflow, 0)])
 
     @property
     def queues(self) -> set[str]:
@@ -351,7 +412,7 @@ class Plan:
 
     def returned(self, workflow: str, replays: int = 0) -> Returned:
         """The value, to be filled when its steps have ended."""
-        return Returned(workflow, self._value, _places(self._gaps), replays)
+        return Returned(workflow, self._value, _places(self._gaps), replays, _optional(self._gaps))
 
     def pieces(
         self,
@@ -361,6 +422,7 @@ class Plan:
         first: Message | None = None,
         gated: bool = False,
         headers: Mapping[str, str] = NO_HEADERS,
+        guards: Sequence[str] = (),
     ) -> Iterator[Start]:
         """All of it in pieces, the last steps first. ``root``: the task that ends with it; ``first``: if it is new.
 
@@ -376,11 +438,14 @@ class Plan:
                 )
         opening = [first] if first is not None else []
         own = [zero]
-        for end in range(len(self.calls), 0, -PUBLISH_BATCH):
+        for end in range(len(self.calls), 0, -PUBLISH_BATCH) or [0]:
             begin = max(0, end - PUBLISH_BATCH)
             while stages and stages[-1].last > begin:
                 own.append(stages.pop())
-            messages = [*opening, *(call.message(workflow, gated=gated) for call in self.calls[begin:end])]
+            messages = [
+                *opening,
+                *(call.message(workflow, gated=gated, guards=guards) for call in self.calls[begin:end]),
+            ]
             if headers:
                 messages = [with_headers(message, headers) for message in messages]
             yield Start(workflow=workflow, messages=messages, stages=own)
@@ -391,14 +456,15 @@ class Plan:
         for name, value in options.items():
             if name not in _OF_ROOT and value is not None:
                 raise InvalidArgument(f"start takes no {name}: give it to a step, shop.ship.using({name}=…).step(…)")
-        first = self._gaps[0].calls[0].fields.message
+        calls = self._gaps[0].calls if self._gaps else self.calls
+        first = calls[0].fields.message if calls else {"queue": self._queue}
         message = fields.over({"queue": first["queue"], "priority": first.get("priority", 0)}).message
 
         root = Message(
             id=step_id(workflow, 0),
             handler=ROOT,
             body=codec.encode(Envelope(returned=self.returned(workflow), **fields.envelope)),
-            run_after=Moment(UNKNOWN, relative=False),
+            run_after=Moment(UNKNOWN, relative=False) if calls else None,
             max_attempts=ROOT_ATTEMPTS,
             **message,
         )

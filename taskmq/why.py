@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from taskmq.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq.errors import ConfigError
+from taskmq.ids import number_of
 from taskmq.names import covers
 from taskmq.plural import counted
 from taskmq.policy import pace
@@ -18,7 +20,10 @@ from taskmq.policy.order import Key, sort_key
 from taskmq.queue import Rate
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
-from taskmq.workflow import waits_for
+from taskmq.workflow import IN_DEADLOCK, waits_for
+
+MAX_NESTING = 20
+"""Levels of returned steps that one explanation follows."""
 
 
 class Reason(NamedTuple):
@@ -76,7 +81,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield Reason("state", _runs(task), "runs", task.lease_until)
         return
     if task.state is TaskState.WAITING:
-        yield Reason("state", waits_for(store, task), "steps")
+        yield Reason("state", _waits(store, task), "steps")
         return
     due = _time(task.available_at)
     if task.state is TaskState.SCHEDULED:
@@ -86,7 +91,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     (queue,) = store.stats([task.queue])
     yield _open(queue)
     partition = next(iter(store.partitions(task.queue, [task.partition])), None) if task.partition else None
-    yield from _stopped(task, partition)
+    yield from _stopped(store, task, partition)
     workers = [worker for worker in store.workers() if covers(worker.queues, task.queue)]
     if workers:
         yield _known(task, workers)
@@ -105,6 +110,36 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         text = f"it stands behind task {first} in its ordered partition {partition.code}: ask why of that one"
         yield Reason("turn", text, "behind")
     yield Reason("turn", _turn(task, queue, partition, workers), "turn")
+
+
+def _waits(store: Store, task: TaskInfo) -> str:
+    text = waits_for(store, task)
+    return text if text.startswith(IN_DEADLOCK) else text + _active_step(store, task)
+
+
+def _active_step(store: Store, task: TaskInfo) -> str:
+    """Say why one of the steps that a task waits for has not finished, following the steps that steps have returned."""
+    step = task
+    for _ in range(MAX_NESTING):
+        if step.state is not TaskState.WAITING or step.returned is None:
+            break
+        active = next(WorkflowView(store, step.returned.workflow).active_steps(), None)
+        if active is None:
+            break
+        step = active
+    if step is task:
+        return ""
+    reason = waits_for(store, step) if step.state is TaskState.WAITING else why(store, step)
+    return f"; step {number_of(step.id)}, {step.handler} ({step.id}): {reason}"
+
+
+def _holder(store: Store, partition: PartitionInfo) -> str:
+    """Name the task that blocks a partition while it waits for steps, and its deadlock if it is in one."""
+    holder = partition_holder(store, partition.queue, partition.code)
+    if holder is None:
+        return ""
+    cycle = find_deadlock(store, holder)
+    return f", in a deadlock: {describe_deadlock(cycle)}" if cycle else f": ask why of task {holder.id}"
 
 
 def _ended(task: TaskInfo) -> str:
@@ -171,7 +206,7 @@ def _quota(store: Store) -> Iterator[Reason]:
         yield Reason("application", text, "application_start_rate", opens_at)
 
 
-def _stopped(task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason]:
+def _stopped(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason]:
     """Whether its partition does not go on at all."""
     if partition is None:
         text = "it has no partition" if task.partition is None else f"nothing stops its partition {task.partition}"
@@ -186,7 +221,7 @@ def _stopped(task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason
         text = f"{what} is held by the dead task {partition.held_by}: release it, skip it or replay that task"
         yield Reason("partition", text, "partition_held")
     if partition.blocked_until is not None and partition.blocked_until >= UNKNOWN:
-        text = f"{what} waits for the steps that its first task has returned"
+        text = f"{what} waits for the steps that its first task has returned{_holder(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     elif partition.blocked_until is not None:
         text = f"{what} is blocked until {_time(partition.blocked_until)} by a retry or defer"

@@ -21,6 +21,7 @@ from taskmq.cli.views import (
 from taskmq.control import task_query
 from taskmq.handle import find_task
 from taskmq.state import TaskState
+from taskmq.workflow import cancel_tasks
 
 
 @click.group("task")
@@ -82,7 +83,7 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
 def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
     """Cancel tasks: what waits at once, what runs is asked to stop."""
     with opened_store(target) as store:
-        states = store.cancel(task_ids)
+        states = cancel_tasks(store, task_ids)
     return echo_outcomes(map(cancel_outcome, task_ids, states), as_json)
 
 

@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice
 
 import click
 
+from taskmq.blockers import WorkflowView
 from taskmq.cli.output import duration, echo_json, echo_table, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.views import cancel_outcome, check_ids, echo_outcomes, echo_tasks, replay_outcomes, task_json
 from taskmq.control import task_query
 from taskmq.handle import find_task
-from taskmq.ids import number_of
 from taskmq.policy.steps import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
-from taskmq.why import why
-from taskmq.workflow import ROOT, cancel_steps, root_of, tasks_of, workflows_in
+from taskmq.workflow import ROOT, cancel_tasks, root_of, waits_for
 
 MANY = 10
 """A stage of more steps is one line."""
+MISSING = "missing"
 
 
 @click.group("workflow")
@@ -57,10 +57,10 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
         root = root_of(store, find_task(store, task_id))
         if root.returned is None:
             raise click.UsageError(f"task {root.id} has no steps; taskmq task show tells what there is of it")
-        stages = workflows_in(store).stages(root.returned.workflow)
+        view = WorkflowView(store, root.returned.workflow)
         if as_json:
-            for stage in stages[1:]:
-                for step in tasks_of(store, root.returned.workflow, _numbers(stage)):
+            for _, step in view.read(range(1, view.step_count + 1)):
+                if step is not None:
                     echo_json(task_json(step))
             return
         ended = root.finished_at or store.now()
@@ -68,33 +68,31 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
             f"{root.id}  {root.key or root.handler}  {root.state} after {duration(ended - root.created_at) or '0s'}"
             + (f": {root.error}" if root.error and root.state is TaskState.FAILED else "")
         )
-        rows = [row for stage in stages[1:] for row in _rows(store, root, stage)]
+        rows = [row for stage in view.stages[1:] for row in _rows(store, view, stage)]
     echo_table(("step", "handler", "state", ""), rows, numbers=("step",))
 
 
-def _numbers(stage: Stage) -> Sequence[int]:
-    return range(stage.first, stage.last + 1)
-
-
-def _rows(store: Store, root: TaskInfo, stage: Stage) -> Iterator[tuple[str, ...]]:
-    assert root.returned is not None
-    tasks = tasks_of(store, root.returned.workflow, _numbers(stage))
+def _rows(store: Store, view: WorkflowView, stage: Stage) -> Iterator[tuple[str, ...]]:
+    steps = view.read(stage.numbers)
     if stage.last - stage.first < MANY:
-        for task in tasks:
-            yield str(number_of(task.id)), task.handler, task.state, _words(store, task)
+        for number, task in steps:
+            if task is None:
+                yield str(number), "", MISSING, "its record was deleted, or never stored"
+            else:
+                yield str(number), task.handler, task.state, _words(store, view, task)
         return
     handlers: set[str] = set()
     states: Counter[str] = Counter()
-    for task in tasks:
-        handlers.add(task.handler)
-        states[task.state] += 1
+    for _, task in steps:
+        handlers.update([task.handler] if task else [])
+        states[task.state if task else MISSING] += 1
     counts = ", ".join(f"{count:,} {state}" for state, count in states.most_common())
     yield f"{stage.first}–{stage.last}", ", ".join(sorted(handlers)), counts, ""
 
 
-def _words(store: Store, task: TaskInfo) -> str:
+def _words(store: Store, view: WorkflowView, task: TaskInfo) -> str:
     if task.state is TaskState.WAITING:
-        return why(store, task)
+        return waits_for(store, task, view)
     if task.state is TaskState.RUNNING:
         return f"since {short_time(task.started_at)}" if task.started_at else ""
     return task.error or "" if task.state is not TaskState.SUCCEEDED else ""
@@ -117,6 +115,5 @@ def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
     """Cancel workflows with all their steps; what runs is asked to stop."""
     with opened_store(target) as store:
-        states = store.cancel(task_ids)
-        cancel_steps(store, task_ids)
+        states = cancel_tasks(store, task_ids)
     return echo_outcomes(map(cancel_outcome, task_ids, states), as_json)

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
-from taskmq.doctor.checks import CHECKS
-from taskmq.doctor.facts import Patient, read, read_facts, unusable
+from taskmq.doctor.checks import CHECKS, handlers, partitions, without_workers
+from taskmq.doctor.facts import Patient, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, QuickCheckup, Store
 from taskmq.transport.outage import check_writable
@@ -23,7 +23,7 @@ def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Findi
 
     ``write=False`` changes nothing at all, and so cannot tell whether the store takes anything.
     ``quick`` is for those who ask again and again: it does not search a whole SQLite file for damage, nor all
-    waiting steps for workflows whose start broke off.
+    waiting steps for workflows that cannot continue.
     """
     try:
         store = app.store
@@ -38,6 +38,16 @@ def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Findi
     return sorted(dict.fromkeys(found), key=lambda finding: finding.level != "error")  # stable: in order of the checks
 
 
+def find_blocked_queues(store: Store) -> list[Finding]:
+    """Return the errors about tasks that wait for an operator: held partitions, missing workers and unknown handlers.
+
+    Raises TransportError.
+    """
+    facts = read_queue_facts(store)
+    found = chain.from_iterable(check(facts) for check in (partitions, without_workers, handlers))
+    return [finding for finding in found if finding.level == "error"]
+
+
 def _writable(store: Store) -> Iterator[Finding]:
     try:
         check_writable(store)
@@ -45,4 +55,4 @@ def _writable(store: Store) -> Iterator[Finding]:
         yield unusable(error)
 
 
-__all__ = ["examine", "unusable"]
+__all__ = ["examine", "find_blocked_queues", "unusable"]

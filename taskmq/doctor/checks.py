@@ -219,11 +219,8 @@ def schedules(facts: Facts) -> Iterator[Finding]:
 
 
 def workflows(facts: Facts) -> Iterator[Finding]:
-    """Workflows that will never end."""
-    for root in facts.unfinished:
-        what = f"workflow {root.id} was not stored to its end: whoever started it has died"
-        again = f"start it once more with its key {root.key}, or " if root.key else ""
-        yield _error("workflows", what, f"{again}taskmq workflow cancel {root.id}")
+    """Report the workflows that cannot continue without help (doctor/workflows.py)."""
+    yield from facts.workflows
 
 
 def dead_letters(facts: Facts) -> Iterator[Finding]:

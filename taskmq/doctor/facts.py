@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from taskmq.config import Config
+from taskmq.doctor.workflows import examine_workflows
 from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.names import covers
 from taskmq.queue import Limit
@@ -16,6 +17,7 @@ from taskmq.schedules import ScheduleInfo, list_schedules
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import (
     MOST_LOOKED_AT,
+    MOST_SHOWN,
     Find,
     Finding,
     LimitInfo,
@@ -23,13 +25,9 @@ from taskmq.transport.base import (
     QueueStats,
     Store,
     WorkerInfo,
-    Workflows,
 )
-from taskmq.workflow import ROOT, unfinished_starts
 
 SAMPLE = 100
-STARTED = 60_000_000
-"""Microseconds after which a workflow has been stored."""
 
 T = TypeVar("T")
 
@@ -83,8 +81,8 @@ class Facts:
     running: list[TaskInfo]
     rated: list[tuple[Limit, LimitInfo]]
     schedules: list[ScheduleInfo]
-    unfinished: list[TaskInfo]
-    """Workflows whose start broke off."""
+    workflows: list[Finding]
+    """Workflows that cannot continue without help."""
 
     def serving(self, queue: str) -> list[WorkerInfo]:
         """The live workers that subscribe to a queue."""
@@ -105,6 +103,11 @@ def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = F
     waiting = find(Find(states=[TaskState.QUEUED], limit=SAMPLE, look=MOST_LOOKED_AT))
     rated = {task.limit.key: task.limit for task in waiting if task.parked and task.limit and task.limit.rate}
     newest = find(Find(limit=1, look=SAMPLE))
+    stopped = {
+        queue.name: read(partial(store.partitions, queue.name, stopped=True), found)
+        for queue in queues
+        if queue.partitions
+    }
     return Facts(
         now=now[0],
         clock=clock,
@@ -114,22 +117,35 @@ def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = F
         handlers=app.handlers,
         queues=queues,
         workers=read(store.workers, found),
-        stopped={
-            queue.name: read(partial(store.partitions, queue.name, stopped=True), found)
-            for queue in queues
-            if queue.partitions
-        },
+        stopped=stopped,
         newest=newest[0] if newest else None,
         running=find(running),
         rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], found) if rated else [],
         schedules=read(lambda: _schedules(app, store), found),
-        unfinished=read(lambda: _unfinished(store, queues, now[0] - STARTED, quick), found),
+        workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), found),
     )
 
 
-def _unfinished(store: Store, queues: list[QueueStats], before: int, quick: bool) -> list[TaskInfo]:
-    names = [queue.name for queue in queues if queue.by_handler.get(ROOT)] if isinstance(store, Workflows) else []
-    return [root for name in names for root in unfinished_starts(store, name, before, quick=quick)]
+def read_queue_facts(store: Store) -> Facts:
+    """Read only the queues, the workers and the partitions that dead tasks may hold. Raises TransportError."""
+    queues, now = store.stats(), store.now()
+    holding = [queue.name for queue in queues if queue.partitions and queue.dead and queue.config.on_dead == "hold"]
+    return Facts(
+        now=now,
+        clock=now,
+        durable=store.capabilities.durable,
+        shared=store.capabilities.shared,
+        config=Config(url="memory://"),
+        handlers={},
+        queues=queues,
+        workers=store.workers(),
+        stopped={name: store.partitions(name, stopped=True, limit=MOST_SHOWN) for name in holding},
+        newest=None,
+        running=[],
+        rated=[],
+        schedules=[],
+        workflows=[],
+    )
 
 
 def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:

@@ -14,17 +14,25 @@ still waits will never run, unless something that failed is replayed.
 *Replays.* A failed step that is queued again counts for the root as before, and takes back what its failure had
 fulfilled for stages that still wait. What has been opened stays open.
 
-Whoever ends a step counts it in the same transaction. So no callback is lost or doubled, whoever dies, and nobody looks
-for workflows that might go on.
+Whoever ends a step counts it in the same transaction. So no callback is lost or doubled, whoever dies.
+
+*Steps that cannot run.* Once all steps that a stage waits for are decided and an edge is still unsatisfied, the stage
+is *skipped* if it asked for a failure that did not happen, and otherwise *blocked*. Both satisfy ``"ended"``, and a
+blocked stage satisfies ``"failed"``. Stores do not count this, because one failure can block a million stages and a
+replay unblocks them again. ``review`` derives it from the steps' states, at the root's turn and during maintenance.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
-from typing import Literal
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Literal, NamedTuple
 
 import msgspec
+
+from taskmq.durations import Moment
+from taskmq.message import Message
+from taskmq.state import UNKNOWN
 
 When = Literal["ok", "failed", "ended"]
 Edge = tuple[When, int]
@@ -46,6 +54,11 @@ class Stage(msgspec.Struct, kw_only=True):
     waits: int
     opens: tuple[Edge, ...] = ()
     root: str | None = None
+
+    @property
+    def numbers(self) -> range:
+        """The numbers of its steps."""
+        return range(self.first, self.last + 1)
 
 
 def arrange(edges: Sequence[Sequence[Edge]], root: str) -> list[Stage]:
@@ -72,6 +85,14 @@ def arrange(edges: Sequence[Sequence[Edge]], root: str) -> list[Stage]:
     return [Stage(first=0, last=0, size=free, waits=free, root=root), *stages]
 
 
+def until_its_turn(message: Message) -> Message:
+    """Return a step's message as WAITING, with its delay, expiry and deadline counted from its turn."""
+    times = {"run_after": message.run_after or Moment(0, relative=True)}
+    times |= {name: time for name in ("expires", "deadline") if (time := getattr(message, name)) is not None}
+    later = {name: Moment(UNKNOWN + time.us, relative=False) for name, time in times.items() if time.relative}
+    return msgspec.structs.replace(message, **later)
+
+
 def fulfils(when: When, good: bool) -> bool:
     """Whether an end of this kind is what an edge asks for."""
     return when == "ended" or (when == "ok") == good
@@ -84,6 +105,105 @@ def next_look(workflow: str, now: int) -> int:
     """
     age = now - int(workflow[:12], 16) * 1000
     return now + min(max(age // 10, 60_000_000), 3_600_000_000)
+
+
+def recheck_delay(workflow: str, now: int, steps: int) -> int:
+    """Return the microseconds until a workflow that may need help is checked again.
+
+    That is a tenth of its age, 2 to 60 seconds, plus a millisecond for each step that a check may have to read.
+    """
+    age = now - int(workflow[:12], 16) * 1000
+    return min(max(age // 10, 2_000_000), 60_000_000) + 1000 * steps
+
+
+# ── steps that cannot run ──
+
+Fate = Literal["pending", "succeeded", "failed", "skipped"]
+"""What has become of a step. A blocked step counts as ``failed``."""
+Parents = Mapping[int, Sequence[tuple[When, Stage]]]
+"""The edges that each stage waits for, by the number of its first step."""
+
+
+class Review(NamedTuple):
+    """The result of ``review``.
+
+    ``ready``    the first steps of the stages that may run now
+    ``pending``  whether a later end may make another stage ready without the store noticing
+    """
+
+    ready: list[int]
+    pending: bool
+
+
+def parents_of(stages: Iterable[Stage]) -> Parents:
+    """Invert the edges of a workflow."""
+    parents: dict[int, list[tuple[When, Stage]]] = {}
+    for stage in stages:
+        for when, first in stage.opens:
+            parents.setdefault(first, []).append((when, stage))
+    return parents
+
+
+def stages_to_review(
+    stages: Sequence[Stage], parents: Parents, *, everything: bool = False
+) -> tuple[list[Stage], list[Stage]]:
+    """Return the waiting stages that ``review`` must decide, in order, and the opened stages that they wait for.
+
+    Only a stage that asks for the end or failure of a waiting stage can be ready unnoticed. Most workflows have none.
+    """
+    needed: set[int] = set()
+    waiting: list[Stage] = []
+    opened: list[Stage] = []
+    for stage in reversed(stages[1:]):
+        edges = parents.get(stage.first, ()) if stage.waits and stage.size else ()
+        watches = any(everything or (when != "ok" and parent.waits and parent.size) for when, parent in edges)
+        if watches or stage.first in needed:
+            (waiting if stage.waits else opened).append(stage)
+            needed.update(parent.first for _, parent in edges)
+    return waiting[::-1], opened[::-1]
+
+
+def review(waiting: Iterable[Stage], parents: Parents, opened: Mapping[int, Collection[Fate]]) -> Review:
+    """Decide the waiting stages, given the fates of the steps in each opened stage."""
+    fates = dict(opened)
+    doomed: set[int] = set()  # stages that will probably never run, even if they are not decided yet
+    ready, pending = [], False
+    for stage in waiting:
+        own: set[Fate] = {"failed"} if stage.size < len(stage.numbers) else set()  # some steps were cancelled
+        fates[stage.first] = own
+        if not stage.size:
+            continue
+        edges = [(when, parent.first, fates[parent.first]) for when, parent in parents[stage.first]]
+        skipped = any(
+            (when != "ended" and "skipped" in found) or (when == "failed" and "succeeded" in found)
+            for when, _, found in edges
+        )
+        blocked = any(when == "ok" and "failed" in found for when, _, found in edges)
+        if skipped or blocked or any(when != "ended" and first in doomed for when, first, _ in edges):
+            doomed.add(stage.first)
+        if any("pending" in found for _, _, found in edges):
+            own.add("pending")
+            pending = pending or any(when != "ok" and first in doomed for when, first, _ in edges)
+        elif skipped or blocked:
+            own.add("skipped" if skipped else "failed")
+        else:
+            own.add("pending")
+            ready.append(stage.first)
+    return Review(ready, pending)
+
+
+def triggered_by(stages: Sequence[Stage], firsts: Iterable[int]) -> list[Stage]:
+    """Return the waiting stages that could start if steps of the stages ``firsts`` were cancelled."""
+    affected, triggered = set(firsts), set[int]()
+    waiting = {stage.first for stage in stages[1:] if stage.waits}
+    for stage in stages[1:]:
+        if stage.first in affected:
+            affected.update(first for _, first in stage.opens if first in waiting)
+            triggered.update(first for when, first in stage.opens if when != "ok")
+    return [stage for stage in stages[1:] if stage.first in triggered and stage.waits and stage.size]
+
+
+# ── counting ──
 
 
 class Ledger:
@@ -128,6 +248,19 @@ class Ledger:
             stage.size -= 1
         else:
             root.waits -= 1
+        return opened
+
+    def blocks(self, number: int, good: bool) -> bool:
+        """Return whether this end of a step stops a stage that other stages wait for, which calls for a ``review``."""
+        followers = (self._stages[first] for when, first in self.stage_of(number).opens if not fulfils(when, good))
+        return any(follower.waits and follower.opens for follower in followers)
+
+    def unblock(self, firsts: Iterable[int]) -> list[Stage]:
+        """Let stages run whatever they still wait for; return those that were waiting."""
+        opened = [self._stages[first] for first in sorted(set(firsts)) if first and self._stages[first].waits]
+        for stage in opened:
+            stage.waits = 0
+            self.root.waits += stage.size
         return opened
 
     def revive(self, number: int) -> None:

@@ -21,6 +21,7 @@ from taskmq.outcome import Dead, Defer, Outcome
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.serving import ServingStore
+from taskmq.worker.blocked_queues import BlockedQueueLog
 from taskmq.worker.failure import describe
 from taskmq.worker.maintenance import LOOK
 from taskmq.worker.workflows import Arguments, look
@@ -58,7 +59,7 @@ def completed(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Deliv
 def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     try:
         envelope = codec.decode(delivery.body)
-        if envelope.returned is None and not envelope.places:
+        if not envelope.needs_store:
             return delivery
         found = look(store, delivery, envelope)
         if not isinstance(found, Arguments):
@@ -72,7 +73,7 @@ def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     except TransportError as error:
         log.warning("task %s waits 1 s: what its steps have made cannot be read: %s", delivery.id, error)
         return Defer(SECOND)
-    body = codec.encode(msgspec.structs.replace(envelope, args=found.args, kwargs=found.kwargs, places=[]))
+    body = codec.encode(msgspec.structs.replace(envelope, args=found.args, kwargs=found.kwargs, places=[], optional=[]))
     return msgspec.structs.replace(delivery, body=body)
 
 
@@ -83,6 +84,7 @@ class Workflows:
         self._stores = stores
         self._owner = f"server {node}"
         self._looked: dict[str, float] = {}
+        self._blocked: dict[str, BlockedQueueLog] = {}
         self._concluded: dict[str, float] = {}
 
     def conclude(self, environment_id: str) -> list[str]:
@@ -104,5 +106,7 @@ class Workflows:
         now = monotonic()
         if now - self._looked.setdefault(environment_id, now) > LOOK:
             self._looked[environment_id] = now
-            look_after(self._stores.of(environment_id))
+            store = self._stores.of(environment_id)
+            look_after(store)
+            self._blocked.setdefault(environment_id, BlockedQueueLog(only_partitions=True)).check_if_due(store)
         return self.conclude(environment_id) if now - self._concluded.get(environment_id, -PAUSE) >= PAUSE else []

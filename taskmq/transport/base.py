@@ -548,6 +548,27 @@ class Workflows(Protocol):
         ...
 
 
+@runtime_checkable
+class Unblocking(Protocol):
+    """A store with ``Workflows`` that can continue a workflow although its counts say that it must wait.
+
+    Without these methods, steps behind a blocked step never run, and deadlocks are reported but not resolved. All
+    three may be repeated, and do nothing if the workflow does not exist.
+    """
+
+    def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
+        """Open the stages that begin with these steps, and count their steps as live (``Ledger.unblock``)."""
+        ...
+
+    def wake_root(self, workflow: str) -> None:
+        """Make the task that waits for the workflow due, without changing any count."""
+        ...
+
+    def check_workflow_in(self, workflow: str, delay: int) -> None:
+        """Make ``stale_workflows`` return the workflow after ``delay`` microseconds at the latest."""
+        ...
+
+
 Order = Literal["code", "turn"]
 
 

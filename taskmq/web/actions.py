@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.names import check_code, check_id, check_name
 from taskmq.plural import counted
@@ -17,6 +18,7 @@ from taskmq.web.pages.failures import FIRST, MOST_PACE, PACE
 from taskmq.web.pages.queue import SETTINGS, as_text, settings_form
 from taskmq.web.selection import BATCH, Selection
 from taskmq.web.words import number
+from taskmq.workflow import cancel_tasks
 
 log = logging.getLogger("taskmq.web")
 
@@ -74,10 +76,15 @@ def _run_schedule(look: Look, form: Mapping[str, str]) -> bool:
     return True
 
 
+def _delete_queue(look: Look, form: Mapping[str, str]) -> bool:
+    check_deletable(look.store, _queue(form))
+    return look.store.delete_queue(_queue(form))
+
+
 ACTIONS: Mapping[str, Do] = {
     "pause_queue": _paused(True),
     "resume_queue": _paused(False),
-    "delete_queue": lambda look, form: look.store.delete_queue(_queue(form)),
+    "delete_queue": _delete_queue,
     "pause_partition": _partition_paused(True),
     "resume_partition": _partition_paused(False),
     "release_head": lambda look, form: look.store.release_partition(_queue(form), _code(form)),
@@ -86,7 +93,7 @@ ACTIONS: Mapping[str, Do] = {
     "resume_schedule": _schedule_paused(False),
     "run_schedule": _run_schedule,
     "retry_task": lambda look, form: look.store.replay(_task(form))[0],
-    "cancel_task": lambda look, form: look.store.cancel(_task(form))[0] is not None,
+    "cancel_task": lambda look, form: cancel_tasks(look.store, _task(form))[0] is not None,
     "delete_task": lambda look, form: look.store.purge(_task(form)) > 0,
 }
 NOTICES: Mapping[str, tuple[str, str | None]] = {

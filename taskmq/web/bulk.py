@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from taskmq.purging import purge_tasks
 from taskmq.transport.base import Store
 from taskmq.web.selection import Batch, Selection, dead, waiting
 
@@ -37,7 +38,7 @@ def _purge(store: Store, ids: Sequence[str]) -> int:
 
 
 def _cancel(store: Store, ids: Sequence[str]) -> int:
-    return sum(state is not None for state in store.cancel(ids))
+    return sum(state is not None for state in purge_tasks(store, ids))
 
 
 VERBS = {

@@ -40,7 +40,7 @@ from taskmq.worker import workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
 from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
 from taskmq.worker.left import version_for_others
-from taskmq.workflow import ROOT
+from taskmq.workflow import ROOT, STEPS
 
 if TYPE_CHECKING:
     import contextvars
@@ -231,7 +231,7 @@ class Executor:
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
         envelope = attempt.envelope
-        if envelope.places or envelope.returned is not None:
+        if envelope.needs_store:
             asked = workflows.in_thread(workflows.look, self._app, delivery, envelope)
             return Pause(self._looked, attempt, asked, handler=False)
         return self._enter(attempt)
@@ -277,7 +277,7 @@ class Executor:
             return self._unusable(delivery, error)
         args: list[Any]
         kwargs: dict[str, Any]
-        if envelope.places or envelope.returned is not None:  # they are not known yet, or not needed any more
+        if envelope.needs_store:  # they are not known yet, or not needed any more
             args, kwargs = [], {}
         else:
             try:
@@ -388,7 +388,7 @@ class Executor:
         delivery = attempt.delivery
         if isinstance(error, InvalidArgument):
             log.error("task %s (%s) is dead (steps): %s", delivery.id, delivery.handler, error)
-            ended = outcome.Dead(workflows.STEPS, describe(error), trace(error))
+            ended = outcome.Dead(STEPS, describe(error), trace(error))
         elif isinstance(error, ConfigError):  # while a deployment goes on there are older workers
             log.warning("task %s (%s) waits a minute to return steps: %s", delivery.id, delivery.handler, error)
             ended = outcome.Defer(60 * SECOND)

@@ -13,6 +13,7 @@ from threading import Event
 from taskmq.clock import monotonic
 from taskmq.transport.base import Maintain, Store
 from taskmq.worker.backoff import FAILURES, Outage, Trouble
+from taskmq.worker.blocked_queues import BlockedQueueLog
 from taskmq.workflow import look_after
 
 LOCK = "maintenance"
@@ -21,8 +22,8 @@ LEASE = 15_000_000
 PERIOD = 1.0
 RENEWED_FOR = 5.0
 """Seconds after which the right is asked for again, whoever has it: a write to the store each time."""
-LOOK = 10.0
-"""Seconds between two looks for workflows that somebody has left."""
+LOOK = 2.0
+"""Seconds between two checks for workflows that need maintenance."""
 MOST_ROUNDS = 100
 """Full rounds in a row before the right is renewed."""
 
@@ -56,6 +57,7 @@ class Maintenance:
     def __init__(self, store: Store, owner: str, trouble: Trouble) -> None:
         self._store = store
         self.right = Right(store, owner)
+        self._blocked = BlockedQueueLog()
         self._stopped = Event()
         self._outage = Outage("maintenance: the store", PERIOD, PERIOD, trouble)
 
@@ -75,6 +77,7 @@ class Maintenance:
                 if self.right.mine and monotonic() - looked > LOOK:
                     looked = monotonic()
                     look_after(self._store)
+                    self._blocked.check_if_due(self._store)
                 self._outage.over()
             except FAILURES as error:
                 pause = self._outage.failed(error)

@@ -8,35 +8,40 @@ run any more, and what is left to do is here: have all steps of the value succee
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+import logging
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 import msgspec
 
 from taskmq import codec
+from taskmq.blockers import Blocker, WorkflowView, awaits_turn, describe_deadlock, find_deadlock
 from taskmq.clock import SECOND, monotonic
 from taskmq.codec import Envelope, Returned
 from taskmq.errors import InvalidArgument, QueueFull, TaskNotFound, TransportError
 from taskmq.ids import new_workflow, step_id, workflow_of
 from taskmq.message import Delivery
-from taskmq.outcome import Ack, Await, Dead
+from taskmq.outcome import Ack, Await, Dead, Defer
+from taskmq.plural import counted
+from taskmq.policy.steps import recheck_delay
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.steps import Plan, refuse_old_workers
-from taskmq.transport.base import Store
+from taskmq.transport.base import Store, Unblocking
 from taskmq.worker.backoff import Outage
-from taskmq.workflow import PAGE, cancel_waiting, culprit, fill, withdraw, workflows_in
+from taskmq.workflow import DEADLOCK, PAGE, ROOT, START, STEPS, cancel_waiting, culprit, fill, withdraw, workflows_in
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import RunnableApp
 
 T = TypeVar("T")
+log = logging.getLogger("taskmq.worker")
 
 MAX_ARGUMENTS = 64 * 1024 * 1024
 """Bytes of a step's arguments with all results in them."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
 """Seconds between tries to store steps that a handler has returned."""
-STEPS = "steps"
-"""The reason of a task that is dead because of the steps that it waited for, or returned."""
+MAX_GUARDS = 8
+"""Deadlines of enclosing tasks that a step checks: the outermost and the innermost. Maintenance enforces the rest."""
 
 
 class Arguments(NamedTuple):
@@ -57,23 +62,39 @@ def in_thread(work: Callable[..., T], app: RunnableApp, *args: Any) -> Coroutine
     return asyncio.to_thread(lambda: work(app.store, *args))
 
 
-def look(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead:
-    """What a step is to be called with; or how a task ends whose steps have ended."""
+def look(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead | Defer:
+    """Return the arguments of a step, or the outcome of a task whose handler is not to be called."""
+    if envelope.guards and _has_expired(store, envelope.guards):
+        store.cancel([delivery.id])
+        if isinstance(store, Unblocking):
+            store.check_workflow_in(workflow_of(delivery.id), 0)
+        return Defer(0)  # with the cancel request, the store ends it as CANCELLED
     if envelope.returned is not None:
         return conclude(store, delivery, envelope, envelope.returned)
     return arguments(store, delivery, envelope)
 
 
+def _has_expired(store: Store, task_ids: Sequence[str]) -> bool:
+    """Return whether one of a step's enclosing tasks has expired, was cancelled or is gone."""
+    return any(task is None or task.state in (TaskState.EXPIRED, TaskState.CANCELLED) for task in store.get(task_ids))
+
+
 def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments:
     """A step's arguments with the results of others in them; raises InvalidArgument if they cannot be had."""
-    places, workflow = envelope.places, workflow_of(delivery.id)
+    if not envelope.places:
+        return Arguments(envelope.args, envelope.kwargs)
+    places, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
     wire = []
     for kind, values in ((int, envelope.args), (str, envelope.kwargs)):
-        own = [place for place in places if isinstance(place.path[0], kind)]
+        own = [at for at, place in enumerate(places) if isinstance(place.path[0], kind)]
+        own_optional = [position for position, at in enumerate(own) if at in optional]
         try:
-            wire.append(msgspec.Raw(msgspec.json.encode(fill(msgspec.json.decode(values), own, store, workflow))))
+            value = fill(msgspec.json.decode(values), [places[at] for at in own], store, workflow, own_optional)
+            wire.append(msgspec.Raw(msgspec.json.encode(value)))
         except TaskNotFound as error:
             raise InvalidArgument(str(error)) from error
+        except RecursionError as error:
+            raise InvalidArgument("the results that it takes are nested too deeply: return flat lists") from error
     size = len(wire[0]) + len(wire[1])
     if size > MAX_ARGUMENTS:
         raise InvalidArgument(f"the results that it takes are {size:,} bytes; {MAX_ARGUMENTS:,} are allowed")
@@ -104,12 +125,15 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
     plan = Plan(value)
     _refuse_own_partition(plan, delivery)
     refuse_old_workers(store)
+    guards = envelope.guards if delivery.deadline_at is None else [*envelope.guards, delivery.id]
     try:
-        for piece in plan.pieces(workflow, delivery.id, gated=True):
+        for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards[:1] + guards[1:][1 - MAX_GUARDS :]):
             workflows_in(store).start_steps(piece)
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise
+    if delivery.ordered and isinstance(store, Unblocking):  # its partition waits with it, which can deadlock
+        store.check_workflow_in(workflow, recheck_delay(workflow, store.now(), len(plan.calls)))
     return _await(delivery, envelope, plan.returned(workflow, _replays(store, delivery)))
 
 
@@ -135,30 +159,70 @@ def _replays(store: Store, delivery: Delivery) -> int:
 
 
 def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Returned) -> Ack | Await | Dead:
-    """How a task ends whose steps have ended: well, if all that make its value have succeeded.
+    """Return the outcome of a task that has waited for steps.
 
-    Else a replay of it gives those that failed a new budget, and it waits again.
+    The task waits again if it was replayed and steps have failed, if steps behind blocked ones may run now, or if steps
+    are still active. Otherwise it succeeds if all required steps of its value have succeeded.
     """
     workflow = returned.workflow
-    numbers = sorted({number for place in returned.places for number in place.numbers()})
-    for start in range(0, len(numbers), PAGE):
-        page = numbers[start : start + PAGE]
-        for number, task in zip(page, store.get([step_id(workflow, number) for number in page]), strict=True):
-            if task is None:
-                return Dead(STEPS, f"the record of step {number} is gone")
-            if task.state is not TaskState.SUCCEEDED:
-                replays = _replays(store, delivery)
-                if replays > returned.replays:
-                    _replay_failed(store, workflow)
-                    return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
-                cause = culprit(store, task)
-                words = ": ".join(text for text in (cause.reason, cause.error) if text)
-                return Dead(STEPS, f"{cause.handler} ended {cause.state}" + (f": {words}" if words else ""))
-    cancel_waiting(store, workflow, workflows_in(store).stages(workflow))
-    return Ack()
+    view = WorkflowView(store, workflow, workflows_in(store).stages(workflow))
+    failure = _failure(view, returned)
+    if failure is not None and (replays := _replays(store, delivery)) > returned.replays:
+        _replay_failed(store, workflow)
+        return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
+    if view.live_count and (early := _woken_early(store, delivery, view)) is not None:
+        return early if isinstance(early, Dead) else _await(delivery, envelope, returned)
+    if isinstance(store, Unblocking) and (ready := view.review(everything=view.live_count > 0).ready):
+        store.unblock_stages(workflow, ready)
+        return _await(delivery, envelope, returned)
+    if view.live_count:  # steps may have finished since they were read
+        failure = _failure(view, returned)
+    if failure is None:
+        cancel_waiting(store, workflow, view.stages)
+        return Ack()
+    if blocked := sum(stage.size for stage in view.stages[1:] if stage.waits):
+        log.warning(
+            "workflow %s has failed, and %s: %s; see taskmq workflow show %s",
+            *(delivery.id, counted(blocked, "step stays WAITING", "steps stay WAITING"), failure, delivery.id),
+        )
+    return Dead(STEPS, failure)
+
+
+def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead | Literal["wait"] | None:
+    """Decide about a task whose workflow still counts live steps. None means that the count is wrong."""
+    if next(view.active_steps(), None) is not None:
+        task = store.get([delivery.id])[0] if delivery.ordered else None
+        cycle = [] if task is None else find_deadlock(store, task)
+        if not cycle:
+            return "wait"
+        dead = Dead(DEADLOCK, f"{describe_deadlock(cycle)}. Its steps still run: retry it to collect their results")
+    elif view.is_started():
+        return None
+    elif delivery.handler != ROOT:  # waiting again releases the first steps, unless their records were deleted
+        first_steps = view.read(range(1, view.stages[0].size + 1))
+        return "wait" if any(task is not None and awaits_turn(task) for _, task in first_steps) else None
+    else:
+        dead = Dead(START, "app.start was interrupted before it had stored all steps: start the workflow again")
+    log.error("task %s (%s) is dead (%s): %s", delivery.id, delivery.handler, dead.reason, dead.error)
+    return dead
+
+
+def _failure(view: WorkflowView, returned: Returned) -> str | None:
+    """Name the step to blame if a required step of the value has not succeeded."""
+    for number, task in view.read(returned.required()):
+        if task is not None and task.state is TaskState.SUCCEEDED:
+            continue
+        cause = Blocker(number, task) if task is None or not view.stages else culprit(view, task)
+        if cause.task is None:
+            return f"the record of step {cause.number} is gone"
+        if cause.task.reason == STEPS and cause.task.returned is not None and cause.task.error:
+            return cause.task.error  # the same at every depth of returned steps
+        words = ": ".join(text for text in (cause.task.reason, cause.task.error) if text)
+        return f"{cause.task.handler} ended {cause.task.state}" + (f": {words}" if words else "")
+    return None
 
 
 def _replay_failed(store: Store, workflow: str) -> None:
-    last = max(stage.last for stage in workflows_in(store).stages(workflow))
+    last = max((stage.last for stage in workflows_in(store).stages(workflow)), default=0)
     for start in range(1, last + 1, PAGE):
         store.replay([step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))])

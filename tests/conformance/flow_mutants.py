@@ -128,7 +128,7 @@ def replay_counts_as_nothing(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def results_are_not_filled_in(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(worker, "fill", lambda value, places, store, workflow: value)
+    patch.setattr(worker, "fill", lambda value, *_: value)
 
 
 @mutant("steps")

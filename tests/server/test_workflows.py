@@ -134,6 +134,30 @@ def test_a_failure_runs_its_branch_and_a_replay_goes_on(own: Running) -> None:
     )
 
 
+def test_final_step_runs_behind_a_blocked_step_with_partial_results(own: Running) -> None:
+    """A step after the end of a blocked step runs, and receives null for each optional result that is missing."""
+    steps = [
+        step("pay", "break", max_attempts=1),
+        step("pack", payload="parcel"),
+        step("ship", payload=[{"$result": "pay"}, {"$result": "pack"}]),
+        step("report", payload=[{"$optional_result": name} for name in ("pack", "ship")], after={"ended": ["ship"]}),
+    ]
+    run = data(start(own, steps, "report"), 201)
+    with worker(own, ["yes"]):
+        assert ended(own, run)["result"] == ["parcel", None]
+
+
+@pytest.mark.parametrize("of_partition", [False, True])
+def test_purge_cancels_the_steps_that_it_would_start(own: Running, of_partition: bool) -> None:
+    """Purging a queued step does not start the step that waits for its failure."""
+    run = data(start(own, [step("pay", partition="!x"), step("refund", after={"failed": ["pay"]})], "pay"), 201)
+    path, body = "purge", {"states": ["QUEUED"]}
+    if of_partition:
+        path, body = "partitions", {"partition": "!x", "action": "purge"}  # type: ignore[dict-item]
+    assert data(own.http.post(f"/v1/queues/{run['queue_id']}/{path}", json=body))["cancelled"] >= 1
+    assert [one["state"] for one in steps_of(own, run)] == ["CANCELLED"] * 2
+
+
 def test_a_cancel_ends_all_steps(own: Running) -> None:
     """Cancelling the root cancels every step, the waiting ones too."""
     run = data(start(own, [step("a"), step("b", payload=[{"$result": "a"}])], "b"), 201)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, ConfigError, InvalidArgument, PayloadTooLarge, ended, failed
+from taskmq import App, ConfigError, InvalidArgument, PayloadTooLarge, ended, failed, optional
 from taskmq.steps import MAX_FOLLOWERS
 from taskmq.transport.base import WorkerInfo
 
@@ -93,7 +93,8 @@ WRONG: dict[str, tuple[Callable[[Shop], Any], str]] = {
     "a missing argument": (lambda shop: shop.charge.step(note=shop.fetch.step(1)), "shop.charge(order: "),
     "no step to start": (lambda shop: shop.app.start(5), "start takes a step, as shop.fetch.step(7) makes them, not 5"),
     "no step beside it": (lambda shop: shop.app.start(shop.fetch.step(1), 5), "start takes steps, as"),
-    "nothing that ended": (lambda shop: ended(), "ended takes steps, as"),
+    "nothing that ended": (lambda shop: ended(7), "ended takes steps, as"),
+    "an optional list": (lambda shop: optional([shop.fetch.step(1)]), "write [optional(one) for one in steps]"),
     "nothing that failed": (lambda shop: failed(7), "failed takes steps, as"),
     "an option of steps": (
         lambda shop: shop.app.start(shop.fetch.step(1), delay=5),

@@ -256,7 +256,7 @@ class RunSchedule(msgspec.Struct, forbid_unknown_fields=True):
 class StepFields(TaskFields, forbid_unknown_fields=True, kw_only=True):
     """A step's task. An object ``{"$result": "name"}`` in its payload stands for what that earlier step returns.
 
-    Its times count from its turn.
+    ``{"$optional_result": "name"}`` is the same, but null if that step does not succeed. Its times count from its turn.
     """
 
     delay_ms: Later | UnsetType = UNSET

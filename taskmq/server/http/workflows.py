@@ -18,11 +18,13 @@ from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.http.bodies import NewWorkflow, StepFields
 from taskmq.server.http.submissions import extra_headers, make_message
 from taskmq.signature import Signature
-from taskmq.steps import Call, Plan, Step, ended, failed
+from taskmq.steps import Call, Plan, Step, ended, failed, optional
 from taskmq.wire import strict
 
 RESULT = "$result"
 """The one key of an object that stands for what another step returns."""
+OPTIONAL_RESULT = "$optional_result"
+"""The same for a step that need not succeed: the object is replaced by null then."""
 _OF_MESSAGE = [name for name in Message.__struct_fields__ if name not in ("id", "handler", "body")]
 
 Steps = dict[str, Step]
@@ -88,6 +90,8 @@ def _with_steps(value: Any, steps: Steps, at: str) -> Any:
         return value
     if value.keys() == {RESULT}:
         return _named(value[RESULT], steps, at)
+    if value.keys() == {OPTIONAL_RESULT}:
+        return optional(_named(value[OPTIONAL_RESULT], steps, at))
     return {name: _with_steps(item, steps, f"{at}.{name}") for name, item in value.items()}
 
 

@@ -6,9 +6,12 @@ Tasks run one at a time, in the order of their claims.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
-from taskmq import App, Retry, ended, failed
+from msgspec.structs import replace
+
+from taskmq import App, Retry, ended, failed, optional
 from taskmq.errors import InvalidArgument, QueueFull, TaskFailed
 from taskmq.handle import Handle
 from taskmq.outcome import Ack
@@ -64,6 +67,17 @@ class _Shop:
             self.ran.append(what)
             return what
 
+        @app.task(name="pages", queue="q")
+        def pages(left: int, order: int | None = None) -> Any:
+            if left:
+                return pages.step(left - 1, order)
+            return "last" if order is None else pay.step({"order": order})
+
+        @app.task(name="transfer", queue="q", partition=lambda account, **_: f"!{account}")
+        def transfer(account: str, to: str) -> Any:
+            return note.using(ordered_by=to).step(f"credit {to}")
+
+        self.pages, self.transfer = pages, transfer
         self.fetch, self.pay, self.add_up, self.size, self.sizes, self.note = fetch, pay, add_up, size, sizes, note
         self._executor = Executor(app, _loop)
 
@@ -162,6 +176,189 @@ def workflow_that_is_retried_runs_only_what_has_not_succeeded(kit: Kit) -> None:
     assert run.result(0) == "receipt 7"
 
 
+# ── steps that cannot run ──
+
+
+def final_step_runs_behind_a_blocked_step_once(kit: Kit) -> None:
+    """A blocked step stays WAITING, but satisfies ``ended`` and ``failed``; a retry repeats neither (§13)."""
+    shop = _Shop(kit)
+    shop.closed = True
+    merged = shop.note.step(shop.note.step([shop.pay.step({"order": 1}), shop.size.step("ab")]))
+    unlock, alert = shop.note.using(after=ended(merged)), shop.note.using(after=failed(merged))
+    run = shop.app.start(merged, unlock.step("unlock"), alert.step("alert"))
+    shop.work()
+    assert shop.ran == [{"order": 1}, "unlock", "alert"]
+    assert _states(run) == ["FAILED", "SUCCEEDED", "WAITING", "WAITING", "SUCCEEDED", "SUCCEEDED"]
+    assert "pay ended FAILED" in _failure(run)
+    assert "behind step 1, pay, which failed" in shop.app.why([*run.steps()][3].id)
+    shop.closed = False
+    assert run.retry()
+    shop.work()
+    assert run.result(0) == ["receipt 1", 2]
+    assert (shop.ran.count("unlock"), shop.ran.count("alert")) == (1, 1)
+
+
+def final_step_waits_for_the_running_part_but_not_for_other_branches(kit: Kit) -> None:
+    """A step is blocked only when all that it waits for is decided, whatever else the workflow is doing (§13)."""
+    shop = _Shop(kit)
+    shop.closed = True
+    merged = shop.note.step([shop.pay.step({"order": 1}), shop.size.using(delay=10).step("ab")])
+    unrelated = shop.size.using(delay=86400).step("a")
+    run = shop.app.start(merged, unrelated, shop.note.using(after=ended(merged)).step("unlock"))
+    shop.work()
+    look_after(kit.store)
+    assert shop.work() == []
+    kit.advance(10)
+    assert shop.work() == ["size"]
+    kit.advance(51)
+    look_after(kit.store)
+    assert shop.work() == ["note"]
+    assert shop.ran[-1] == "unlock"
+    assert run.state() is TaskState.WAITING
+
+
+def failure_makes_maintenance_check_for_a_final_step_at_once(kit: Kit) -> None:
+    """While another branch runs, the next maintenance starts the step behind a blocked or skipped one (§13)."""
+    shop = _Shop(kit)
+    for shop.closed in (True, False, False):
+        paid = shop.pay.step({"order": 1})
+        never = shop.note.step(paid) if shop.closed else shop.note.using(after=failed(paid)).step()
+        shop.app.start(shop.size.using(delay=86400).step("a"), shop.note.using(after=ended(never)).step("unlock"))
+        assert shop.work() == ["pay"]
+        look_after(kit.store)
+        assert shop.work() == ["note"]
+        assert shop.ran[-1] == "unlock"
+
+
+def skipped_step_has_ended_but_not_failed(kit: Kit) -> None:
+    """A step for a failure that did not happen satisfies ``ended``, but not ``failed`` (§13)."""
+    shop = _Shop(kit)
+    paid = shop.pay.step({"order": 1})
+    refund = shop.note.using(after=failed(paid)).step("refund")
+    alert = shop.note.using(after=failed(refund)).step("alert")
+    run = shop.app.start(paid, shop.note.using(after=ended(paid, refund, alert)).step("done"))
+    shop.work()
+    assert run.result(0) == "receipt 1"
+    assert shop.ran == [{"order": 1}, "done"]
+    assert _states(run) == ["SUCCEEDED", "CANCELLED", "CANCELLED", "SUCCEEDED"]
+
+
+def optional_steps_give_partial_results(kit: Kit) -> None:
+    """``optional(step)`` is None where the step has failed or is blocked, in arguments and in the value (§13)."""
+    shop = _Shop(kit)
+    shop.closed = True
+    paid = shop.pay.step({"order": 1})
+    parts = [optional(step) for step in (shop.size.step("ab"), paid, shop.note.step(paid))]
+    run = shop.app.start({"merged": shop.note.step(what=parts), "mixed": [shop.size.step("abc"), optional(paid)]})
+    shop.work()
+    assert run.result(0) == {"merged": [2, None, None], "mixed": [3, None]}
+
+
+def empty_groups_finish_immediately(kit: Kit) -> None:
+    """An empty list of steps is accepted wherever a list of steps is, and there is nothing to wait for (§13)."""
+    shop = _Shop(kit)
+    none: list[int] = []
+    values: list[Any] = [none, {"pages": none, "day": 1}, shop.add_up.step(none)]
+    values += [shop.note.using(after=after).step(1) for after in (none, ended(*none), ended(none))]
+    runs = [shop.app.start(value, none, queue="q", key=str(at)) for at, value in enumerate(values)]
+    shop.work()
+    assert [run.result(0) for run in runs] == [[], {"pages": [], "day": 1}, 0, 1, 1, 1]
+    assert shop.app.start(none, none, queue="q", key="0").duplicate
+
+
+# ── deadlocks ──
+
+
+def deadlock_of_ordered_partitions_fails_one_task(kit: Kit) -> None:
+    """Tasks whose steps wait for each other's ordered partition are named, and the newest one fails (§13)."""
+    shop = _Shop(kit)
+    runs = [shop.transfer.enqueue(*accounts) for accounts in ("ab", "bc", "ca")]
+    behind = shop.note.using(ordered_by="a").enqueue("later")
+    assert shop.work() == ["transfer"] * 3
+    shop.note.using(ordered_by="b", priority=5).enqueue("urgent")
+    for stuck in (*runs, behind):
+        assert all(word in shop.app.why(stuck.id) for word in ("deadlock", "!a", "!b", "!c"))
+    assert ["deadlock" in finding.text for finding in shop.app.doctor() if finding.check == "workflows"] == [True]
+    kit.advance(61)
+    look_after(kit.store)
+    shop.work()
+    assert [run.state().value for run in (*runs, behind)] == ["SUCCEEDED", "SUCCEEDED", "FAILED", "SUCCEEDED"]
+    assert "deadlock" in _failure(runs[2])
+    assert runs[2].retry()
+    shop.work()
+    assert runs[2].result(0) == "credit a"
+    assert shop.ran.count("credit a") == 1
+
+
+def waiting_for_a_busy_partition_is_no_deadlock(kit: Kit) -> None:
+    """A task whose step waits behind another task that waits for steps is left alone (§13)."""
+    shop = _Shop(kit)
+    kit.store.pause_partition("q", "!c", True)
+    runs = [shop.transfer.enqueue(*accounts) for accounts in ("ab", "bc")]
+    shop.work()
+    shop.look_after()
+    assert shop.work() == []
+    assert runs[1].id in shop.app.why(runs[0].id)
+    assert "!c is paused" in shop.app.why(runs[1].id)
+    kit.store.pause_partition("q", "!c", False)
+    shop.work()
+    assert [run.result(0) for run in runs] == ["credit b", "credit c"]
+
+
+# ── purging and deleting queues ──
+
+
+def purge_starts_no_step(kit: Kit) -> None:
+    """A purge also cancels the steps that it would start, in any queue and at any depth, and no others (§13)."""
+    shop = _Shop(kit)
+    kit.store.pause_queue("p", True)
+    runs = []
+    for root_queue, nested in (("p", False), ("q", False), ("q", True)):
+        paid = shop.pages.step(1, 7) if nested else shop.pay.step({"order": 7})
+        shipped = shop.note.step(paid)
+        refunds = [shop.note.using(queue=queue, after=failed(paid)).step("refund") for queue in "pq"]
+        unlock = shop.note.using(after=ended(shipped)).step("unlock")
+        runs.append(shop.app.start(shipped, refunds, unlock, shop.note.using(delay=5).step("other"), queue=root_queue))
+    shop.work()
+    assert shop.app.queue("p").purge() == 7
+    kit.store.pause_queue("p", False)
+    kit.advance(5)
+    shop.work()
+    shop.look_after()
+    shop.work()
+    assert shop.ran == ["other", "other"]
+    assert [run.state().value for run in runs] == ["CANCELLED", "FAILED", "FAILED"]
+
+
+def purge_of_a_partition_starts_no_step(kit: Kit) -> None:
+    """A purge of one partition cancels the steps outside it that it would start (§13)."""
+    shop = _Shop(kit)
+    paid = shop.pay.using(ordered_by="x").step({"order": 7})
+    shop.app.start(paid, shop.note.using(after=failed(paid)).step("refund"))
+    assert shop.app.partition("p", "!x").purge() == 1
+    assert shop.work() == ["taskmq.workflow"]
+
+
+def results_that_a_workflow_needs_are_not_deleted(kit: Kit) -> None:
+    """A queue cannot be deleted, and its results are not purged, until the workflows that need them are over (§13)."""
+    shop = _Shop(kit)
+    nested = shop.pages.step(1, 7)
+    run = shop.app.start(shop.note.using(delay=5).step([shop.pay.step({"order": 1}), nested]))
+    shop.work()
+    assert shop.app.tasks(queue="p").purge_all() == 0
+    message = "the queue was deleted"
+    try:
+        shop.app.queue("p").delete()
+    except InvalidArgument as error:
+        message = str(error)
+    assert run.id in message
+    kit.advance(5)
+    shop.work()
+    assert run.result(0) == ["receipt 1", "receipt 7"]
+    shop.app.queue("p").delete()
+    assert [*shop.app.tasks(queue="p")] == []
+
+
 # ── steps that a handler returned ──
 
 
@@ -251,6 +448,28 @@ def workflow_is_over_at_its_deadline(kit: Kit) -> None:
     assert _states(run) == ["CANCELLED"] * 2
 
 
+def no_step_starts_after_the_deadline(kit: Kit) -> None:
+    """Once a root, or a task that has returned steps, has expired, no step starts even without maintenance (§13)."""
+    shop = _Shop(kit)
+    chain = shop.note.using(after=ended(shop.size.step("a"))).step()
+    runs = [
+        shop.app.start([chain, shop.note.step("free"), shop.pages.step(1, 7)], deadline=10),
+        shop.pages.using(deadline=10).enqueue(1, 7),
+    ]
+    kit.store.pause_queue("p", True)
+    shop.work(1)
+    kit.advance(11)
+    kit.store.pause_queue("p", False)
+    shop.work()
+    runs.append(shop.app.start(shop.pages.step(2, 7), deadline=10))
+    runs.append(shop.pages.using(deadline=10).enqueue(2, 7))
+    assert shop.work(4) == ["pages"] * 4
+    kit.advance(11)
+    shop.work()
+    assert shop.ran == []
+    assert {run.state() for run in runs} == {TaskState.EXPIRED}
+
+
 def workflow_keeps_its_steps_as_long_as_itself(kit: Kit) -> None:
     """Records of steps are there until the root's is deleted, whose retention counts, and go with it (§13)."""
     shop = _Shop(kit)
@@ -305,6 +524,33 @@ def workflow_whose_start_broke_off_is_completed(kit: Kit) -> None:
     assert run.duplicate
     assert _finish_all(kit) == ["size", "sum", "taskmq.workflow"]
     assert len(_states(run)) == PUBLISH_BATCH + 1
+
+
+def workflow_whose_start_broke_off_fails_visibly(kit: Kit) -> None:
+    """Maintenance fails a half-stored workflow; the same call with its key still completes it (§13)."""
+    shop = _Shop(kit)
+    store: Any = kit.store
+    start = store.start_steps
+
+    def start_some(params: Any, connection: Any = None) -> Any:
+        start(replace(params, messages=[one for one in params.messages if one.handler != "size"]), connection)
+        raise InterruptedError
+
+    def start_all() -> Handle[Any]:
+        return shop.app.start(shop.note.using(after=ended(shop.note.step(shop.size.step("a")))).step(), key="k")
+
+    store.start_steps = start_some
+    with suppress(InterruptedError):
+        start_all()
+    del store.start_steps
+    (root,) = shop.app.tasks(handler="taskmq.workflow")
+    assert "has not stored all steps" in shop.app.why(root.id)
+    shop.look_after()
+    assert shop.work() == ["taskmq.workflow"]
+    assert "app.start was interrupted" in _failure(shop.app.handle(root.id))
+    run = start_all()
+    shop.work()
+    assert (run.id, run.state(), shop.ran) == (root.id, TaskState.SUCCEEDED, [1, None])
 
 
 def _finish_all(kit: Kit) -> list[str]:

@@ -145,6 +145,19 @@ def step_after_a_lost_lease_waits_for_the_end(kit: Kit) -> None:
     assert kit.claim(5) == ["b"]
 
 
+def step_that_ends_in_a_claim_from_several_queues_is_counted(kit: Kit) -> None:
+    """A lost last attempt or an expiry opens the next step, also if a claim from several queues finds it (§13)."""
+    kit.configure("p")
+    graph: Graph = {"a": [], "b": [], "c": [("failed", "a"), ("failed", "b")]}
+    _Flow(kit, graph, a={"max_attempts": 1}, b={"expires": 5}).start()
+    assert kit.claim() == ["a"]
+    kit.start("a")
+    kit.advance(LEASE + 1)
+    claimed = kit.claim(5, "q", "p")
+    kit.store.maintain(Maintain())
+    assert [*claimed, *kit.claim(5, "q", "p")] == ["c"]
+
+
 def step_runs_once_after_a_crowd(kit: Kit) -> None:
     """Fifty who end the members of one batch at once let its callback run once, after the last of them (§13)."""
     batch = names("m", 100)

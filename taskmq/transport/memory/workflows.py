@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from taskmq.ids import is_step, number_of, step_id, workflow_of
 from taskmq.policy.steps import Stage, next_look
 from taskmq.state import UNKNOWN
@@ -34,6 +36,26 @@ class MemoryWorkflows(MemoryCore):
             self._ledgers.pop(workflow, None)
             self._looks.pop(workflow, None)
 
+    def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
+        with self._lock:
+            now = self._now()
+            for stage in self._ledgers[workflow].unblock(firsts) if workflow in self._ledgers else ():
+                self._open_all(workflow, stage.first, stage.last, now)
+            self._work.notify_all()
+
+    def wake_root(self, workflow: str) -> None:
+        with self._lock:
+            now = self._now()
+            if workflow in self._ledgers:
+                self._open(self._ledgers[workflow].root.root or "", now)
+            self._work.notify_all()
+
+    def check_workflow_in(self, workflow: str, delay: int) -> None:
+        with self._lock:
+            now = self._now()
+            if workflow in self._looks:
+                self._looks[workflow] = min(self._looks[workflow], now + delay)
+
     # ── what the verbs tell ──
 
     def _count_ends(self, now: int) -> None:
@@ -47,6 +69,8 @@ class MemoryWorkflows(MemoryCore):
             if number == 0:
                 self._looks[workflow] = now  # what has not ended with it
                 continue
+            if ledger.blocks(number, good):
+                self._looks[workflow] = now
             for stage in ledger.end(number, good):
                 self._open_all(workflow, stage.first, stage.last, now)
             if not ledger.root.waits:

@@ -18,7 +18,9 @@ from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.redis.keys import FLOWS, flow_home
 from taskmq.transport.redis.receipts import receipts
 
-START, OPEN = script("start"), script("open")
+START, OPEN, UNBLOCK = script("start"), script("open"), script("unblock")
+UNBLOCK_BATCH = 100
+"""Stages that one script unblocks."""
 _LETTERS: dict[When, str] = {"ok": "o", "failed": "f", "ended": "e"}
 _WHENS = {letter: when for when, letter in _LETTERS.items()}
 _EDGE = re.compile(r"([ofe])(\d+)")
@@ -65,6 +67,25 @@ class RedisWorkflows(RedisInspect):
     def open_steps(self, workflow: str) -> bool:
         """Open steps that may run and were not opened yet."""
         return bool(self._run(OPEN, workflow, home="", again=True))
+
+    def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
+        """Open the stages that begin with these steps, whatever they still wait for."""
+        for start in range(0, len(firsts), UNBLOCK_BATCH):
+            self._unblock(workflow, firsts[start : start + UNBLOCK_BATCH])
+        while self.open_steps(workflow):
+            pass
+
+    def wake_root(self, workflow: str) -> None:
+        """Make the task that waits for the workflow due."""
+        self._unblock(workflow, ["root"])
+
+    def _unblock(self, workflow: str, words: Sequence[int | str]) -> None:
+        self._run(UNBLOCK, workflow, *words, home=self._other_home(flow_home(workflow)), again=True)
+
+    def check_workflow_in(self, workflow: str, delay: int) -> None:
+        """Move the next check of a workflow forward."""
+        looks = self._at(self._other_home(FLOWS)).looks
+        self._runner.command("ZADD", looks, "XX", "LT", self.now() + delay, workflow)
 
     def stale_workflows(self, limit: int) -> list[str]:
         """Workflows to look at."""

@@ -355,6 +355,10 @@ class Session(Protocol):
         """Store what changes of them."""
         ...
 
+    def look_sooner(self, workflow: str, when: int) -> None:
+        """Move the next check of a workflow forward to this time, unless it is earlier already."""
+        ...
+
     def look_at_workflow(self, workflow: str, when: int) -> None:
         """Somebody should look at it then."""
         ...

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
@@ -225,16 +225,29 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return self._engine.read(lambda queries: queries.stages(workflow))
 
     def open_steps(self, workflow: str) -> bool:
-
-        def work(session: Session) -> Opened:
-            opened = Opened()
-            workflows.open_left(session, workflow, session.now(), opened)
-            return opened
-
-        opened = self._engine.write(work)
+        opened = self._opening(partial(workflows.open_left, workflow=workflow))
         if opened.queues:
             self._engine.signal(opened.queues)
         return bool(opened.more)
+
+    def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
+        self._go_on(self._opening(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
+
+    def wake_root(self, workflow: str) -> None:
+        self._go_on(self._opening(partial(workflows.open_left, workflow=workflow, wake_root=True)))
+
+    def check_workflow_in(self, workflow: str, delay: int) -> None:
+        self._engine.write(lambda session: session.look_sooner(workflow, session.now() + delay))
+
+    def _opening(self, verb: Callable[..., None]) -> Opened:
+        """Run a verb that opens steps in a transaction of its own, and return what it has opened."""
+
+        def work(session: Session) -> Opened:
+            opened = Opened()
+            verb(session, now=session.now(), opened=opened)
+            return opened
+
+        return self._engine.write(work)
 
     def stale_workflows(self, limit: int) -> list[str]:
         try:

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
+from taskmq import purging
 from taskmq.names import check_code
 from taskmq.server.auth import unauthenticated
 from taskmq.server.database import directory
@@ -23,7 +24,7 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import ID
 from taskmq.server.http.views import partition_object, queue_object, state_of, stored_states
 from taskmq.server.permissions import MATRIX
-from taskmq.state import TaskState
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MOST_COUNTED, MOST_SHOWN, PartitionInfo
 from taskmq.transport.serving import Search, ServingStore
 
@@ -246,7 +247,10 @@ async def purge(call: Call) -> Reply:
                 return cancelled
             after = found.cursor
 
-    cancelled = await call.on_thread(work)
+    def selects(info: TaskInfo) -> bool:
+        return info.queue == record.queue_id and state_of(info) in states
+
+    cancelled = await call.on_thread(purging.purge, store, selects, work)
     call.node.changes.tell_all()
     await call.note_done("queue.purge", record.queue_id, {"name": record.name, "cancelled": cancelled})
     return Reply({"cancelled": cancelled})
@@ -286,6 +290,22 @@ def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[Partit
         after = found[-1].code
 
 
+def _purge_partition(store: ServingStore, queue: str, code: str) -> int:
+    """Cancel what waits in a partition and return how many tasks that was."""
+    waiting = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING]
+
+    def selects(info: TaskInfo) -> bool:
+        return (info.queue, info.partition) == (queue, code) and info.state in waiting
+
+    def cancel_selected() -> int:
+        cancelled = 0
+        while found := store.search(Search(queues=[queue], states=waiting, partition=code, limit=_PAGE)).tasks:
+            cancelled += len(store.withdraw([info.id for info in found]))
+        return cancelled
+
+    return purging.purge(store, selects, cancel_selected)
+
+
 async def partition_action(call: Call) -> Reply:
     """Pause, resume, release, skip or purge a partition."""
     body: PartitionAction = call.body
@@ -301,11 +321,7 @@ async def partition_action(call: Call) -> Reply:
         if body.action in ("pause", "resume"):
             store.pause_partition(queue, body.partition, body.action == "pause")
         elif body.action == "purge":
-            waiting = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING]
-            wanted = Search(queues=[queue], states=waiting, partition=body.partition, limit=_PAGE)
-            while found := store.search(wanted).tasks:
-                done["cancelled"] = done.get("cancelled", 0) + len(store.withdraw([info.id for info in found]))
-            done.setdefault("cancelled", 0)
+            done["cancelled"] = _purge_partition(store, queue, body.partition)
         else:
             act = store.release_partition if body.action == "release" else store.skip_head
             if not act(queue, body.partition):

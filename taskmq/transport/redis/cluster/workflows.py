@@ -9,12 +9,14 @@ the caller dies on the way, maintenance continues from the notes, about a second
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
-from taskmq.errors import InvalidArgument
+from taskmq.errors import IdempotencyConflict, InvalidArgument, OutcomeUnknown, TransportUnavailable
 from taskmq.ids import is_step, number_of, step_id, workflow_of
+from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.steps import next_look
+from taskmq.policy.steps import next_look, until_its_turn
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
 from taskmq.transport.redis.client.exchange import Command
@@ -34,24 +36,48 @@ class ClusterWorkflows(RedisTransport):
     """Notes that were taken to their workflows, and are deleted with the next settle or by maintenance."""
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
-        """Store steps and their stages: of each queue all or none. Steps that may run at once come last."""
+        """Store steps and their stages, so that no step runs unless all of them were stored.
+
+        The stages come first, so that maintenance finds an interrupted start, and the steps that may run at once come
+        last. If those are in several queues, they are stored as WAITING and released by one write.
+        """
         if connection is not None:
             raise InvalidArgument("connection is for stores in a SQL database; redis has no transactions of yours")
         messages = list(params.messages)
         found: dict[str, Receipt] = {}
-        if messages[0].key is not None:
-            (receipt,) = self.publish(Publish(messages=messages[:1]))
-            if receipt.duplicate and receipt.id != messages[0].id:
-                return [receipt]
-            found[messages[0].id] = receipt
         self._add_stages(params)
+        if messages[0].key is not None:
+            receipt = self._publish_root(params)
+            if receipt.id != messages[0].id:
+                return [receipt]
+            found[receipt.id] = receipt
         left = [message for message in messages if message.id not in found]
-        waits = [message.run_after is not None and message.run_after.us >= UNKNOWN for message in left]
-        for at_once in (False, True):
-            some = [message for message, later in zip(left, waits, strict=True) if later is not at_once]
+        waiting = [message for message in left if _waits(message)]
+        ready = [message for message in left if not _waits(message)]
+        gated = len({message.queue for message in ready}) > 1
+        for some in [[*waiting, *map(until_its_turn, ready)]] if gated else [waiting, ready]:
             receipts = self.publish(Publish(messages=some)) if some else []
             found.update({message.id: receipt for message, receipt in zip(some, receipts, strict=True)})
+        if gated:
+            self._release(params.workflow, [number_of(message.id) for message in ready])
         return [found[message.id] for message in messages]
+
+    def _publish_root(self, params: Start) -> Receipt:
+        """Publish a root that has a key. Delete the stages again if the key belongs to another workflow."""
+        try:
+            (receipt,) = self.publish(Publish(messages=params.messages[:1]))
+        except IdempotencyConflict:
+            self.forget_workflow(params.workflow)
+            raise
+        if receipt.id != params.messages[0].id:
+            self.forget_workflow(params.workflow)
+        return receipt
+
+    def _release(self, workflow: str, numbers: Sequence[int]) -> None:
+        """Open the first steps of a workflow. Once that is recorded, maintenance can finish it."""
+        self._unblock(workflow, [f"{min(numbers)}:{max(numbers)}"])
+        with suppress(OutcomeUnknown, TransportUnavailable):
+            self._advance(workflow, ())
 
     def _add_stages(self, params: Start) -> None:
         keys, workflow = self._at(flow_home(params.workflow)), params.workflow
@@ -63,19 +89,27 @@ class ClusterWorkflows(RedisTransport):
                 commands.append(("HSETNX", waits, "root", root))
             else:
                 commands.append(("ZADD", keys.workflow("stages", workflow), last, f"{first}:{last}:{opens}"))
-        self._commands(commands)
         self._runner.command("ZADD", self._at(FLOWS).looks, "NX", next_look(workflow, self.now()), workflow)
+        self._commands(commands)
 
     def open_steps(self, workflow: str) -> bool:
         """Open steps that may run and were not opened yet."""
         self._advance(workflow, ())
         return False
 
+    def wake_root(self, workflow: str) -> None:
+        """Make the task that waits for the workflow due."""
+        root = self._runner.command("HGET", self._at(flow_home(workflow)).workflow("waits", workflow), "root")
+        if root:
+            self._each_home(LET, (), [root.decode()], 0, again=True)
+
     def _advance(self, workflow: str, events: Sequence[str]) -> None:
         """Take notes to a workflow, and open the steps that may run now."""
         done = b""
         while True:
-            left, root = self._run(COUNT, workflow, done, *events, home=flow_home(workflow), again=True)
+            left, root, blocks = self._run(COUNT, workflow, done, *events, home=flow_home(workflow), again=True)
+            if blocks:
+                self.check_workflow_in(workflow, 0)
             for ids in _pages(workflow, left.decode()):
                 self._each_home(LET, (), ids, 0, again=True)
             if root and not left:
@@ -141,10 +175,19 @@ class ClusterWorkflows(RedisTransport):
         self._bring_ends_in(task_ids)
         return states
 
+    def delete_queue(self, queue: str) -> bool:
+        """Count the queue's last notes before it is deleted, because maintenance would not find them afterwards."""
+        self._bring_ends([queue])
+        return super().delete_queue(queue)
+
     def _bring_ends_in(self, task_ids: Sequence[str]) -> None:
         steps = [task_id for task_id in task_ids if is_step(task_id)]
         if steps:
             self._bring_ends({home for home in self._homes_of(steps) if home is not None})
+
+
+def _waits(message: Message) -> bool:
+    return message.run_after is not None and message.run_after.us >= UNKNOWN
 
 
 def _pages(workflow: str, ranges: str) -> Iterator[list[str]]:

@@ -64,6 +64,7 @@ end
 -- Say what a claim of n would take here, without taking it. What was due is written at last: lines are read in pages by
 -- rank, and ranks must not move meanwhile.
 local function peek(names, candidates, n, more)
+  if steps.ended[1] then steps.count_ends() end -- steps that expired, or whose last lease ended
   collect()
   local picks, heads = choose(candidates, n, true)
   local bands, followers, position = {}, {}, {}

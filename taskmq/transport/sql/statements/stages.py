@@ -31,6 +31,7 @@ VALUES (:namespace, :workflow, :first, :last, :size, :waits, :opens, :root, :loo
 """
 WRITE = f"UPDATE taskmq_stages SET size=:size, waits=:waits WHERE {_OF} AND first=:first"
 LOOK = f"UPDATE taskmq_stages SET look_at=:look_at WHERE {_OF} AND first=0"
+LOOK_SOONER = f"{LOOK} AND look_at>:look_at"
 STALE = """
 SELECT workflow FROM taskmq_stages WHERE namespace=:namespace AND look_at IS NOT NULL AND look_at<=:now AND first=0
 ORDER BY look_at LIMIT :limit
@@ -103,6 +104,10 @@ class StageStatements(ParkedLines):
     def look_at_workflow(self, workflow: str, when: int) -> None:
         """Somebody should look at it then."""
         self._tell(LOOK, namespace=self.namespace, workflow=workflow, look_at=when)
+
+    def look_sooner(self, workflow: str, when: int) -> None:
+        """Move the next check of a workflow forward to this time, unless it is earlier already."""
+        self._tell(LOOK_SOONER, namespace=self.namespace, workflow=workflow, look_at=when)
 
     def forget_workflow(self, workflow: str | None) -> None:
         """Delete the stages of one; None: of all."""

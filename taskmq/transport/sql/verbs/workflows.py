@@ -97,6 +97,8 @@ def _count(
     before = {stage.first: (stage.size, stage.waits) for stage in ledger.stages}
     turns = [stage for number, good in ends for stage in ledger.end(number, good)]
     _write(session, workflow, ledger, before)
+    if ledger.root.waits and any(ledger.blocks(number, good) for number, good in ends):
+        session.look_at_workflow(workflow, now)
     for stage in turns:
         _open_steps(session, workflow, stage.first, stage.last, now, opened)
     if not ledger.root.waits:
@@ -147,7 +149,9 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
         stage, ended = _seen.get(workflow), len(numbers)
         if stage is None or not stage.first <= min(numbers) <= max(numbers) <= stage.last:
             return None
-        followers = Counter(first for when, first in stage.opens if fulfils(when, True))
+        if not all(fulfils(when, True) for when, _ in stage.opens):  # a skipped stage may need a review
+            return None
+        followers = Counter(first for _, first in stage.opens)
         counts += [StageCount(workflow, first, each, ended) for first, each in ((0, 1), *sorted(followers.items()))]
     return counts
 
@@ -161,8 +165,19 @@ def let_go(session: Session, workflow: str, now: int, opened: Opened) -> bool:
     return stages[0].waits > 0
 
 
-def open_left(session: Session, workflow: str, now: int, opened: Opened) -> None:
-    """Open what transactions before have left."""
+def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, opened: Opened) -> None:
+    """Open the stages that begin with these steps, whatever they still wait for."""
+    stages = session.lock_stages(workflow, [0, *firsts])
+    if len(stages) == len({0, *firsts}):
+        ledger = Ledger(stages)
+        turns = ledger.unblock(firsts)
+        session.write_stages(workflow, [ledger.root, *turns])
+        for stage in turns:
+            _open_steps(session, workflow, stage.first, stage.last, now, opened)
+
+
+def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake_root: bool = False) -> None:
+    """Open what earlier transactions have left. ``wake_root`` opens the root even while steps are live."""
     root = session.stage_of(workflow, 0)
     waiting = None if root is None or root.root is None else session.waiting_root(root.root)
     names = [waiting.queue] if waiting is not None and waiting.in_line else []
@@ -172,7 +187,7 @@ def open_left(session: Session, workflow: str, now: int, opened: Opened) -> None
         if left is not None:
             session.take_to_open(workflow, left[0])
             _open_steps(session, workflow, *left, now, opened)
-        if stages and not stages[0].waits:
+        if stages and (wake_root or not stages[0].waits):
             queue_states = {queue_state.row.queue_id: queue_state for queue_state in found.values()}
             _open_root(session, queue_states, workflow, stages[0].root or "", now, opened)
 

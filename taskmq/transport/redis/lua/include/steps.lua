@@ -140,6 +140,8 @@ local function end_step(w, number, succeeded, turns)
         put(w, '0', get(w, '0') + get(w, 's' .. first))
         turns[#turns + 1] = tonumber(first)
       end
+    elseif waits > 0 and not w.blocks then -- Ledger.blocks
+      w.blocks = stage_of(w, tonumber(first)).opens ~= ''
     end
   end
   if get(w, s.field) > 0 then -- cancelled before its turn, so it was not counted yet
@@ -178,6 +180,7 @@ function steps.count_ends()
       for i = 1, #firsts do open_steps(w, firsts[i], stage_of(w, firsts[i]).last) end
       open_root(w)
       write_left(w)
+      if w.blocks and get(w, '0') > 0 then write('ZADD', H .. 'looks', I(now), w.id) end
     end
   end
 end
@@ -191,7 +194,8 @@ local function count_all(w, numbers)
   end
   for s, n in pairs(ended) do
     for kind, first in gmatch(s.opens, '(%a)(%d+)') do
-      if kind ~= 'f' then less[first] = (less[first] or 0) + n end
+      if kind == 'f' then return false end -- a skipped stage may need a review
+      less[first] = (less[first] or 0) + n
     end
   end
   for field, n in pairs(less) do
@@ -253,6 +257,26 @@ function steps.open_left(id)
   return w.left ~= ''
 end
 
+-- Open what ARGV names from position `from` on, whatever the counts say (unblock.lua).
+function steps.unblock(id, ARGV, from)
+  local w = workflow(id)
+  if not get(w, '0') then return end
+  for i = from, #ARGV do
+    local word = ARGV[i]
+    local first, last = match(word, '^(%d+):(%d+)$')
+    if word == 'root' then
+      steps.open(redis.call('HGET', w.key, 'root'))
+    elseif first then
+      open_steps(w, tonumber(first), tonumber(last))
+    elseif (get(w, word) or 0) > 0 then
+      put(w, word, 0)
+      put(w, '0', get(w, '0') + get(w, 's' .. word))
+      open_steps(w, tonumber(word), stage_of(w, tonumber(word)).last)
+    end
+  end
+  write_left(w)
+end
+
 -- A failed step runs again: take back what its end has counted.
 local function take_back(id)
   local w, number = split(id)
@@ -284,11 +308,11 @@ local function is_seen(id, ARGV, i, from)
 end
 
 -- In the slot of a workflow: count what has happened elsewhere, "number:life:kind" from ARGV[from] on. opened_since:
--- what an earlier call has returned, and the caller has opened. Returns the steps to open now, and the root if it may
--- run.
+-- what an earlier call has returned, and the caller has opened. Returns the steps to open now, the root if it may
+-- run, and 1 if the workflow needs a review.
 function steps.count_notes(id, opened_since, ARGV, from)
   local w = workflow(id)
-  if not get(w, '0') then return {'', ''} end
+  if not get(w, '0') then return {'', '', 0} end
   local left = redis.call('HGET', w.key, 'left') or ''
   if left == opened_since then left = '' end
   local notes, succeeded, turns = {}, {}, {}
@@ -315,7 +339,7 @@ function steps.count_notes(id, opened_since, ARGV, from)
   write('HSET', w.key, 'left', left)
   local root = get(w, '0') == 0 and redis.call('HGET', w.key, 'root') or ''
   send()
-  return {left, root}
+  return {left, root, w.blocks and root == '' and 1 or 0}
 end
 
 end

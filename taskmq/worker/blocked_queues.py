@@ -1,0 +1,53 @@
+"""Log the partitions and queues in which tasks wait for an operator.
+
+The worker that does maintenance runs the cheap checks of ``taskmq doctor`` about once a minute. Blocked workflows are
+logged where they fail (workflows.py), and blocked schedules where their ticks are decided.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from taskmq.clock import monotonic
+from taskmq.transport.base import Store
+
+log = logging.getLogger("taskmq.worker")
+
+FIRST_CHECK_AFTER = 10.0
+CHECK_INTERVAL = 60.0
+REPEAT_INTERVAL = 3600.0
+MAX_TIME_SHARE = 0.01
+"""The share of the time that checks may take. A store with very many queues is checked less often."""
+
+
+class BlockedQueueLog:
+    """Logs each blocker once an hour."""
+
+    def __init__(self, *, only_partitions: bool = False) -> None:
+        """``only_partitions`` is for a server, whose workers may poll or be push targets and are then not listed."""
+        self._only_partitions = only_partitions
+        self._next_check = monotonic() + FIRST_CHECK_AFTER
+        self._next_log: dict[tuple[str, str], float] = {}
+
+    def check_if_due(self, store: Store) -> None:
+        """Run ``check`` if its interval has passed."""
+        began = monotonic()
+        if began >= self._next_check:
+            self._next_check = began + CHECK_INTERVAL
+            self.check(store)
+            self._next_check = max(self._next_check, began + (monotonic() - began) / MAX_TIME_SHARE)
+
+    def check(self, store: Store) -> None:
+        """Log new blockers. A missing worker or handler must be seen twice, because a deployment may be under way."""
+        from taskmq.doctor import find_blocked_queues  # imported here to keep a worker's start fast
+
+        now, known, self._next_log = monotonic(), self._next_log, {}
+        for finding in find_blocked_queues(store):
+            if self._only_partitions and finding.check != "partitions":
+                continue
+            key = (finding.check, finding.fix)  # the text has counts that change
+            due = known.get(key, now) if key in known or finding.check == "partitions" else None
+            if due is not None and due <= now:
+                log.warning("%s; %s", finding.text, finding.fix)
+                due = now + REPEAT_INTERVAL
+            self._next_log[key] = now if due is None else due
