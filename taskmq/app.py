@@ -26,7 +26,7 @@ from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.settings import DEFAULT_URL, named
 from taskmq.state import TaskInfo, TaskState
 from taskmq.steps import Plan, decoder
-from taskmq.task import AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
+from taskmq.task import DEFAULT_QUEUE, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
 from taskmq.transport import batching, keyed
 from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional
 from taskmq.transport.outage import RESTART, until_back
@@ -322,7 +322,7 @@ class App:
         return [Handle(store, receipt.id, message.queue, receipt.duplicate, typed) for message, receipt in published]
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
-        """Start the workflow that makes this value: a step, or a list, tuple or dict with steps in it.
+        """Start the workflow that makes this value: a step, or a list, tuple or dict with steps in it, or empty.
 
         Everything that ``value`` and ``also`` need runs as soon as it can; the handle gives the value. It ends when
         nothing can run any more, FAILED if a step of the value has not succeeded. ``options``: queue and priority of
@@ -333,7 +333,8 @@ class App:
         The hook ``before_enqueue`` gets the message of the workflow itself, not those of its steps.
         Raises what ``enqueue_many`` raises, and ConfigError where a worker is too old for it.
         """
-        plan = Plan(value, also)
+        queues = {task.queue for task in self.handlers.values()} or {DEFAULT_QUEUE}
+        plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
         receipt, queue = plan.start(self._patient_store, options, self.hooks, self._carriers)
         decode = decoder(value)
         return Handle(

@@ -131,6 +131,14 @@ def test_a_retry_runs_only_what_has_not_succeeded(shop: Shop) -> None:
     assert shop.ran == ["fetch", "charge", "charge"]
 
 
+def test_empty_workflow_finishes_in_a_queue_that_the_app_serves() -> None:
+    """A workflow without steps goes to a queue of the app's handlers, even if none uses the default queue."""
+    with App("memory://") as app:
+        app.task(name="fetch", queue="pages")(lambda: None)
+        with app.worker():
+            assert app.start([]).result(PATIENCE) == []
+
+
 def test_a_cancelled_workflow_runs_nothing_more(shop: Shop) -> None:
     """Cancelling a workflow cancels its steps, the waiting ones too."""
     run = shop.app.start(shop.charge.step(shop.fetch.step(7)))
