@@ -45,6 +45,7 @@ class WorkflowView:
         self._firsts = [stage.first for stage in stages]
         self._parents = parents_of(stages)
         self._unsatisfied: dict[tuple[When, int], Blocker | None] = {}
+        self._started: bool | None = None
         self._origins: dict[int, Blocker | None] = {}
 
     @property
@@ -86,10 +87,10 @@ class WorkflowView:
 
     def is_started(self) -> bool:
         """Return whether all steps were stored and the first ones released, which a start does last."""
-        if not self.stages:
-            return False
-        first_steps = self.read(range(1, min(self.stages[0].size, PAGE_SIZE) + 1))
-        return all(task is not None and not awaits_turn(task) for _, task in first_steps)
+        if self._started is None:
+            first_steps = self.read(range(1, min(self.stages[0].size, PAGE_SIZE) + 1) if self.stages else [1])
+            self._started = all(task is not None and not awaits_turn(task) for _, task in first_steps)
+        return self._started
 
     def idle_since(self) -> int | None:
         """Return when a step was last stored or finished, or None while any step is active."""
@@ -235,6 +236,8 @@ def find_deadlock(store: Inspect, task: TaskInfo) -> list[Wait]:
     while left:
         waiter = left.pop()
         for step in WorkflowView(store, waiter.returned.workflow).active_steps() if waiter.returned else ():
+            if step.id == task.id:  # the task is itself a step of a task that its steps wait for
+                return _chain(Wait(waiter, step), reached_by)
             following: TaskInfo | None = step
             if step.state is not TaskState.WAITING:
                 if step.state is TaskState.RUNNING or not in_ordered_partition(step):
@@ -267,7 +270,7 @@ def describe_deadlock(cycle: Sequence[Wait]) -> str:
     """Name the tasks and partitions of a deadlock."""
     links = []
     for task, step in cycle:
-        holds = f" blocks partition {task.partition} and" if in_ordered_partition(task) else ""
-        where = f" in partition {step.partition}" if in_ordered_partition(step) else ""
+        holds = f" blocks partition {task.partition} of queue {task.queue} and" if in_ordered_partition(task) else ""
+        where = f" in partition {step.partition} of queue {step.queue}" if in_ordered_partition(step) else ""
         links.append(f"task {task.id} ({task.handler}){holds} waits for its step {step.handler}{where}")
     return "; ".join(links)

@@ -314,9 +314,9 @@ def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) 
     if not view.stages:
         return "its workflow is gone, so it never runs: cancel it"
     root, stage = view.stages[0].root, view.stage_of(number)
-    if not stage.waits and number <= view.stages[0].size:
-        return f"it waits until task {root} has stored all its steps: ask why of that one"
     before = view.blocker(number) if stage.waits else None
+    if before is None and (number <= view.stages[0].size or not view.is_started()):
+        return f"it waits until task {root} has stored all its steps: ask why of that one"
     if before is None:
         return "the steps that it waited for have ended: it is its turn"
     if before.task is None or before.task.state.terminal:

@@ -215,6 +215,8 @@ def _failure(view: WorkflowView, returned: Returned) -> str | None:
         cause = Blocker(number, task) if task is None or not view.stages else culprit(view, task)
         if cause.task is None:
             return f"the record of step {cause.number} is gone"
+        if cause.task.state is TaskState.SUCCEEDED:
+            return f"step {number} of its value was skipped, because {cause.task.handler} succeeded: use optional()"
         if cause.task.reason == STEPS and cause.task.returned is not None and cause.task.error:
             return cause.task.error  # the same at every depth of returned steps
         words = ": ".join(text for text in (cause.task.reason, cause.task.error) if text)
