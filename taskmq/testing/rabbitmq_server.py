@@ -18,6 +18,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any, Literal
@@ -27,20 +28,33 @@ import pytest
 
 from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.testing.servers import free_port, missing, openssl
+from taskmq.transport.amqp.names import PERMISSIONS
 
 PATIENCE = 200.0
 ENOUGH = "10MB"
 """Free space on the disk."""
 GROUP = pytest.mark.xdist_group("rabbitmq")
 """The mark of tests that share the broker of one process."""
-USERS = {"guest": ".*", "stranger": "^other"}
+USERS = {"guest": ".*", "app": PERMISSIONS, "stranger": "^other"}
 """User, whose password is the name → what it may configure, write and read."""
+POLICIES: dict[str, dict[str, Any]] = {
+    r"^taskmq\.short-": {"max-length": 5},
+    r"^taskmq\.limited-": {"delivery-limit": 10},
+    r"^taskmq\.ttl-": {"message-ttl": 1500},
+    r"^taskmq\.expires-": {"expires": 1500},
+    r"^taskmq\.dropping-": {"max-length": 5, "overflow": "drop-head"},
+}
+"""The policies of the shared broker. A test selects one by the prefix of its namespace."""
 Alarm = Literal["memory", "disk"]
 ALARMS: dict[Alarm, tuple[str, tuple[str, ...], tuple[str, ...]]] = {
     "memory": ("set_vm_memory_high_watermark", ("absolute", "1MB"), ("0.4",)),
     "disk": ("set_disk_free_limit", ("1000000GB",), (ENOUGH,)),
 }
 """The word of ``rabbitmqctl``, what brings the alarm, and what ends it."""
+_ADVANCED = """[{rabbit, [
+  {channel_tick_interval, 1000}, {quorum_tick_interval, 1000}, % how often timeouts and expires are checked
+  {consumer_max_per_channel, 10} % as on Amazon MQ; versions before 3.13 ignore it
+]}]."""
 _QUIET = "+S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none"
 
 
@@ -55,16 +69,34 @@ def programs() -> str | None:
 
 
 class RabbitServer:
-    """A RabbitMQ node of this process."""
+    """A RabbitMQ node of this process.
 
-    def __init__(self) -> None:
+    Args:
+        peers: Running nodes whose cluster this node joins.
+        policies: Policy definitions by the pattern of the queues that they apply to.
+        management: Whether to enable the management plugin.
+
+    """
+
+    def __init__(
+        self,
+        peers: Sequence[RabbitServer] = (),
+        policies: Mapping[str, Mapping[str, Any]] | None = None,
+        *,
+        management: bool = False,
+    ) -> None:
+        self.node = f"taskmq{len(peers)}@localhost"
+        self.management_port = free_port() if management else None
+        self._peers, self._policies = list(peers), policies or {}
+        self._cookie: str = peers[0]._cookie if peers else secrets.token_hex(16)
         self._path = programs() or missing("rabbitmq-server", "apt-get install rabbitmq-server")
         self._process: subprocess.Popen[bytes] | None = None
         self._names: subprocess.Popen[bytes] | None = None
         self._owner = os.getpid()
         memory = "/dev/shm" if os.path.isdir("/dev/shm") else None
         self.folder = tempfile.mkdtemp(prefix="taskmq-rabbitmq-", dir=memory)
-        self.port, self._epmd, self._link = free_port(), free_port(), free_port()
+        self.port, self._link = free_port(), free_port()
+        self._epmd: int = peers[0]._epmd if peers else free_port()
         self._tls_port = free_port()
         self._configure()
         try:
@@ -74,9 +106,10 @@ class RabbitServer:
             raise
         atexit.register(self.stop)
 
-    def url(self, user: str = "guest", **options: str) -> str:
-        """A URL for it."""
-        return f"amqp://{user}:{user}@127.0.0.1:{self.port}/" + (f"?{urlencode(options)}" if options else "")
+    def url(self, user: str = "app", **options: str) -> str:
+        """Return a URL for this node and the peers that it joined. The default user has the documented permissions."""
+        hosts = ",".join(f"127.0.0.1:{node.port}" for node in (*self._peers, self))
+        return f"amqp://{user}:{user}@{hosts}/" + (f"?{urlencode(options)}" if options else "")
 
     def tls_url(self) -> str:
         """One with TLS, which names the authority of its certificate."""
@@ -88,7 +121,7 @@ class RabbitServer:
         """Start it, and return when it answers."""
         log = Path(self.folder) / "out"
         environment = self._environment()
-        if self._names is None:
+        if self._names is None and not self._peers:
             self._names = GuardedProcess(
                 [shutil.which("epmd", path=self._path) or "epmd", "-port", str(self._epmd), "-address", "127.0.0.1"],
                 self.folder,
@@ -124,6 +157,13 @@ class RabbitServer:
             process.kill()
             process.wait(PATIENCE)
 
+    def shut_down(self) -> None:
+        """Stop the node in an orderly way, as a rolling restart does."""
+        process, self._process = self._process, None
+        if process is not None:
+            process.terminate()
+            process.wait(PATIENCE)
+
     def freeze(self, frozen: bool) -> None:
         """Let it hang, and go on."""
         assert self._process is not None, "another process has started it"
@@ -148,7 +188,7 @@ class RabbitServer:
     def control(self, *words: str) -> str:
         """What ``rabbitmqctl`` says; each call takes seconds."""
         program = shutil.which("rabbitmqctl", path=self._path) or "rabbitmqctl"
-        command = [program, "-q", "-n", "taskmq@localhost", *words]
+        command = [program, "-q", "-n", self.node, *words]
         done = subprocess.run(command, env=self._environment(), capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"rabbitmqctl {words}: {done.stdout}{done.stderr}"
         return done.stdout
@@ -169,15 +209,22 @@ class RabbitServer:
             "log.console": "false",
             "disk_free_limit.absolute": ENOUGH,
             "raft.wal_max_size_bytes": "4000000",
-            "load_definitions": f"{folder}/definitions.json",
         }
+        if self._peers:
+            settings["cluster_formation.peer_discovery_backend"] = "classic_config"
+            for number, node in enumerate((*self._peers, self), 1):
+                settings[f"cluster_formation.classic_config.nodes.{number}"] = node.node
+        else:
+            settings["load_definitions"] = f"{folder}/definitions.json"
+        if self.management_port is not None:
+            settings |= {"management.tcp.ip": "127.0.0.1", "management.tcp.port": str(self.management_port)}
+            settings |= {"management.disable_stats": "true", "management_agent.disable_metrics_collector": "true"}
         folder.joinpath("rabbitmq.conf").write_text("".join(f"{name} = {value}\n" for name, value in settings.items()))
-        # How often channels look for consumers that are silent for too long; a minute by default.
-        folder.joinpath("advanced.config").write_text("[{rabbit, [{channel_tick_interval, 1000}]}].")
-        folder.joinpath("enabled_plugins").write_text("[].")
-        folder.joinpath("definitions.json").write_text(json.dumps(_definitions()))
+        folder.joinpath("advanced.config").write_text(_ADVANCED)
+        folder.joinpath("enabled_plugins").write_text("[rabbitmq_management]." if self.management_port else "[].")
+        folder.joinpath("definitions.json").write_text(json.dumps(_definitions(self._policies)))
         cookie = folder / ".erlang.cookie"
-        cookie.write_text(secrets.token_hex(16))
+        cookie.write_text(self._cookie)
         cookie.chmod(0o400)
 
     def _environment(self) -> dict[str, str]:
@@ -188,7 +235,7 @@ class RabbitServer:
             "LANG": "C.UTF-8",
             "ERL_EPMD_PORT": str(self._epmd),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "RABBITMQ_NODENAME": "taskmq@localhost",
+            "RABBITMQ_NODENAME": self.node,
             "RABBITMQ_NODE_PORT": str(self.port),
             "RABBITMQ_DIST_PORT": str(self._link),
             "RABBITMQ_MNESIA_BASE": f"{folder}/data",
@@ -204,7 +251,7 @@ class RabbitServer:
         }
 
 
-def _definitions() -> dict[str, Any]:
+def _definitions(policies: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
     salt = b"salt"
     users = [
         {
@@ -218,10 +265,15 @@ def _definitions() -> dict[str, Any]:
     permissions = [
         {"user": name, "vhost": "/", "configure": what, "write": what, "read": what} for name, what in USERS.items()
     ]
-    return {"users": users, "vhosts": [{"name": "/"}], "permissions": permissions}
+    rules = [
+        {"vhost": "/", "name": f"policy-{number}", "pattern": pattern, "apply-to": "queues", "definition": definition}
+        | {"priority": 0}
+        for number, (pattern, definition) in enumerate(policies.items())
+    ]
+    return {"users": users, "vhosts": [{"name": "/"}], "permissions": permissions, "policies": rules}
 
 
 @cache
 def rabbitmq_server() -> RabbitServer:
     """The server of this process."""
-    return RabbitServer()
+    return RabbitServer(policies=POLICIES, management=True)

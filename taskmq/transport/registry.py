@@ -15,6 +15,7 @@ from taskmq.urls import check_password, without_secrets
 
 _MYSQL = ("mysql", "mariadb", "mysql+mysqldb", "mariadb+mysqldb")
 _REDIS = ("redis", "rediss", "unix", "valkey", "redis+sentinel", "rediss+sentinel")
+BROKERS = ("amqp", "amqps")
 SERVERS = ("http", "https")
 """Schemes of taskmq's own server, whose store needs credentials."""
 _STORES = {
@@ -23,7 +24,7 @@ _STORES = {
     "postgresql": "taskmq.transport.sql.postgresql.connection:open_url",
     **dict.fromkeys(_MYSQL, "taskmq.transport.sql.mysql.connection:open_url"),
     **dict.fromkeys(_REDIS, "taskmq.transport.redis.open:open_url"),
-    **dict.fromkeys(("amqp", "amqps"), "taskmq.transport.amqp.open:open_url"),
+    **dict.fromkeys(BROKERS, "taskmq.transport.amqp.open:open_url"),
     **dict.fromkeys(SERVERS, "taskmq.client.store:open_url"),
 }
 _SCHEMAS = {
@@ -35,7 +36,7 @@ _EXTRAS = {
     **dict.fromkeys(_REDIS, "redis"),
     "postgresql": "postgres",
     **dict.fromkeys(_MYSQL, "mysql"),
-    **dict.fromkeys(("amqp", "amqps"), "amqp"),
+    **dict.fromkeys(BROKERS, "amqp"),
     **dict.fromkeys(SERVERS, "client"),
 }
 """Scheme → the extra of this distribution that brings the store's driver."""
@@ -74,6 +75,15 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
     return cast(Schema, _imported(scheme, factory)(url, *plan))
 
 
+def open_broker_migrator(url: str, namespace: str) -> Any:
+    """Return the ``AmqpMigrator`` of a namespace on RabbitMQ, or None if the URL names another store."""
+    scheme = urlsplit(url).scheme
+    if scheme not in BROKERS:
+        return None
+    check_password(url)
+    return _imported(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(url, namespace)
+
+
 def open_database(url: str) -> Any:
     """The database of this URL for tables of others: a ``taskmq.transport.sql.database.Database``."""
     check_password(url)
@@ -105,4 +115,4 @@ def _entry_point(scheme: str) -> str | None:
     return None
 
 
-__all__ = ["ENTRY_POINTS", "open_database", "open_schema", "open_store"]
+__all__ = ["ENTRY_POINTS", "open_broker_migrator", "open_database", "open_schema", "open_store"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import uuid
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
 from typing import Any, get_args
 
@@ -18,6 +19,7 @@ from taskmq.transport.amqp.link import Link
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.registry import open_store
+from tests.torture.proxy import Proxy
 
 pytestmark = GROUP
 
@@ -88,7 +90,7 @@ def test_what_a_broker_does_not_know_is_refused_when_it_is_asked(app: App) -> No
 def test_a_user_who_may_not_is_told_what_to_grant() -> None:
     """A refusal of the broker names the user, what it wanted, and the permissions that it needs."""
     with pytest.raises(
-        ConfigError, match=r'user "stranger" may not declare taskmq\..*: grant .* on \^taskmq'
+        ConfigError, match=r'user "stranger" may not access taskmq\..*: grant .* on \^\(taskmq'
     ) as caught:
         open_store(rabbitmq_server().url("stranger"), namespace="forbidden")
     assert "stranger:stranger" not in str(caught.value)
@@ -97,7 +99,7 @@ def test_a_user_who_may_not_is_told_what_to_grant() -> None:
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        (("guest:guest", "guest:wrong"), "refuses this user: ACCESS_REFUSED"),
+        (("app:app", "app:wrong"), "refuses this user: ACCESS_REFUSED"),
         (("/?heartbeat", "/nowhere?heartbeat"), "refuses this user: NOT_ALLOWED - vhost nowhere not found"),
         (("heartbeat=5", "heartbeat=x"), "heartbeat=x is not a number of seconds from 1 to 3600"),
         (("heartbeat", "heart"), "unknown option 'heart'; there are state, heartbeat, "),
@@ -109,7 +111,7 @@ def test_a_url_that_does_not_work_is_explained(change: tuple[str, str], words: s
     """Each mistake gets its own words, without a password."""
     with pytest.raises(ConfigError, match=words) as caught:
         open_store(rabbitmq_server().url(heartbeat="5").replace(*change))
-    assert ":guest@" not in str(caught.value)
+    assert ":app@" not in str(caught.value)
 
 
 def test_a_queue_with_other_arguments_is_named(app: App) -> None:
@@ -184,3 +186,21 @@ def test_a_broker_under_an_alarm_takes_no_tasks_and_gives_out_those_it_has(
             assert ran.wait(10)
     finally:
         server.alarm(what, False)
+
+
+def test_new_process_tries_every_host_of_the_url() -> None:
+    server = rabbitmq_server()
+    url = server.url().replace("@", f"@127.0.0.1:{free_port()},127.0.0.1:{free_port()},")
+    with closing(open_store(url, namespace=uuid.uuid4().hex)) as store:
+        assert store.stats() == []
+        assert "alarm" not in [finding.check for finding in store.checkup()]
+        store.flush()
+
+
+def test_proxy_without_a_broker_is_reported_as_unavailable() -> None:
+    """The proxy accepts each connection and closes it, which pika takes for a failed login."""
+    with (
+        closing(Proxy(("127.0.0.1", free_port()))) as proxy,
+        pytest.raises(TransportUnavailable, match="cannot be reached"),
+    ):
+        open_store(f"amqp://127.0.0.1:{proxy.port}")

@@ -63,7 +63,7 @@ def test_deliveries_are_the_same_wherever_they_are_cut() -> None:
                 channel.connection._on_data_available(data[at : at + size])
         return len(data)
 
-    with closing(Link(Settings(rabbitmq_server().url(heartbeat="600")), "test")) as link:
+    with closing(Link(Settings(rabbitmq_server().url("guest", heartbeat="600")), "test")) as link:
         rounds = link.ask(work, 60)
     assert heard == rounds * [(n, str(n), headers, b"".join(parts)) for n, (headers, parts) in enumerate(MESSAGES)]
     assert by_the_driver[-5:] == [False, True, True, True, False]

@@ -16,6 +16,7 @@ import pytest
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportError
 from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
+from taskmq.transport.amqp.questions import getting
 from taskmq.transport.amqp.transport import AmqpTransport
 from tests.amqp.real_time import RealTime
 from tests.waiting import until
@@ -76,11 +77,12 @@ def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch:
     store = kit.store
     assert isinstance(store, AmqpTransport)
     store._claims.subscribe(["q"])
-    get = store._claims._get
-    assert get is not None
-    monkeypatch.setattr(
-        store._claims, "_get", lambda name: (lambda callback: None) if name.endswith("9") else get(name)
-    )
+
+    def without_answer(*arguments):
+        get = getting(*arguments)
+        return lambda name: (lambda callback: None) if name.endswith("9") else get(name)
+
+    monkeypatch.setattr("taskmq.transport.amqp.channels.getting", without_answer)
     monkeypatch.setattr(store._working, "patience", 0.3)
     with pytest.raises(OutcomeUnknown, match=r"RabbitMQ did not answer within 0\.3 s"):
         kit.claim()

@@ -27,7 +27,7 @@ import secrets
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -38,10 +38,13 @@ from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.forks import renew_in_forks
 from taskmq.policy.claim import CATCH_UP
 from taskmq.queue import QueueConfig
+from taskmq.transport.amqp.broker_clock import last_death
+from taskmq.transport.amqp.channels import ConsumerChannel
 from taskmq.transport.amqp.directory import Contents, Directory, decode
+from taskmq.transport.amqp.hands import Hands
 from taskmq.transport.amqp.link import PATIENCE, Link
 from taskmq.transport.amqp.names import Line, Names, Pair
-from taskmq.transport.amqp.questions import Question, Steps, getting
+from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.records import StoredTask, received
 from taskmq.transport.amqp.refusals import missing
 
@@ -70,13 +73,17 @@ class Held:
 
     ``returns``  how often it came back before   ``epoch``  of its newest delivery to a worker
     ``will``     the tag of what stands for it since it may not come back as it was (``wills.py``)
+    ``arrived_at``  when it left the delay queues, in seconds by the broker's clock
+    ``hands``    the unacknowledged messages of the channel on which an unpartitioned task arrived
     ``shown``    whether there is a row of it, because it runs
     ``marked``   whether it is a last attempt that was started
     """
 
     __slots__ = (
+        "arrived_at",
         "epoch",
         "generation",
+        "hands",
         "marked",
         "open",
         "pushed",
@@ -88,6 +95,7 @@ class Held:
         "will",
         "worker",
     )
+    hands: Hands
 
     def __init__(
         self, generation: int, tag: int, properties: pika.BasicProperties, task: StoredTask, source: str
@@ -99,6 +107,7 @@ class Held:
         self.task = task
         # From RabbitMQ 4.3 on only the first counts hand-backs, and epochs must grow by those, too.
         self.returns = int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
+        self.arrived_at = death[1] if headers and (death := last_death(properties)) else None
         self.open = True
         self.pushed: tuple[Pushed, str] | None = None
         self.worker = ""
@@ -106,6 +115,14 @@ class Held:
         self.will: int | None = None
         self.marked = False
         self.shown = False
+
+
+def by_channel(messages: Iterable[Held]) -> Iterable[tuple[Hands, list[int]]]:
+    """Group the delivery tags of unpartitioned tasks by the channel on which they arrived."""
+    tags: dict[Hands, list[int]] = {}
+    for held in messages:
+        tags.setdefault(held.hands, []).append(held.tag)
+    return tags.items()
 
 
 class Pushed:
@@ -195,7 +212,6 @@ class Claims:
         self._taken = 0
         """Tasks of the last claim."""
         self._ticking = False
-        self._get: Callable[[str], Question] | None = None
         self._unanswered: dict[str, None] = {}
         """Queues of the broker of which something was asked, the earliest first."""
         self._silent: dict[str, float] = {}
@@ -209,9 +225,6 @@ class Claims:
 
     def opened(self) -> None:
         """There is a new connection."""
-        assert self.link.channel is not None
-        self._get = getting(self.link.channel, self.link.hands.take)
-        self.link.channel.add_on_cancel_callback(self._ended)
         self._orient()
 
     def _orient(self) -> None:
@@ -223,8 +236,9 @@ class Claims:
             yield partial(channel.queue_bind, ear, self._names.news)
             contents = yield from self._directory.reading(channel)
             entries = [(queue, contents.queues[queue]) for queue in self._queues if queue in contents.queues]
-            if self._missing in {self._names.line(line) for queue, entry in entries for line in entry.lines(queue)}:
-                yield from self._directory.restoring(channel, [self._missing])
+            lines = {self._names.line(line): line for queue, entry in entries for line in entry.lines(queue)}
+            if self._missing in lines:
+                yield from self._directory.restoring(channel, [lines[self._missing]])
             self._missing = None
             return contents
 
@@ -283,6 +297,7 @@ class Claims:
         self._configs = configs
         for gone in old.values():
             self._stop([gone])
+            self.link.consumers.release(gone.name)
         with self.lock:
             self._lines = sorted(lines, key=lambda one: -one.line.priority)
         if self._idle:
@@ -292,12 +307,17 @@ class Claims:
 
     def _consume(self, lines: Collection[Pushed], credit: int) -> None:
         """Let the broker push up to so many tasks of each of these lines."""
-        channel = self.link.channel
         credit = min(max(credit, 1), MOST)
-        if channel is None:
+        if self.link.channel is None:
             return
+        opening: set[ConsumerChannel] = set()
         for line in lines:
             if line.credit >= credit or not self._reads(line.line) or self._is_silent(line):
+                continue
+            consumers = self.link.consumers.of(line.name)
+            channel = consumers.channel
+            if not channel.is_open:
+                opening.add(consumers)
                 continue
             before, line.credit, line.out, line.empty = line.tag, credit, 0, False
             channel.basic_qos(prefetch_count=credit)
@@ -305,29 +325,31 @@ class Claims:
             self._unanswered[line.name] = None
             channel.basic_consume(
                 line.name,
-                self._receiver(line, line.tag),
+                self._receiver(line, line.tag, consumers.hands),
                 consumer_tag=line.tag,
                 callback=partial(self._answers, line.name),
             )
             if before is not None:
                 channel.basic_cancel(before)
+        for consumers in opening:
+            consumers.when_open(self.arrange)
 
-    def _ended(self, frame: Any) -> None:
+    def cancelled(self, frame: Any) -> None:
         """The broker has ended a consumer: somebody has deleted its queue, or a task took too long for it."""
         ended = [line for line in self._lines if line.tag == frame.method.consumer_tag]
         for line in ended:
             line.tag, line.credit = None, 0
         if ended:
-            names = [line.name for line in ended]
-            self.link.start(lambda channel: self._directory.restoring(channel, names), lambda *_: self.arrange())
+            lines = [line.line for line in ended]
+            self.link.start(lambda channel: self._directory.restoring(channel, lines), lambda *_: self.arrange())
 
-    def _receiver(self, line: Pushed, consumer: str) -> Callable[..., None]:
-        generation, hands = self.link.generation, self.link.hands
+    def _receiver(self, line: Pushed, consumer: str, hands: Hands) -> Callable[..., None]:
+        generation = self.link.generation
 
         def receive(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
             hands.take(method.delivery_tag)
             held = Held(generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
-            held.pushed = (line, consumer)
+            held.hands, held.pushed = hands, (line, consumer)
             if line.tag == consumer:
                 line.out += 1
                 line.empty = line.empty and line.out < line.credit
@@ -369,10 +391,9 @@ class Claims:
                 line.ready.clear()
         for line in lines:
             if line.tag is not None and channel is not None:
-                channel.basic_cancel(line.tag)
+                self.link.consumers.of(line.name).channel.basic_cancel(line.tag)
             line.tag, line.credit = None, 0
-        if channel is not None:
-            self.link.hands.give_back([one.tag for one in held])
+        self._put_back(held)
 
     # ── claims, on the threads of workers ──
 
@@ -466,16 +487,17 @@ class Claims:
 
     def _walk(self, mine: Callable[[Line], bool], limit: int, brisk: bool, _channel: Channel) -> Steps[list[Held]]:
         """From the top, line by line."""
-        assert self._get is not None
-        assert self.link.channel is not None
         found: list[Held] = []
         empty: list[Pushed] = []
         lines = [line for line in self._lines if mine(line.line) and not self._is_silent(line)]
         self._stop([line for line in self._lines if line.tag is not None and not self._reads(line.line)])
+        for consumers in self._channels(lines):
+            if not consumers.channel.is_open:
+                yield consumers.when_open
         if brisk:
             self._consume(lines, 3 * limit)
-        if any(line.hears for line in lines):
-            yield self._pushed()
+        for consumers in self._channels(line for line in lines if line.hears):
+            yield consumers.hands.flush
         while lines and len(found) < limit:
             rivals = [line for line in lines if line.line.priority == lines[0].line.priority]
             line = self._turns.next(rivals)
@@ -498,25 +520,19 @@ class Claims:
 
     def _look(self, line: Pushed) -> Steps[None]:
         """Ask for the next task of a line; what was pushed before it comes first."""
-        answer = yield from self._ask(line)
+        consumers = self.link.consumers.of(line.name)
+        self._unanswered[line.name] = None
+        answer = yield consumers.get(line.name)
+        self._answers(line.name)
         if line.tag is not None:
-            yield self._pushed()
+            yield consumers.hands.flush
         line.empty = answer is None and line.hears
         if answer is not None:
             with self.lock:
-                line.ready.append(self._got(line, answer))
+                line.ready.append(self._got(line, answer, consumers.hands))
 
-    def _pushed(self) -> Question:
-        """Answered when all that was asked of the channel is done, and all that queues had sent to it is here."""
-        assert self.link.channel is not None
-        return partial(self.link.channel.basic_qos, prefetch_count=1)
-
-    def _ask(self, line: Pushed) -> Steps[Any]:
-        assert self._get is not None
-        self._unanswered[line.name] = None
-        answer = yield self._get(line.name)
-        self._answers(line.name)
-        return answer
+    def _channels(self, lines: Iterable[Pushed]) -> set[ConsumerChannel]:
+        return {self.link.consumers.of(line.name) for line in lines}
 
     # A queue that was made in the last moments before a power cut may be there again and never answer. Nor does the
     # channel then on which it was asked.
@@ -535,14 +551,17 @@ class Claims:
             log.warning("the queue %s of RabbitMQ does not answer, and its tasks wait: restart the broker", name)
             self.link.renew()
 
-    def _got(self, line: Pushed, answer: tuple[Any, Any, bytes]) -> Held:
+    def _got(self, line: Pushed, answer: tuple[Any, Any, bytes], hands: Hands) -> Held:
         method, properties, body = answer
-        return Held(self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
+        held = Held(self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
+        held.hands = hands
+        return held
 
     def _put_back(self, found: list[Held]) -> None:
-        """Nobody waits for these any more."""
+        """Return messages to their broker queues."""
         if self.link.channel is not None:
-            self.link.hands.give_back([held.tag for held in found])
+            for hands, tags in by_channel(found):
+                hands.give_back(tags)
 
     def _take_ready(self, line: Pushed) -> Held | None:
         with self.lock:
@@ -560,4 +579,4 @@ class Claims:
             self.link.do(self._consume, self._lines, 1)
 
 
-__all__ = ["Claims", "Held"]
+__all__ = ["Claims", "Held", "by_channel"]

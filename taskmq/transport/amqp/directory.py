@@ -17,7 +17,7 @@ import random
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict, fields
 from functools import partial
 from typing import Any
@@ -27,11 +27,11 @@ import pika
 from pika.channel import Channel
 from pika.exceptions import ChannelClosedByBroker
 
-from taskmq.errors import InvalidArgument, TransportUnavailable
+from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.forks import renew_in_forks
 from taskmq.queue import QueueConfig, Rate
 from taskmq.transport.amqp.link import Link
-from taskmq.transport.amqp.names import QUORUM, SHARDS, Line, Names, Pair, arguments
+from taskmq.transport.amqp.names import BOUNDED, LAYOUT, MAX_RETURNS, QUORUM, SHARDS, Line, Names, Pair
 from taskmq.transport.amqp.questions import Question, Steps, getting, publishing
 from taskmq.transport.settings import StoredConfig
 
@@ -40,9 +40,18 @@ BUSY = 5.0
 """Seconds to wait for somebody who has the directory's message."""
 PAUSE = 0.010
 WORN = 100_000
-"""After so many readers the message is written anew, for the broker counts its returns."""
+"""In layout 1, the message is published again after this many reads, before it reaches the queue's delivery limit."""
 
 NOT_FOUND, LOCKED = 404, 405
+_REPAIR = "exempt the queues ^taskmq\\. from that policy, then run taskmq migrate up"
+
+
+class _DirectoryEmpty(TransportUnavailable):
+    """The directory's message is held by another client, or is gone."""
+
+
+class _DirectoryMissing(ConfigError):
+    """The directory's queue is gone."""
 
 
 class QueueEntry(msgspec.Struct):
@@ -63,6 +72,11 @@ class QueueEntry(msgspec.Struct):
         """Its lines."""
         plain = [Line(queue, priority) for priority in self.priorities]
         return plain + [Line(queue, priority, (handler, version)) for priority, handler, version in self.pairs]
+
+    def task_queues(self, names: Names, queue: str) -> list[str]:
+        """Return the broker queues in which its tasks wait."""
+        shards = [names.shard(queue, number) for number in range(SHARDS)] if self.shards else []
+        return [*map(names.line, self.lines(queue)), *shards]
 
     def settings(self) -> StoredConfig:
         """Its settings; fields that this version does not know are dropped."""
@@ -96,6 +110,7 @@ class Contents(msgspec.Struct):
 Declare = Callable[[Channel], Steps[None]]
 """Work that declares queues of the broker."""
 
+_PERSISTENT = pika.BasicProperties(delivery_mode=2)
 _encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder(Contents).decode
 
@@ -106,6 +121,8 @@ class Directory:
     def __init__(self, link: Link, names: Names) -> None:
         self._link = link
         self._names = names
+        self.layout = 1
+        """Until ``read_layout`` is called, the one in which the directory's message is never rejected."""
         self._known: set[str] = set()
         """Names that are declared and written down."""
         renew_in_forks(self, Directory._make_lock)
@@ -119,6 +136,15 @@ class Directory:
         """The contents as they are now."""
         return self.change(lambda _: False)
 
+    def read_layout(self) -> int:
+        """Read which layout the namespace has, and declare later queues in that layout."""
+        self.layout = LAYOUT if self.has_marker(self._names.layout) else 1
+        return self.layout
+
+    def has_marker(self, exchange: str) -> bool:
+        """Return whether an exchange exists."""
+        return self._link.ask(partial(_are_there, Channel.exchange_declare, [exchange]))
+
     def change(self, edit: Callable[[Contents], bool]) -> Contents:
         """Let ``edit`` change the contents, if it says True."""
         return self._change(partial(self._work, edit=edit))
@@ -129,8 +155,16 @@ class Directory:
         except ChannelClosedByBroker as error:
             if error.reply_code != NOT_FOUND:
                 raise
-            self._make()
+        self._make()
+        try:
             return self._link.ask(work)
+        except ChannelClosedByBroker as error:
+            if error.reply_code != NOT_FOUND or f"no queue '{self._names.directory}'" not in error.reply_text:
+                raise
+            raise _DirectoryMissing(
+                f"the queue {self._names.directory} is gone: a policy with expires deletes unused queues, with their "
+                f"tasks; {_REPAIR}"
+            ) from error
 
     def reading(self, channel: Channel) -> Steps[Contents]:
         """The same as a part of other work."""
@@ -147,8 +181,9 @@ class Directory:
         deadline = time.monotonic() + BUSY
         while (taken := (yield get(names.directory))) is None:
             if time.monotonic() > deadline:
-                raise TransportUnavailable(
-                    f"another client has taken the message of {names.directory} and does not give it back; try again"
+                raise _DirectoryEmpty(
+                    f"the queue {names.directory} is empty: another client holds its message, so try again. If the "
+                    f"error persists, a policy with message-ttl or delivery-limit removed the message: {_REPAIR}"
                 )
             yield _pause(channel, PAUSE * random.uniform(0.5, 1.5))
         while (more := (yield get(names.directory))) is not None:  # somebody died while changing it
@@ -159,12 +194,17 @@ class Directory:
         changed = edit(contents)
         if declare is not None and (new or changed):  # who has made it may have died, or not have come so far
             yield from registered(channel, names)
-        if changed or (properties.headers or {}).get("x-delivery-count", 0) > WORN:
+        returns = (properties.headers or {}).get("x-delivery-count", 0)
+        if changed or returns > WORN:
             contents.revision += 1
             yield publish()
-            yield publish("", names.directory, _encode(contents), pika.BasicProperties(delivery_mode=2))
+            yield publish(("", names.directory, _encode(contents), _PERSISTENT))
             channel.basic_ack(method.delivery_tag)
-            yield publish(names.news, "", _encode(contents))
+            yield publish((names.news, "", _encode(contents)))
+        elif returns >= MAX_RETURNS and self.layout == LAYOUT:
+            # The message comes back through the relay queue with a new count. Publishing would block during an alarm,
+            # and RabbitMQ 3.10 cannot dead-letter reliably into the same queue.
+            channel.basic_reject(method.delivery_tag, requeue=False)
         else:
             channel.basic_nack(method.delivery_tag, requeue=True)
         return contents
@@ -189,38 +229,67 @@ class Directory:
                     time.sleep(PAUSE * random.uniform(0.5, 1.5))
 
     def _seed(self, channel: Channel) -> Steps[None]:
+        yield partial(channel.queue_delete, self._names.directory)  # an earlier attempt may have left one
+        self.layout = LAYOUT
+        yield from self._creating(channel, directory=True)
+        yield partial(channel.exchange_declare, self._names.layout, "fanout", durable=True)
+        yield partial(channel.exchange_declare, self._names.news, "fanout", durable=True)
+
+    def _creating(self, channel: Channel, *, directory: bool) -> Steps[None]:
+        """Create the queue of workers and a fresh canary, and with ``directory`` an empty directory."""
         names, publish = self._names, publishing(channel)
-        yield partial(channel.queue_declare, names.directory, durable=True, arguments=QUORUM)
-        yield partial(channel.queue_purge, names.directory)  # somebody may have come so far, and died
+        messages = [("", names.canary, b"canary", _PERSISTENT)]
+        yield from self._declaring({names.relay: None}, channel)
+        if directory:
+            yield from self._declaring({names.directory: None}, channel)
+            messages.append(("", names.directory, _encode(Contents()), _PERSISTENT))
         yield partial(channel.queue_declare, names.workers, durable=True, arguments=QUORUM)
+        yield partial(channel.queue_declare, names.canary, durable=True, arguments=BOUNDED)
+        yield partial(channel.queue_purge, names.canary)
         yield from registered(channel, names)
         yield publish()
-        yield publish("", names.directory, _encode(Contents()), pika.BasicProperties(delivery_mode=2))
-        yield partial(channel.exchange_declare, names.news, "fanout", durable=True)
+        yield publish(*messages)
+
+    def repair(self) -> bool:
+        """Restore what a policy removed, and return whether the directory's contents were lost.
+
+        The replacement has revision 0. If the old message was merely held by a slow client, the old one prevails.
+        """
+        try:
+            self.read()
+            lost = False
+        except (_DirectoryEmpty, _DirectoryMissing):
+            lost = True
+        self.read_layout()
+        self._link.ask(partial(self._creating, directory=lost))
+        return lost
 
     # ── lines ──
 
     def have(self, lines: Iterable[Line] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
         """Make sure that there are these lines, the shards of these queues, and places for their dead letters."""
-        wanted = {self._names.line(line): partial(_write_line, line) for line in lines}
+        writes = {self._names.line(line): (line.queue, partial(_write_line, line)) for line in lines}
         for queue in shards:
             for number in range(SHARDS):
-                wanted[self._names.shard(queue, number)] = partial(_write_flag, queue, "shards")
-        for queue in dead:
-            wanted[self._names.dead(queue)] = partial(_write_flag, queue, "dead")
-        missing = {name: write for name, write in wanted.items() if name not in self._known}
-        if missing:
+                writes[self._names.shard(queue, number)] = (queue, partial(_write_flag, queue, "shards"))
+        missing = {name: queue for name, (queue, _) in writes.items() if name not in self._known}
+        # The dead-letter queue comes first, because the others move tasks into it.
+        dead = [queue for queue in sorted({*dead, *missing.values()}) if self._names.dead(queue) not in self._known]
+        if not missing and not dead:
+            return
 
-            def write(contents: Contents) -> bool:
-                return sum([one(contents) for one in missing.values()]) > 0
+        def write(contents: Contents) -> bool:
+            changes = [writes[name][1](contents) for name in missing]
+            return any(changes + [_write_flag(queue, "dead", contents) for queue in dead])
 
-            self.make(missing, partial(_declare, missing), write)
-            self._known.update(missing)
+        queues = {**dict.fromkeys(map(self._names.dead, dead)), **missing}
+        self.make(queues, partial(self._declaring, queues), write)
+        self._known.update(queues)
 
     def have_unlisted(self, name: str) -> None:
         """Make sure that there is a queue of the broker which holds no tasks, and so need not be written down."""
         if name not in self._known:
-            self.make([name], partial(_declare, [name]), lambda _: False)
+            self.make([name], partial(self._declaring, {name: None}), lambda _: False)
             self._known.add(name)
 
     def make(self, queues: Collection[str], declare: Declare, write: Callable[[Contents], bool]) -> None:
@@ -228,10 +297,16 @@ class Directory:
         new = not self._link.ask(partial(_are_there, Channel.queue_declare, queues))
         self._change(partial(self._work, edit=write, declare=declare, new=new))
 
-    def restoring(self, channel: Channel, queues: Collection[str]) -> Steps[None]:
-        """Declare queues that somebody has deleted, as a part of other work."""
-        yield from _declare(queues, channel)
+    def restoring(self, channel: Channel, lines: Iterable[Line]) -> Steps[None]:
+        """Declare deleted queues again, as a part of other work."""
+        yield from self._declaring({self._names.line(line): line.queue for line in lines}, channel)
         yield from registered(channel, self._names)
+
+    def _declaring(self, queues: Mapping[str, str | None], channel: Channel) -> Steps[None]:
+        """Declare broker queues. Each value is the queue whose waiting tasks the broker queue holds, if any."""
+        for name, queue in queues.items():
+            arguments = self._names.arguments(name, queue, self.layout)
+            yield partial(channel.queue_declare, name, durable=True, arguments=arguments)
 
     def forget(self, names: Iterable[str] | None = None) -> None:
         """These queues of the broker, or all, may have been deleted."""
@@ -265,11 +340,6 @@ def _write_flag(queue: str, flag: str, contents: Contents) -> bool:
 def _pause(channel: Channel, seconds: float) -> Question:
     connection: Any = channel.connection
     return lambda callback: connection.ioloop.call_later(seconds, callback)
-
-
-def _declare(queues: Iterable[str], channel: Channel) -> Steps[None]:
-    for name in queues:
-        yield partial(channel.queue_declare, name, durable=True, arguments=arguments(name))
 
 
 def registered(channel: Channel, names: Names) -> Steps[None]:

@@ -8,7 +8,8 @@ channel is written down here, before anything else is done with it.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from typing import Any
 
 from pika.channel import Channel
 
@@ -50,6 +51,10 @@ class Hands:
         for tag in sorted(tags):
             self._tags.pop(tag, None)
             self._channel.basic_nack(tag, requeue=True)
+
+    def flush(self, callback: Callable[..., Any]) -> None:
+        """Call ``callback`` when the broker has processed every earlier command and its deliveries have arrived."""
+        self._channel.basic_qos(prefetch_count=1, callback=callback)
 
     def drop(self, tag: int) -> None:
         """The broker is to do with this one what its queue says of rejected messages."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import fields
 from functools import partial
 from typing import Any
@@ -13,21 +13,21 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 from pika.channel import Channel
-from pika.exceptions import AMQPError, ChannelClosed
 
 from taskmq.clock import Clock
-from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown
+from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.names import short
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import base
-from taskmq.transport.amqp import letters, refusals
+from taskmq.transport.amqp import letters, policies, refusals
+from taskmq.transport.amqp.backlog_age import BacklogAges
 from taskmq.transport.amqp.directory import Contents, Directory, QueueEntry, counts
 from taskmq.transport.amqp.link import Link, Parcel, has_alarm
-from taskmq.transport.amqp.names import SHARDS, Line, Names, Pair
+from taskmq.transport.amqp.names import LAYOUT, SHARDS, Line, Names, Pair
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.records import StoredTask, info
-from taskmq.transport.amqp.roster import Roster, Waiting
+from taskmq.transport.amqp.roster import Roster, Row
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.base import Find, Finding, Found, LimitInfo, Order, PartitionInfo, QueueStats, WorkerInfo
 from taskmq.transport.listing import Moment, brief, page, place_of
@@ -48,17 +48,11 @@ class AmqpInspect:
     _sending: Link
     _working: Link
     _roster: Roster
+    _ages: BacklogAges
     _clock: Clock | None
 
-    @contextmanager
-    def _told(self) -> Iterator[None]:
-        """Turn the driver's errors into ours."""
-        try:
-            yield
-        except ChannelClosed as error:
-            raise refusals.explained(error, self._settings.user) from error
-        except AMQPError as error:
-            raise OutcomeUnknown(f"RabbitMQ went away before it answered: {error!r}") from error
+    def _told(self) -> AbstractContextManager[None]:
+        return refusals.translated(self._settings.user)
 
     def now(self) -> int:
         return time.time_ns() // 1000 if self._clock is None else self._clock.now()
@@ -73,11 +67,12 @@ class AmqpInspect:
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
         with self._told():
             known = self._directory.read().queues
-            waiting = {one for row in self._roster.read() for one in row.waiting}
-            return [self._stats(name, known[name], waiting) for name in sorted(queues or known) if name in known]
+            workers = self._roster.read()
+            return [self._stats(name, known[name], workers) for name in sorted(queues or known) if name in known]
 
-    def _stats(self, queue: str, entry: QueueEntry, held_up: Collection[Waiting] = ()) -> QueueStats:
-        """``held_up``: ordered partitions whose heads workers cannot run, each of which counts as one task."""
+    def _stats(self, queue: str, entry: QueueEntry, workers: Collection[Row] = ()) -> QueueStats:
+        """Count a queue's tasks. An ordered partition whose head no worker can run counts as one for that handler."""
+        held_up = {one for row in workers for one in row.waiting}
         waiting = counts(self._working, self._queues_of(queue, entry))
         dead = waiting.pop(self._names.dead(queue), 0)
         by_priority: dict[int, int] = {}
@@ -87,7 +82,11 @@ class AmqpInspect:
             by_priority[line.priority] = by_priority.get(line.priority, 0) + count
             if line.pair is not None:
                 by_handler[line.pair[0]] = by_handler.get(line.pair[0], 0) + count
+        ordered = sum(waiting.values()) - sum(by_priority.values())  # their priorities are unknown
+        oldest = self._ages.update(queue, {**by_priority, 0: by_priority.get(0, 0) + ordered}, workers, self.now())
         return QueueStats(
+            oldest=oldest,
+            oldest_ready_age=max(oldest.values(), default=None),
             name=queue,
             config=entry.settings().config,
             ready=sum(waiting.values()),
@@ -173,7 +172,7 @@ class AmqpInspect:
             self._refuse_unseen(queue, entry, contents.steps)
             self._directory.change(lambda contents: contents.queues.pop(queue, None) is not None)
             time.sleep(NEWS)
-            self._delete([*self._queues_of(queue, entry), self._names.roll(queue), self._names.deaths(queue)])
+            self._delete([*self._queues_of(queue, entry), *self._names.auxiliary(queue)])
             return True
 
     def _refuse_unseen(self, queue: str, entry: QueueEntry, steps: int) -> None:
@@ -188,9 +187,7 @@ class AmqpInspect:
 
     def _queues_of(self, queue: str, entry: QueueEntry) -> list[str]:
         """Where its tasks lie on the broker."""
-        names = self._names
-        shards = [names.shard(queue, number) for number in range(SHARDS)] if entry.shards else []
-        return [*map(names.line, entry.lines(queue)), *shards, *([names.dead(queue)] if entry.dead else ())]
+        return [*entry.task_queues(self._names, queue), *([self._names.dead(queue)] if entry.dead else ())]
 
     def _delete(self, queues: Sequence[str], exchanges: Sequence[str] = ()) -> None:
         def work(channel: Channel) -> Steps[None]:
@@ -207,9 +204,12 @@ class AmqpInspect:
             contents, names = self._directory.read(), self._names
             steps = [names.later(step) for step in range(contents.steps)]
             queues = [name for queue, entry in contents.queues.items() for name in self._queues_of(queue, entry)]
-            queues += [*map(names.roll, contents.queues), *map(names.deaths, contents.queues)]
+            queues += [name for queue in contents.queues for name in names.auxiliary(queue)]
             self._directory.change(_empty)
-            self._delete([*queues, *steps, names.workers, names.directory], [*steps, names.news])
+            self._delete(
+                [*queues, *steps, names.workers, names.directory, names.relay, names.canary],
+                [*steps, names.news, names.layout],
+            )
             self._forget_names()
 
     def _forget_names(self) -> None:
@@ -297,6 +297,8 @@ class AmqpInspect:
             error=None,
             traceback=None,
             ended_at=None,
+            broker_due=None,
+            released_early=False,
         )
 
     # ── what a broker has not ──
@@ -355,7 +357,24 @@ class AmqpInspect:
             text = "RabbitMQ accepts no publishes: memory or disk alarm"
             fix = "rabbitmq-diagnostics alarms says which; make room, or raise the limit"
             found.append(Finding(check="alarm", level="error", text=text, fix=fix))
-        return found
+        with self._told():
+            contents = self._directory.read()
+            return found + self._check_policies(contents) + self._check_layout()
+
+    def _check_policies(self, contents: Contents) -> list[Finding]:
+        """Look for policies that would lose tasks, on the existing broker queues and on typical new ones."""
+        names = self._names
+        queues = [names.directory, names.later(0), names.line(Line("default", 0)), names.dead("default")]
+        queues += [name for queue, entry in contents.queues.items() for name in self._queues_of(queue, entry)]
+        found = policies.check_management(self._settings, queues)
+        return found + (policies.check_canary(self._sending, names) if self._directory.layout == LAYOUT else [])
+
+    def _check_layout(self) -> list[Finding]:
+        if self._directory.layout == LAYOUT:
+            return []
+        text = "the queues were created by an earlier release: a policy with max-length or delivery-limit loses tasks"
+        fix = "stop all workers and producers, then run taskmq migrate up"
+        return [Finding(check="layout", level="warning", text=text, fix=fix)]
 
     def _check_version(self) -> list[Finding]:
         found: list[Finding] = []

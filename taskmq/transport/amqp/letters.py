@@ -6,65 +6,112 @@ not want, in the old order.
 
 from __future__ import annotations
 
+import copy
 from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
 
+import pika
 from pika.channel import Channel
 from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.state import TaskState
-from taskmq.transport.amqp.link import Link, Parcel
+from taskmq.transport.amqp.broker_clock import last_death
+from taskmq.transport.amqp.link import Link, Parcel, has_alarm
+from taskmq.transport.amqp.names import MAX_RETURNS
 from taskmq.transport.amqp.questions import Steps, getting, publishing
-from taskmq.transport.amqp.records import StoredTask, decode
+from taskmq.transport.amqp.records import EVICTED, StoredTask, decode
 
 MOST = 10_000
 """Most messages of a queue that are looked at."""
 PATIENCE = 60.0
+_COUNTS = ("x-delivery-count", "x-acquired-count")
+_POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
+
+Judge = Callable[[bytes, pika.BasicProperties], bool | Parcel]
+"""Returns False to keep a message, True to delete it, or the message that replaces it."""
 
 
-def sift(
-    link: Link, queue: str, judge: Callable[[bytes], bool | Parcel], enough: Callable[[], bool] = lambda: False
-) -> None:
-    """Show these messages to ``judge``, the oldest first: they stay, or go, or go where a parcel sends them."""
+def sift(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> int:
+    """Show the messages of a queue to ``judge``, oldest first. Return the highest delivery count among those kept."""
 
-    def work(channel: Channel) -> Steps[None]:
+    def work(channel: Channel) -> Steps[int]:
         get, publish = getting(channel), publishing(channel)
         yield publish()
-        others: list[int] = []
-        while not enough() and len(others) < MOST and (found := (yield get(queue))) is not None:
-            method, _, body = found
-            verdict = judge(body)
+        kept: dict[int, int] = {}
+        while not enough() and len(kept) < MOST and (found := (yield get(queue))) is not None:
+            method, properties, body = found
+            verdict = judge(body, properties)
             if verdict is False:
-                others.append(method.delivery_tag)
+                kept[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
                 continue
             if isinstance(verdict, Parcel):
-                exchange, key, properties, text = verdict
-                yield publish(exchange, key, text, properties, True)  # mandatory
+                yield publish((verdict.exchange, verdict.key, verdict.body, verdict.properties, True))  # mandatory
             channel.basic_ack(method.delivery_tag)
-        for tag in others:
+        for tag in kept:
             channel.basic_nack(tag, requeue=True)
         yield partial(channel.queue_declare, queue, passive=True)  # the answer comes after all that was sent before
+        return max(kept.values(), default=0)
 
     try:
-        link.ask(work, PATIENCE)
+        return link.ask(work, PATIENCE)
     except ChannelClosedByBroker as error:
         if error.reply_code != 404:  # there have never been any
             raise
+        return 0
+
+
+def _sift_and_renew(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> None:
+    """Sift a queue, then replace its messages by copies if reading them has raised their delivery counts too far."""
+    if sift(link, queue, judge, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
+        link.ask(partial(_renew, queue), PATIENCE)
+
+
+def _renew(queue: str, channel: Channel) -> Steps[None]:
+    """Copy the messages that were returned before. They are at the head of the queue."""
+    get, publish = getting(channel), publishing(channel)
+    yield publish()
+    taken = []
+    while (found := (yield get(queue))) is not None:
+        taken.append(found)
+        if not found[0].redelivered:
+            break
+    if taken:
+        yield publish(*(("", queue, body, copy_of(properties), True) for _, properties, body in taken))
+        channel.basic_ack(taken[-1][0].delivery_tag, multiple=True)
+        yield partial(channel.queue_declare, queue, passive=True)
+
+
+def copy_of(properties: pika.BasicProperties) -> pika.BasicProperties:
+    """Return the properties for a copy of a delivered message, without its delivery count."""
+    copied = copy.copy(properties)
+    headers = {name: value for name, value in (properties.headers or {}).items() if name not in _COUNTS}
+    copied.headers = headers or None
+    return copied
+
+
+def _dead_letter(body: bytes, properties: pika.BasicProperties) -> StoredTask:
+    """Decode a dead letter. One that has not ended was moved here by the broker, and gets its reason now."""
+    task = decode(body)
+    if task.ended_at is None and (death := last_death(properties)) is not None:
+        policy = _POLICY_KEYS.get(death[0], death[0])
+        task.reason, task.ended_at = EVICTED, death[1] * 1_000_000
+        task.error = f"RabbitMQ removed the task from its queue because of a policy with {policy}"
+    return task
 
 
 def browse(link: Link, queue: str, now: int) -> list[StoredTask]:
     """The dead letters in this queue; those whose retention is over are deleted."""
     found: list[StoredTask] = []
 
-    def see(body: bytes) -> bool:
-        task = decode(body)
+    def see(body: bytes, properties: pika.BasicProperties) -> bool:
+        task = _dead_letter(body, properties)
         over = (task.ended_at or now) + task.kept(TaskState.FAILED) <= now
         if not over:
             found.append(task)
         return over
 
-    sift(link, queue, see)
+    _sift_and_renew(link, queue, see)
     return found
 
 
@@ -77,15 +124,15 @@ def replay(link: Link, queue: str, wanted: Collection[str], again: Callable[[Sto
     """Send these dead letters again, or to nobody, and forget them here; the ids of those that were found."""
     done: set[str] = set()
 
-    def see(body: bytes) -> bool | Parcel:
+    def see(body: bytes, _properties: object) -> bool | Parcel:
         task = decode(body)
         if task.id not in wanted or task.id in done:
             return False
         done.add(task.id)
         return True if again is None else again(task)
 
-    sift(link, queue, see, lambda: len(done) == len(wanted))
+    _sift_and_renew(link, queue, see, lambda: len(done) == len(wanted))
     return done
 
 
-__all__ = ["browse", "deaths", "replay", "sift"]
+__all__ = ["browse", "copy_of", "deaths", "replay", "sift"]

@@ -31,13 +31,11 @@ from pika.exceptions import (
     AMQPError,
     ChannelClosedByBroker,
     ConnectionClosedByBroker,
-    IncompatibleProtocolError,
-    ProbableAccessDeniedError,
-    ProbableAuthenticationError,
 )
 
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.forks import renew_in_forks
+from taskmq.transport.amqp.channels import ConsumerChannel, ConsumerChannels
 from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.amqp.hands import Hands
 from taskmq.transport.amqp.questions import FULL, Errand, Steps
@@ -56,7 +54,10 @@ BLOCKED_LOOK = 0.02
 LAST_WORDS = 0.5
 """Seconds that the broker has to take what was sent over a connection that is given up."""
 
-_REPLY = re.compile(r"\(\d+\) '([^']*)'")
+_REPLY = re.compile(r"\((\d+)\) (['\"])(.*)\2")
+"""pika reports a rejected login only as the text of the broker's reply."""
+_LOGIN_REJECTED = ("403", "530")
+"""Reply codes for wrong credentials and for a virtual host that is missing or forbidden."""
 
 logging.getLogger("pika").setLevel(logging.CRITICAL)  # it logs each lost connection, with a traceback; we say it once
 
@@ -78,11 +79,13 @@ def message(queue: str, body: bytes, message_id: str, exchange: str = "", **prop
 class _Ticket:
     """A batch of messages on its way."""
 
-    __slots__ = ("done", "error", "left", "refused", "returned", "size")
+    __slots__ = ("done", "error", "first_tag", "left", "parcels", "rejected", "returned")
 
-    def __init__(self, size: int) -> None:
-        self.size = self.left = size
-        self.refused = 0
+    def __init__(self, parcels: Sequence[Parcel]) -> None:
+        self.parcels = parcels
+        self.left = len(parcels)
+        self.first_tag = 0
+        self.rejected: list[Parcel] = []
         self.returned: set[str] = set()
         self.done = threading.Event()
         self.error: TaskMQError | None = None
@@ -95,7 +98,8 @@ class _Ticket:
 class Link:
     """A connection to one of the broker's nodes, made at its first use and again whenever it was lost.
 
-    ``on_open`` and ``on_lost`` are called on the I/O thread. ``generation`` counts connections.
+    ``on_open``, ``on_lost`` and ``on_cancel`` (the broker cancelled a consumer) are called on the I/O thread.
+    ``generation`` counts connections.
     """
 
     def __init__(
@@ -104,12 +108,14 @@ class Link:
         purpose: str,
         on_open: Callable[[], None] = lambda: None,
         on_lost: Callable[[], None] = lambda: None,
+        on_cancel: Callable[[Any], None] = lambda frame: None,
     ) -> None:
         self.settings = settings
         self.connection: SelectConnection | None = None
         self.channel: Channel | None = None
         self.hands: Hands
         """What has come over ``channel``."""
+        self.consumers: ConsumerChannels
         self.loop: IOLoop
         self.generation = 0
         self.version = ""
@@ -119,7 +125,7 @@ class Link:
         """Seconds that a publish, or another answer, may take."""
         self.node: pika.ConnectionParameters | None = None
         self._purpose = purpose
-        self._on_open, self._on_lost = on_open, on_lost
+        self._on_open, self._on_lost, self._on_cancel = on_open, on_lost, on_cancel
         self._inherited: list[object] = []
         self._connections: dict[SelectConnection, Callable[[SelectConnection, Any], None]] = {}
         renew_in_forks(self, Link._begin)
@@ -143,11 +149,13 @@ class Link:
         self.answered = 0.0
         """When (monotonic) we asked what the broker has last answered."""
         self._tried = False
-        """Whether a first try to connect has ended, well or not."""
+        """Whether a connection has succeeded, or every node has been tried once."""
         self._closing = False
         self.why: BaseException | None = None
         """Why the last connection ended."""
         self._tries = 0
+        self._failures = 0
+        """Consecutive connections that failed or were lost."""
         self._pause = FIRST_PAUSE
         self._blocked = False
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
@@ -220,13 +228,16 @@ class Link:
     def _channel_opened(self, channel: Channel) -> None:
         self.channel, self.hands = channel, Hands(channel)
         self._tag, self._lowest, self._blocked = 0, 1, False
+        self.consumers = ConsumerChannels(
+            partial(ConsumerChannel, channel.connection, partial(self._channel_closed, channel), self._on_cancel)
+        )
         channel.add_on_close_callback(self._channel_closed)
         channel.add_on_return_callback(self._returned)
         channel.confirm_delivery(self._confirmed, callback=self._ready)
 
     def _ready(self, _: object) -> None:
         self.generation += 1
-        self._pause = FIRST_PAUSE
+        self._pause, self._failures = FIRST_PAUSE, 0
         self.answered = time.monotonic()
         self._ask_for_life(self.generation)
         self._on_open()
@@ -255,7 +266,8 @@ class Link:
 
     def _become(self, *, up: bool) -> None:
         with self._turn:
-            self.is_up, self._tried = up, True
+            self.is_up = up
+            self._tried = self._tried or up or self._failures >= len(self.settings.nodes) or self._login_rejected()
             self._turn.notify_all()
 
     def _channel_closed(self, channel: Channel, why: BaseException) -> None:
@@ -270,9 +282,13 @@ class Link:
             return
         self.why = why if isinstance(why, BaseException) else AMQPConnectionError(why)
         self.connection = None
+        self._failures += 1
         self._lost()
-        self.loop.call_later(self._pause, self._connect)
-        self._pause = min(2 * self._pause, LONGEST_PAUSE)
+        if self._failures % len(self.settings.nodes):
+            self.loop.call_later(0, self._connect)  # back off only after every node has failed
+        else:
+            self.loop.call_later(self._pause, self._connect)
+            self._pause = min(2 * self._pause, LONGEST_PAUSE)
 
     def _lost(self) -> None:
         was_up = self.is_up
@@ -308,9 +324,9 @@ class Link:
                 log.debug("the connection ends", exc_info=True)
 
     def connect(self, patience: float = 0.0) -> None:
-        """Return when there is a connection; waits for the first try to end, then ``patience`` more seconds.
+        """Wait for a connection: until every node has been tried once, then for ``patience`` more seconds.
 
-        Raises ConfigError where the broker refuses us, TransportUnavailable when it cannot be reached.
+        Raises ConfigError if the broker rejects the login, TransportUnavailable when it cannot be reached.
         """
         if self.is_up:
             return
@@ -320,15 +336,23 @@ class Link:
                 self._thread = threading.Thread(target=self._run, name=f"taskmq-amqp-{self._purpose}", daemon=True)
                 self._thread.start()
         with self._turn:
-            self._turn.wait_for(lambda: self._tried or self._closing, PATIENCE)
-            refused = (ProbableAuthenticationError, ProbableAccessDeniedError, IncompatibleProtocolError)
-            if not self.is_up and isinstance(self.why, refused):
+            self._turn.wait_for(lambda: self._tried or self._closing, PATIENCE * len(self.settings.nodes))
+            if not self.is_up and self._login_rejected():
                 raise ConfigError(f"RabbitMQ at {self._where()} refuses this user: {self._reason()}")
             self._turn.wait_for(lambda: self.is_up or self._closing, patience)
             if self._closing:
                 raise TransportError("this store is closed")
             if not self.is_up:
                 raise ServerAway(f"RabbitMQ at {self._where()} cannot be reached ({self._reason()}); nothing was sent")
+
+    def _login_rejected(self) -> bool:
+        """Return whether the broker itself rejected the login.
+
+        pika also suspects the login when a socket merely closes during the handshake, as it does behind a TCP proxy
+        whose broker is down. Only an explicit reply counts here.
+        """
+        reply = _REPLY.search(str(_innermost(self.why)))
+        return reply is not None and reply[1] in _LOGIN_REJECTED and not isinstance(self.why, ChannelClosedByBroker)
 
     def _where(self) -> str:
         return ", ".join(f"{node.host}:{node.port}" for node in self.settings.nodes)
@@ -337,11 +361,14 @@ class Link:
         why = _innermost(self.why)
         if isinstance(why, ConnectionClosedByBroker | ChannelClosedByBroker):
             return f"{why.reply_code} {why.reply_text}"
-        quoted = _REPLY.search(str(why))  # the driver's guesses at a refusal have it as text only
-        return quoted.group(1) if quoted else str(why or "no connection yet")
+        quoted = _REPLY.search(str(why))
+        return quoted[3] if quoted else str(why or "no connection yet")
 
-    def publish(self, parcels: Sequence[Parcel]) -> set[str]:
-        """Publish these; all are confirmed when it returns. Answers the ids of those for which there was no queue."""
+    def publish(self, parcels: Sequence[Parcel], rejected: list[Parcel] | None = None) -> set[str]:
+        """Publish messages, wait for their confirms, and return the ids of those that had no queue.
+
+        Messages that the broker rejects are appended to ``rejected``. Without that list they raise an error.
+        """
         if not parcels:
             return set()
         patience = self.patience
@@ -351,18 +378,22 @@ class Link:
             if time.monotonic() > end:
                 raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent")
             time.sleep(BLOCKED_LOOK)
-        ticket = _Ticket(len(parcels))
+        ticket = _Ticket(parcels)
         self.do(self._publish, ticket, parcels)
         if not ticket.done.wait(max(0.0, end - time.monotonic())):
             why = " (memory or disk alarm)" if self._blocked else ""
             raise OutcomeUnknown(f"RabbitMQ did not confirm within {patience:g} s{why}")
         if ticket.error is not None:
             raise ticket.error
+        if rejected is not None:
+            rejected += ticket.rejected
+        elif ticket.rejected:
+            raise _rejection(ticket)
         return ticket.returned
 
     def post(self, parcels: Sequence[Parcel]) -> threading.Event:
         """Publish these, and do not wait: the event tells when it is known what has become of them."""
-        ticket = _Ticket(len(parcels))
+        ticket = _Ticket(parcels)
         self.do(self._publish, ticket, parcels)
         return ticket.done
 
@@ -455,6 +486,7 @@ class Link:
             ticket.end(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
             return
         publish, tickets, tag = channel.basic_publish, self._tickets, self._tag
+        ticket.first_tag = tag + 1
         for exchange, key, properties, body in parcels:
             tag += 1
             tickets[tag] = ticket
@@ -473,9 +505,10 @@ class Link:
             if ticket is None:
                 continue
             ticket.left -= 1
-            ticket.refused += refused
+            if refused:
+                ticket.rejected.append(ticket.parcels[tag - ticket.first_tag])
             if not ticket.left:
-                ticket.end(_refusal(ticket))
+                ticket.end()
         while self._lowest <= last and self._lowest not in self._tickets:
             self._lowest += 1
 
@@ -506,12 +539,11 @@ def _innermost(why: BaseException | None) -> BaseException | None:
     return _innermost(found[-1]) if found else why
 
 
-def _refusal(ticket: _Ticket) -> TaskMQError | None:
-    if not ticket.refused:
-        return None
-    if ticket.refused == ticket.size:
+def _rejection(ticket: _Ticket) -> TaskMQError:
+    rejected, total = len(ticket.rejected), len(ticket.parcels)
+    if rejected == total:
         return StoreFull(f"RabbitMQ refuses the tasks (basic.nack): {FULL}; nothing was stored")
-    return OutcomeUnknown(f"RabbitMQ refuses {ticket.refused} of {ticket.size} messages (basic.nack): {FULL}")
+    return OutcomeUnknown(f"RabbitMQ refuses {rejected} of {total} messages (basic.nack): {FULL}")
 
 
 def drop(connection: Any) -> None:

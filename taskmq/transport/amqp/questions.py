@@ -11,6 +11,7 @@ It yields *questions*, and gets the answers back:
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections import deque
 from collections.abc import Callable, Generator
@@ -122,35 +123,45 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
 
 
 def publishing(channel: Channel) -> Callable[..., Question]:
-    """``basic_publish`` as a question, answered by its confirm; to be asked once before: ``channel.confirm_delivery``.
+    """Return a function that publishes messages as a question, which is answered when all are confirmed.
 
-    publish = publishing(channel)
-    yield publish()
-    yield publish("", queue, body, properties)
+    Each message is a tuple of ``basic_publish`` arguments. A first call without messages turns confirms on:
 
-    What the broker does not take, or has no queue for though it is mandatory, closes the channel: so nothing is
-    acknowledged that was to be replaced by it.
+        publish = publishing(channel)
+        yield publish()
+        yield publish(("", queue, body, properties))
+
+    A message that is rejected, or that is mandatory and has no queue, closes the channel. So the message that it was
+    meant to replace is never acknowledged.
     """
     waiting: list[Callable[..., Any]] = []
+    unconfirmed: set[int] = set()
+    tags = itertools.count(1)
 
     def confirmed(frame: Any) -> None:
-        callback = waiting.pop()
+        last = frame.method.delivery_tag
+        unconfirmed.difference_update([tag for tag in unconfirmed if tag <= last] if frame.method.multiple else [last])
+        if not channel.is_open:  # an earlier message was returned or rejected
+            return
         if frame.method.NAME == "Basic.Nack":
             channel.close(506, f"RESOURCE_ERROR - {FULL}")
-        elif channel.is_open:  # else it was returned before
-            callback(frame)
+        elif not unconfirmed:
+            waiting.pop()(frame)
 
     def returned(_channel: Channel, method: Any, *_: object) -> None:
-        channel.close(method.reply_code, f"{method.reply_text} - no queue '{method.routing_key}'")
+        if channel.is_open:
+            channel.close(method.reply_code, f"{method.reply_text} - no queue '{method.routing_key}'")
 
-    def publish(*words: Any) -> Question:
+    def publish(*messages: tuple[Any, ...]) -> Question:
         def question(callback: Callable[..., Any]) -> None:
-            if not words:
+            if not messages:
                 channel.add_on_return_callback(returned)
                 channel.confirm_delivery(confirmed, callback=callback)
                 return
             waiting.append(callback)
-            channel.basic_publish(*words)
+            for message in messages:
+                unconfirmed.add(next(tags))
+                channel.basic_publish(*message)
 
         return question
 

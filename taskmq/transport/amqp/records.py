@@ -15,6 +15,8 @@ from taskmq.state import Attempt, TaskInfo, TaskState
 from taskmq.transport.amqp.link import Parcel, message
 
 MILLISECOND = 1000
+EVICTED = "evicted"
+"""The reason of a dead letter that a policy of the broker removed from its queue."""
 UNREADABLE = "unreadable"
 """Handler, and reason of the death, of a message that is no task."""
 
@@ -26,6 +28,8 @@ class StoredTask(msgspec.Struct, array_like=True):
     ``deaths``    workers that died while they had it, since it is ``watched``: it had come back too often
     ``later``     microseconds for which it is to be delayed again, because the ladder of delays is too short
     ``copy``      of a task that the database beside the broker has a row of: which of its messages this is
+    ``broker_due``  of a delayed task: its due time in seconds by the broker's clock, rounded down
+    ``released_early``  whether a policy has cut its delay short before
     ``reason``    why it is dead, with ``error`` and ``traceback``
     """
 
@@ -55,6 +59,8 @@ class StoredTask(msgspec.Struct, array_like=True):
     ended_at: int | None = None
     later: int = 0
     copy: int | None = None
+    broker_due: int | None = None
+    released_early: bool = False
 
     def kept(self, state: TaskState) -> int:
         """Microseconds for which the record of a task that ended so is kept."""
@@ -166,6 +172,7 @@ def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
 
 
 __all__ = [
+    "EVICTED",
     "MILLISECOND",
     "UNREADABLE",
     "StoredTask",

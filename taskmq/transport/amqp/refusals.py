@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NoReturn
 
-from pika.exceptions import ChannelClosed
+from pika.exceptions import AMQPError, ChannelClosed
 
-from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
+from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, TaskMQError, TransportError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.transport.amqp.limitations import OTHERS, STATE
+from taskmq.transport.amqp.names import PERMISSIONS
 
 _NAME = re.compile(r"(?:queue|exchange) '([^']*)'")
 
@@ -60,16 +63,30 @@ def missing(why: BaseException | None) -> str | None:
     return None if found is None else found.group(1)
 
 
+@contextmanager
+def translated(user: str) -> Iterator[None]:
+    """Translate pika's exceptions into taskmq's."""
+    try:
+        yield
+    except ChannelClosed as error:
+        raise explained(error, user) from error
+    except AMQPError as error:
+        raise OutcomeUnknown(f"RabbitMQ went away before it answered: {error!r}") from error
+
+
 def explained(error: ChannelClosed, user: str) -> TaskMQError:
     """What the broker does not do for us, in our words."""
     found = _NAME.search(error.reply_text)
     name = found.group(1) if found else "its queues"
     if error.reply_code == 403:
-        return ConfigError(f'user "{user}" may not declare {name}: grant configure, write and read on ^taskmq\\.')
+        return ConfigError(f'user "{user}" may not access {name}: grant configure, write and read on {PERMISSIONS}')
     if error.reply_code == 406 and "inequivalent arg" in error.reply_text:
         how = error.reply_text.partition("inequivalent arg ")[2]
-        return ConfigError(f"queue {name} exists with other arguments ({how}): delete it when empty")
+        return ConfigError(
+            f"queue {name} exists with other arguments ({how}): "
+            "delete it when empty. After taskmq migrate up, restart this process instead"
+        )
     return TransportError(f"RabbitMQ refuses: {error.reply_code} {error.reply_text}")
 
 
-__all__ = ["OTHERS", "STATE", "check_config", "check_message", "explained", "missing", "refuse"]
+__all__ = ["OTHERS", "STATE", "check_config", "check_message", "missing", "refuse", "translated"]

@@ -14,10 +14,11 @@ from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.amqp import refusals
 from taskmq.transport.amqp.claims import Held
+from taskmq.transport.amqp.directory import counts
 from taskmq.transport.amqp.endings import Ending
 from taskmq.transport.amqp.limitations import REMEMBERING
 from taskmq.transport.amqp.memory import Ended, Memory, is_held_back
-from taskmq.transport.amqp.records import StoredTask, stored
+from taskmq.transport.amqp.records import EVICTED, StoredTask, stored
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import (
@@ -47,6 +48,7 @@ class RememberingTransport(AmqpTransport):
         super().__init__(settings, namespace, clock)
         self.capabilities = Capabilities(durable=True, shared=True, waiting=False)
         self._memory = Memory(url, namespace, self.now)
+        self._dead_letter_counts: dict[str, int] = {}
 
     def open(self) -> None:
         super().open()
@@ -145,6 +147,7 @@ class RememberingTransport(AmqpTransport):
 
     def maintain(self, params: Maintain) -> Maintained:
         """Send what others have not, and delete what is old."""
+        super().maintain(params)
         late = self._memory.unplaced()
         self._send_late(late)
         limit = params.limit or SWEEP
@@ -188,7 +191,19 @@ class RememberingTransport(AmqpTransport):
 
     def find(self, params: Find) -> Found:
         """One page of what runs or has ended, or has a key."""
+        if TaskState.FAILED in params.states and params.after is None:
+            self._record_evicted()
         return self._memory.find(params)
+
+    def _record_evicted(self) -> None:
+        """Record the tasks that a policy moved to the dead letters. No worker has seen these end."""
+        with self._told():
+            queues = [self._names.dead(name) for name, entry in self._directory.read().queues.items() if entry.dead]
+            sizes = counts(self._working, queues)
+        if sizes != self._dead_letter_counts and any(sizes.values()):
+            evicted = [task for task in self._dead_letters() if task.reason == EVICTED]
+            self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in evicted])
+        self._dead_letter_counts = sizes
 
     def watch(self, task_id: str, timeout: float) -> bool:
         end, pause = time.monotonic() + timeout, FIRST_PAUSE

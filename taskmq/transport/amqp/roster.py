@@ -44,6 +44,8 @@ class Row(msgspec.Struct):
     until: int
     worker: WorkerInfo | None = None
     waiting: list[Waiting] = []
+    claimed: list[tuple[str, int, int]] = []
+    """For each queue and priority, when the task that the worker claimed last had become ready."""
 
 
 _decode = msgspec.json.Decoder(Row).decode
@@ -64,10 +66,10 @@ class Roster:
         self._said: threading.Event | None = None
         """Set when the broker has what was said last."""
 
-    def write(self, worker: WorkerInfo, ttl: int, waiting: list[Waiting]) -> None:
+    def write(self, worker: WorkerInfo, ttl: int, waiting: list[Waiting], claimed: list[tuple[str, int, int]]) -> None:
         """Say how a worker stands."""
         now, self._ttl = self._now(), max(ttl, self._ttl)
-        self._post(Row(worker.id, now, now + ttl, worker, waiting), ttl)
+        self._post(Row(worker.id, now, now + ttl, worker, waiting, claimed), ttl)
 
     def strike(self, worker_id: str) -> None:
         """It has stopped."""
@@ -83,7 +85,7 @@ class Roster:
         """The rows of live workers, by id."""
         rows: dict[str, Row] = {}
 
-        def see(body: bytes) -> bool:
+        def see(body: bytes, _properties: object) -> bool:
             row = _decode(body)
             rows[row.id] = max(row, rows.get(row.id, row), key=lambda one: one.seen_at)
             return False

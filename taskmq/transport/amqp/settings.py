@@ -14,7 +14,7 @@ HEARTBEAT = 10
 """Seconds; after two of them without a sign of life, a connection is over and its tasks go to others."""
 CONNECT_TIMEOUT = 5.0
 _FILES = ("cacertfile", "certfile", "keyfile")
-_OPTIONS = ("state", "heartbeat", *_FILES, "verify", "server_name_indication")
+_OPTIONS = ("state", "heartbeat", "management", *_FILES, "verify", "server_name_indication")
 _PORTS = {"amqp": 5672, "amqps": 5671}
 
 
@@ -23,6 +23,7 @@ class Settings:
 
     ``nodes``  the brokers of one cluster: whichever answers is used
     ``state``  the URL of the database beside it, if one is named
+    ``management``  the URL of RabbitMQ's management API, if one is named
     """
 
     def __init__(self, url: str) -> None:
@@ -34,7 +35,9 @@ class Settings:
             raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {', '.join(_OPTIONS)}")
         check_files(self.shown, given, _FILES)
         self.state = self._state(given.get("state"))
-        context = self._tls(parts.scheme, given)
+        self.management = self._management(given.get("management"))
+        self.tls = context = self._tls(parts.scheme, given)
+        self.virtual_host = unquote(parts.path[1:]) or "/"
         user, _, hosts = parts.netloc.rpartition("@")
         name, _, password = user.partition(":")
         heartbeat = given.get("heartbeat", str(HEARTBEAT))
@@ -42,7 +45,8 @@ class Settings:
             raise ConfigError(f"{self.shown}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600")
         self.heartbeat = int(heartbeat)
         self.user = unquote(name) or "guest"
-        credentials = pika.PlainCredentials(self.user, unquote(password) or "guest")
+        self.password = unquote(password) or "guest"
+        credentials = pika.PlainCredentials(self.user, self.password)
         self.nodes = []
         for host in hosts.split(","):
             address, port = self._address(parts.scheme, host)
@@ -51,7 +55,7 @@ class Settings:
                 pika.ConnectionParameters(
                     address,
                     port,
-                    unquote(parts.path[1:]) or "/",
+                    self.virtual_host,
                     credentials,
                     heartbeat=self.heartbeat,
                     ssl_options=None if context is None else pika.SSLOptions(context, sni),
@@ -77,6 +81,16 @@ class Settings:
             raise ConfigError(
                 f"{self.shown}: state={without_secrets(url)} must be a sqlite:///, postgresql:// or mysql:// URL"
             )
+        return url
+
+    def _management(self, url: str | None) -> str | None:
+        try:
+            parts = urlsplit(url or "")
+            valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        except ValueError:
+            valid = False
+        if url is not None and not valid:
+            raise ConfigError(f"{self.shown}: management= must be a URL such as https://rabbitmq.example.com:15671")
         return url
 
     def _tls(self, scheme: str, given: dict[str, str]) -> ssl.SSLContext | None:

@@ -36,9 +36,10 @@ import pika
 from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
 
+from taskmq.transport.amqp.channels import ConsumerChannel
 from taskmq.transport.amqp.claims import Held
 from taskmq.transport.amqp.link import Link, drop
-from taskmq.transport.amqp.names import SHARDS, Names, Pair
+from taskmq.transport.amqp.names import QUORUM, SHARDS, Names, Pair
 from taskmq.transport.amqp.records import received
 from taskmq.transport.amqp.roster import Waiting
 
@@ -48,6 +49,9 @@ CLAIMS = 20
 """Bits of an epoch that count claims between two returns of a message."""
 PATIENCE = 1.0
 """Seconds for which a worker that asks for nothing keeps a shard that has something to do."""
+MAX_BALANCING_RETURNS = 5
+"""A shard is not handed over for load balancing once one of its messages has been returned this often. Each handover
+counts against the ``delivery-limit`` that a policy may set."""
 DEAF = 5.0
 """Seconds after which nobody waits for a shard that has not answered."""
 FOREIGN = 5.0
@@ -230,6 +234,10 @@ class Shard:
         """Whether a task waits here that has a will: it would be dead if the shard were given away."""
         return any(lane.line[0].will is not None for lane in self.lanes.values() if lane.line and not lane.busy)
 
+    def most_returns(self) -> int:
+        """Return the highest delivery count among the messages held here."""
+        return max((held.returns for lane in self.lanes.values() for held in lane.line), default=0)
+
     def heads(self, now: float) -> Iterator[Lane]:
         """Lanes of which something may start."""
         if not self.leaving and not self.paused:
@@ -295,14 +303,13 @@ class Shards:
             self._queues[queue] = shards
             for shard in shards:
                 shard.open()
-        channel = self._link.channel
-        if channel is None:
+        if self._link.channel is None:
             return
         for queue in self._queues.keys() - self._enrolled:
-            # Nothing is ever sent to it: who consumes it is counted by it.
             self._enrolled.add(queue)
-            roll = self._names.roll(queue)
-            channel.queue_declare(roll, durable=True, callback=partial(_consume, channel, roll))
+            name = self._names.members(queue)
+            consumers = self._link.consumers.of(name)
+            consumers.when_open(partial(_enroll, consumers, name))
         if self._queues and not self._balancing:
             self._balancing = True
             self._balance_later()
@@ -333,11 +340,12 @@ class Shards:
                 over = shard.leaving and shard.idle()
             if over:
                 shard.leave()
-        channel = self._link.channel
         for queue, shards in self._queues.items():
-            if channel is not None and any(shard.lanes for shard in shards):
-                roll = self._names.roll(queue)
-                channel.queue_declare(roll, durable=True, callback=partial(self._counted, queue))
+            if self._link.channel is not None and any(shard.lanes for shard in shards):
+                name = self._names.members(queue)
+                channel = self._link.consumers.of(name).channel
+                if channel.is_open:
+                    channel.queue_declare(name, durable=True, arguments=QUORUM, callback=partial(self._counted, queue))
 
     def _counted(self, queue: str, answer: Any) -> None:
         """So many workers want this queue's partitions."""
@@ -348,12 +356,14 @@ class Shards:
         with self._news:
             mine = [shard for shard in self._queues.get(queue, ()) if shard.lanes and not shard.leaving]
             free = [shard for shard in mine if not shard.is_bound()]
-            if len(mine) > -(-SHARDS // workers) and free:
-                random.choice(free).leaving = True
+            movable = [shard for shard in free if shard.most_returns() < MAX_BALANCING_RETURNS]
+            if len(mine) > -(-SHARDS // workers) and movable:
+                random.choice(movable).leaving = True
             for shard in free:
                 waits = any(True for _ in shard.heads(now))
                 foreign = shard.foreign_since is not None and now - shard.foreign_since > shard.foreign_for
-                if waits and shard.idle() and (foreign or now - self._asked > PATIENCE):
+                saturated = now - self._asked > PATIENCE and shard in movable
+                if waits and shard.idle() and (foreign or saturated):
                     shard.leaving = True
                     if foreign:
                         shard.foreign_for = min(2 * shard.foreign_for, LONGEST_FOREIGN)
@@ -436,8 +446,14 @@ class Shards:
         return min((until for until in times if until > now), default=None)
 
 
-def _consume(channel: Channel, queue: str, _answer: object) -> None:
-    channel.basic_consume(queue, lambda *_: None)
+def _enroll(consumers: ConsumerChannel, name: str) -> None:
+    """Consume the empty queue ``name``, so that its consumer count includes this worker."""
+    channel = consumers.channel
+
+    def consume(_answer: object) -> None:
+        channel.basic_consume(name, lambda *_: None)
+
+    channel.queue_declare(name, durable=True, arguments=QUORUM, callback=consume)
 
 
 __all__ = ["InLane", "Notice", "Shards"]

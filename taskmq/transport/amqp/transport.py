@@ -23,23 +23,25 @@ from functools import partial
 import msgspec
 
 from taskmq.clock import Clock
-from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
+from taskmq.errors import ConfigError, OutcomeUnknown, TaskMQError, TransportError
 from taskmq.forks import renew_in_forks
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Yield
 from taskmq.policy.lease import DIED, MAX_ATTEMPTS, MAX_BLAMED, POISON
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
-from taskmq.transport.amqp import endings, refusals
-from taskmq.transport.amqp.claims import Claims, Held
+from taskmq.transport.amqp import endings, policies, refusals
+from taskmq.transport.amqp.backlog_age import BacklogAges
+from taskmq.transport.amqp.broker_clock import BrokerClock
+from taskmq.transport.amqp.claims import Claims, Held, by_channel
 from taskmq.transport.amqp.directory import Contents, Directory, give_lock, take_lock
 from taskmq.transport.amqp.endings import Ending
 from taskmq.transport.amqp.inspect import AmqpInspect
-from taskmq.transport.amqp.ladder import Ladder
+from taskmq.transport.amqp.ladder import Ladder, remaining_delay
 from taskmq.transport.amqp.letters import deaths
 from taskmq.transport.amqp.limitations import ALONE
 from taskmq.transport.amqp.link import Link, Parcel
-from taskmq.transport.amqp.names import Line, Names, Pair, shard_of
+from taskmq.transport.amqp.names import LAYOUT, Line, Names, Pair, shard_of
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.records import MILLISECOND, UNREADABLE, StoredTask, delivery, parcel, stored
 from taskmq.transport.amqp.roster import Roster
@@ -69,6 +71,7 @@ SUSPECT = 5
 """After so many returns the deaths of a task's workers are counted."""
 SUSPECT_IN_LANE = 10
 """The same in an ordered partition, where tasks also return whenever workers share anew."""
+POLICY_CHECK_INTERVAL = 60.0
 RETURNED = 3
 """How often a batch is sent again whose queue somebody deletes meanwhile."""
 
@@ -86,13 +89,18 @@ class AmqpTransport(AmqpInspect):
         self._names = names = Names(namespace)
         self._sending = Link(settings, "publish", on_lost=self._forget_names)
         self._directory = Directory(self._sending, names)
-        self._ladder = Ladder(names, self._directory)
+        self._ladder = Ladder(names, self._directory, BrokerClock(self._sending, names))
         self._claims = Claims(names, self._directory, self._take_in)
-        self._working = Link(settings, "work", on_open=self._claims.opened, on_lost=self._lost)
+        self._working = Link(
+            settings, "work", on_open=self._claims.opened, on_lost=self._lost, on_cancel=self._claims.cancelled
+        )
         self._claims.link = self._working
         self._wills = Wills(self._working, self._sending, names)
         self._roster = Roster(self._sending, names, self.now)
         self._workers: dict[str, WorkerInfo] = {}
+        self._ages = BacklogAges()
+        self._last_claimed: dict[tuple[str, int], int] = {}
+        self._policies_checked = time.monotonic()
         renew_in_forks(self, AmqpTransport._begin)
 
     def _begin(self) -> None:
@@ -106,7 +114,13 @@ class AmqpTransport(AmqpInspect):
         """Make sure that the broker can be reached and lets us work. Raises ConfigError and TransportError."""
         self._sending.connect()
         with self._told():
-            self._directory.read()
+            legacy = self._directory.read_layout() < LAYOUT
+            if legacy and self._directory.has_marker(self._names.migrating):
+                raise ConfigError("a migration of this namespace is running or was interrupted: run taskmq migrate up")
+            contents = self._directory.read()
+            if legacy:
+                self._directory.read_layout()  # the namespace may have been created just now
+            policies.reject_unsafe(self._check_policies(contents))
 
     # ── what the links tell ──
 
@@ -138,15 +152,24 @@ class AmqpTransport(AmqpInspect):
         self._send([(task, None) for _, task in batch], now)
         return [Receipt(message.id, duplicate=False) for message, _ in batch]
 
-    def _send(self, tasks: Sequence[tuple[StoredTask, Pair | None]], now: int, more: Sequence[Parcel] = ()) -> None:
-        """Send these tasks to their lines, or towards them if they are due later; all are confirmed then."""
+    def _send(
+        self,
+        tasks: Sequence[tuple[StoredTask, Pair | None]],
+        now: int,
+        more: Sequence[Parcel] = (),
+        rejected: list[Parcel] | None = None,
+    ) -> None:
+        """Publish tasks to their queues or to the delay queues, and wait for the confirms.
+
+        Messages that a full queue rejects are appended to ``rejected``. Without that list they raise an error.
+        """
         with self._told():
             for _ in range(RETURNED):
                 lines = {Line(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None}
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
                 self._directory.have(lines, shards)
                 parcels = [self._parcel(task, pair, now) for task, pair in tasks]
-                returned = self._sending.publish([*parcels, *more])
+                returned = self._sending.publish([*parcels, *more], rejected)
                 if not returned:
                     return
                 self._forget_names()  # somebody has deleted a queue: make it again
@@ -257,10 +280,14 @@ class AmqpTransport(AmqpInspect):
             return endings.expired(held, now)
         if isinstance(held, InLane):
             return endings.dead(held, now, POISON, DIED) if self._is_poison(held, now) else None
-        if not can((task.handler, task.version)):
-            return Ending(held, task, moves=True)
+        if early := remaining_delay(task, held.arrived_at):
+            log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
+            return Ending(held, msgspec.structs.replace(task, released_early=True, available_at=now + early))
+        task.broker_due, task.released_early = None, False
         if task.later:
             return Ending(held, msgspec.structs.replace(task, later=0, available_at=now + task.later))
+        if not can((task.handler, task.version)):
+            return Ending(held, task, moves=True)
         return None
 
     def _is_poison(self, held: InLane, now: int) -> bool:
@@ -330,6 +357,7 @@ class AmqpTransport(AmqpInspect):
         given.lease = params.lease if config.lease_us is None else config.lease_us
         given.lease_until = now + given.lease
         held.epoch = given.epoch
+        self._last_claimed[given.queue, 0 if isinstance(held, InLane) else given.priority] = held.task.available_at
         return given
 
     def _next_due(self) -> int | None:
@@ -385,8 +413,27 @@ class AmqpTransport(AmqpInspect):
             with self._told():
                 self._directory.have(dead={one.task.queue for one in over if one.state is TaskState.FAILED})
         if tasks or letters:
-            self._send(tasks, now, letters)
+            rejected: list[Parcel] = []
+            self._send(tasks, now, letters, rejected)
+            if rejected:
+                self._send_to_full_queues(rejected, over)
         self._finish(over)
+
+    def _send_to_full_queues(self, rejected: Sequence[Parcel], over: Sequence[Ending]) -> None:
+        """Handle retries and dead letters whose queues are at a policy's length limit.
+
+        A worker must not wait for room, because only workers make room. The delay queues hold such messages instead. If
+        they are full too, the original message is returned and the task runs again.
+        """
+        unsent = [message for message in rejected if message.exchange]
+        with self._told():
+            detours = [self._ladder.detour(message) for message in rejected if not message.exchange]
+            self._sending.publish(detours, unsent)
+        ids = {message.properties.message_id for message in unsent}
+        for ending in over:
+            if ending.task.id in ids:
+                log.warning("RabbitMQ's queues are at their length limit, so task %s runs again", ending.task.id)
+                ending.task, ending.state, ending.back = ending.held.task, None, True
 
     def _remember(self, over: Sequence[Ending]) -> None:
         """Write down how these have ended, where there is something to write it in."""
@@ -423,8 +470,11 @@ class AmqpTransport(AmqpInspect):
             return
         acks = [held for held in acks if held.generation == link.generation]
         backs = [held for held in backs if held.generation == link.generation]
-        link.hands.finish([held.will or held.tag for held in acks])
-        link.hands.give_back([held.tag for held in backs if held.will is None])
+        link.hands.finish([held.will for held in acks if held.will is not None])
+        for hands, tags in by_channel(held for held in acks if held.will is None and not isinstance(held, InLane)):
+            hands.finish(tags)
+        for hands, tags in by_channel(held for held in backs if held.will is None):
+            hands.give_back(tags)
         for held in backs:
             if held.will is not None:
                 link.hands.drop(held.will)  # its own message is gone
@@ -463,6 +513,11 @@ class AmqpTransport(AmqpInspect):
     # ── the rest ──
 
     def maintain(self, params: Maintain) -> Maintained:
+        if time.monotonic() - self._policies_checked > POLICY_CHECK_INTERVAL:
+            self._policies_checked = time.monotonic()
+            with self._told():
+                for finding in self._check_policies(self._directory.read()):
+                    log.error("%s: %s", finding.text, finding.fix)
         return Maintained()
 
     def wait(self, params: Wait) -> bool:
@@ -512,7 +567,8 @@ class AmqpTransport(AmqpInspect):
         with self._claims.lock:
             waiting = self._shards.foreign()
         self._sending.connect()
-        self._roster.write(worker, ttl, waiting)
+        claimed = [(*line, ready_at) for line, ready_at in self._last_claimed.copy().items()]
+        self._roster.write(worker, ttl, waiting, claimed)
         if before is None or before.handlers != worker.handlers:
             self._working.do(self._claims.arrange)
         if before is None:

@@ -25,8 +25,9 @@ from taskmq.errors import OutcomeUnknown
 from taskmq.forks import renew_in_forks
 from taskmq.transport.amqp.claims import Held
 from taskmq.transport.amqp.directory import registered
+from taskmq.transport.amqp.hands import Hands
 from taskmq.transport.amqp.link import PATIENCE, Link
-from taskmq.transport.amqp.names import QUORUM, Names
+from taskmq.transport.amqp.names import CONSUMER_TIMEOUT, QUORUM, Names
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.records import StoredTask, parcel
 from taskmq.transport.amqp.shards import InLane, Notice
@@ -39,6 +40,7 @@ QUEUE = {
     **QUORUM,
     "x-message-ttl": TTL,
     "x-expires": UNUSED,
+    "x-consumer-timeout": CONSUMER_TIMEOUT,
     "x-dead-letter-exchange": "",
     "x-dead-letter-strategy": "at-least-once",
     "x-overflow": "reject-publish",
@@ -80,8 +82,9 @@ class Wills:
                 raise OutcomeUnknown(f"RabbitMQ has not delivered within {PATIENCE:g} s what was sent to {self._name}")
             return [self._arrived.pop(task_id) for task_id in ids]
 
-    def _exchange(self, tasks: Sequence[Held], tags: Sequence[int], channel: Channel) -> Steps[None]:
+    def _exchange(self, tasks: Sequence[Held], tags: Sequence[int], _channel: Channel) -> Steps[None]:
         """Acknowledge the tasks' own messages; the answer comes when the broker has done it."""
+        used: set[Hands] = {self._working.hands}
         for held, tag in zip(tasks, tags, strict=True):
             before, held.will = held.will, tag
             held.generation = self._working.generation
@@ -91,8 +94,10 @@ class Wills:
                 held.shard.acknowledge(held)
                 yield held.shard.after_all
             else:
-                self._working.hands.finish([held.tag])
-        yield partial(channel.basic_qos, prefetch_count=1)
+                held.hands.finish([held.tag])
+                used.add(held.hands)
+        for hands in used:
+            yield hands.flush
 
     def _prepare(self) -> None:
         """Make this connection's queue, when it is first needed."""

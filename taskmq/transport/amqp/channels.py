@@ -1,0 +1,78 @@
+"""Spread the consumers of one connection over several channels.
+
+Brokers can limit the consumers of a channel (``consumer_max_per_channel``; Amazon MQ allows 10). A worker needs one
+consumer for each queue and priority. Everything here runs on the connection's I/O thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from pika.channel import Channel
+from pika.connection import Connection
+
+from taskmq.transport.amqp.hands import Hands
+from taskmq.transport.amqp.questions import Question, getting
+
+QUEUES_PER_CHANNEL = 8
+"""Below the limit of 10, because a queue briefly has two consumers while one replaces the other."""
+
+
+class ConsumerChannel:
+    """A channel on which up to ``QUEUES_PER_CHANNEL`` broker queues are consumed."""
+
+    get: Callable[[str], Question]
+
+    def __init__(
+        self,
+        connection: Connection,
+        on_close: Callable[[BaseException], None],
+        on_cancel: Callable[[Any], None],
+    ) -> None:
+        self.queues: set[str] = set()
+        self._on_cancel = on_cancel
+        self._waiting: list[Callable[[], object]] = []
+        self.channel = connection.channel(on_open_callback=self._opened)
+        self.channel.add_on_close_callback(lambda _, error: on_close(error))
+        self.hands = Hands(self.channel)
+
+    def _opened(self, channel: Channel) -> None:
+        self.get = getting(channel, self.hands.take)
+        channel.add_on_cancel_callback(self._on_cancel)
+        waiting, self._waiting = self._waiting, []
+        for callback in waiting:
+            callback()
+
+    def when_open(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` as soon as the channel is open."""
+        if self.channel.is_open:
+            callback()
+        else:
+            self._waiting.append(callback)
+
+
+class ConsumerChannels:
+    """Assigns broker queues to the consumer channels of one connection."""
+
+    def __init__(self, open_channel: Callable[[], ConsumerChannel]) -> None:
+        self._open_channel = open_channel
+        self._channels: list[ConsumerChannel] = []
+        self._assigned: dict[str, ConsumerChannel] = {}
+
+    def of(self, queue: str) -> ConsumerChannel:
+        """Return the channel of a broker queue, assigning one on first use. The channel may not be open yet."""
+        channel = self._assigned.get(queue)
+        if channel is None:
+            channel = next((one for one in self._channels if len(one.queues) < QUEUES_PER_CHANNEL), None)
+            if channel is None:
+                self._channels.append(channel := self._open_channel())
+            channel.queues.add(queue)
+            self._assigned[queue] = channel
+        return channel
+
+    def release(self, queue: str) -> None:
+        """Free the slot of a broker queue that is no longer consumed."""
+        channel = self._assigned.pop(queue, None)
+        if channel is not None:
+            channel.queues.discard(queue)

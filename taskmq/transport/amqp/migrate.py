@@ -1,0 +1,156 @@
+"""Upgrade a namespace from layout 1 to layout 2, and repair it after a policy removed its canary or directory.
+
+RabbitMQ cannot change the arguments of a queue. So each queue is rebuilt: its messages move to a temporary queue, the
+queue is declared again, and they move back. A message is acknowledged only after its copy is confirmed. An
+interrupted upgrade therefore loses nothing and continues when it is run again, but may repeat one batch of tasks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Any
+
+import pika
+from pika.channel import Channel
+from pika.exceptions import ChannelClosedByBroker
+
+from taskmq.errors import ConfigError
+from taskmq.transport.amqp import ladder, refusals
+from taskmq.transport.amqp.directory import Contents, Directory, counts, registered, take_lock
+from taskmq.transport.amqp.letters import copy_of
+from taskmq.transport.amqp.link import Link
+from taskmq.transport.amqp.names import BOUNDED, LAYOUT, Names
+from taskmq.transport.amqp.questions import Steps, publishing
+from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.base import SchemaStatus
+
+BATCH = 500
+INEQUIVALENT = 406
+_UPGRADE = f"rebuild the queues in layout {LAYOUT}"
+
+
+class AmqpMigrator:
+    """Implements ``taskmq migrate`` for one namespace on RabbitMQ."""
+
+    def __init__(self, url: str, namespace: str) -> None:
+        self._settings = Settings(url)
+        self._names = Names(namespace)
+
+    def status(self) -> SchemaStatus:
+        """Return the layout that the namespace has, and the one that this release creates."""
+        with self._connected() as (_, directory):
+            if directory.has_marker(self._names.migrating):
+                found = 1
+            else:
+                directory.read()
+                found = directory.read_layout()
+        return SchemaStatus(found=found, needed=LAYOUT, steps=[] if found == LAYOUT else [_UPGRADE])
+
+    def up(self) -> list[str]:
+        """Upgrade and repair the namespace, and return the steps that were applied."""
+        with self._connected() as (link, directory):
+            if not take_lock(link, self._names.lock("migration")):
+                raise ConfigError("another taskmq migrate up is running on this namespace; wait for it to finish")
+            steps = []
+            if not directory.has_marker(self._names.migrating):
+                if directory.repair():
+                    steps.append("recreate the list of queues")
+                if directory.layout == LAYOUT:
+                    return steps
+                self._require_no_consumers(link, directory)
+                link.ask(lambda channel: _ask(channel.exchange_declare, self._names.migrating, "fanout", durable=True))
+            self._upgrade(link, directory)
+            link.ask(lambda channel: _ask(channel.exchange_declare, self._names.layout, "fanout", durable=True))
+            link.ask(lambda channel: _ask(channel.exchange_delete, self._names.migrating))
+        return [*steps, _UPGRADE]
+
+    @contextmanager
+    def _connected(self) -> Iterator[tuple[Link, Directory]]:
+        with closing(Link(self._settings, "migrate")) as link, refusals.translated(self._settings.user):
+            link.connect()
+            yield link, Directory(link, self._names)
+
+    def _task_queues(self, contents: Contents) -> dict[str, str]:
+        """Return the queue that each broker queue with waiting tasks belongs to."""
+        entries = contents.queues.items()
+        return {name: queue for queue, entry in entries for name in entry.task_queues(self._names, queue)}
+
+    def _require_no_consumers(self, link: Link, directory: Directory) -> None:
+        for name, consumers in counts(link, self._task_queues(directory.read()), consumers=True).items():
+            if consumers:
+                raise ConfigError(f"{name} still has consumers: stop all workers and producers, then run this again")
+
+    def _upgrade(self, link: Link, directory: Directory) -> None:
+        self._rebuild(link, self._names.directory, None)
+        directory.layout = LAYOUT
+        contents = directory.read()
+        if contents.steps:
+            self._hold_delayed_tasks(link)
+        for queue in contents.queues:
+            self._rebuild(link, self._names.dead(queue), None)
+        directory.have(dead=contents.queues)
+        for name, queue in self._task_queues(contents).items():
+            self._rebuild(link, name, queue)
+
+    def _hold_delayed_tasks(self, link: Link) -> None:
+        """Keep tasks that fall due out of the queues, by holding them unacknowledged until the connection closes."""
+
+        def work(channel: Channel) -> Steps[None]:
+            yield partial(channel.basic_qos, prefetch_count=0)
+            yield partial(channel.basic_consume, self._names.later(0), lambda *_: None)
+
+        link.ask(work, own_channel=False)
+        time.sleep(10 * ladder.UNIT / 1e6)  # tasks that had already left the last delay queue arrive meanwhile
+
+    def _rebuild(self, link: Link, name: str, queue: str | None) -> None:
+        arguments = self._names.arguments(name, queue, LAYOUT)
+        temporary = f"{self._names.prefix}.migrating.{hashlib.blake2b(name.encode(), digest_size=8).hexdigest()}"
+        link.ask(partial(self._declare, temporary, BOUNDED))
+        try:
+            link.ask(partial(self._declare, name, arguments))
+        except ChannelClosedByBroker as error:
+            if error.reply_code != INEQUIVALENT:
+                raise
+            _move(link, name, temporary)
+            link.ask(lambda channel: _ask(channel.queue_delete, name))
+            link.ask(partial(self._declare, name, arguments))
+        _move(link, temporary, name)
+        link.ask(lambda channel: _ask(channel.queue_delete, temporary))
+
+    def _declare(self, name: str, arguments: dict[str, Any], channel: Channel) -> Steps[None]:
+        yield partial(channel.queue_declare, name, durable=True, arguments=arguments)
+        yield from registered(channel, self._names)
+
+
+def _ask(method: Callable[..., object], *args: Any, **kwargs: Any) -> Steps[None]:
+    yield partial(method, *args, **kwargs)
+
+
+def _move(link: Link, source: str, target: str) -> None:
+    """Move all messages in order. A consumer is needed because queues with a single active consumer reject ``get``."""
+
+    def batch(size: int, channel: Channel) -> Steps[None]:
+        publish = publishing(channel)
+        messages: list[tuple[int, pika.BasicProperties, bytes]] = []
+
+        def collect(callback: Callable[[], None]) -> None:
+            def received(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
+                messages.append((method.delivery_tag, properties, body))
+                if len(messages) == size:
+                    channel.basic_cancel(consumer, callback=lambda _: callback())
+
+            consumer = channel.basic_consume(source, received)
+
+        yield publish()
+        yield partial(channel.basic_qos, prefetch_count=size)
+        yield collect
+        yield publish(*(("", target, body, copy_of(properties), True) for _, properties, body in messages))
+        channel.basic_ack(messages[-1][0], multiple=True)
+        yield partial(channel.queue_declare, source, passive=True)  # answered after the acknowledgement
+
+    while count := counts(link, [source]).get(source):
+        link.ask(partial(batch, min(count, BATCH)))
