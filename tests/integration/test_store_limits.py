@@ -124,3 +124,10 @@ def test_operations_on_large_tasks_reach_every_task(app: App, clock: FakeClock) 
         pass
     app.queue("default").delete()
     assert list(app.tasks()) == []
+
+
+@pytest.mark.parametrize("app", ["redis", "redis-cluster"], indirect=True)
+def test_claims_shrink_while_tasks_are_large(app: App) -> None:
+    app.enqueue_many([app.ref("h").message(text) for text in [LARGE] * 21 + [""] * 50])
+    claims = [app.store.reserve(Reserve(queues=["default"], limit=limit, worker="w")) for limit in (1, 99, 99, 99)]
+    assert [(len(one.deliveries), one.more) for one in claims] == [(1, False), (20, True), (20, True), (30, False)]

@@ -431,3 +431,16 @@ def replay_promotes_due_tasks_of_the_queue_it_leaves(kit: Kit) -> None:
     assert kit.partition("b") is None
     kit.replay("dead", queue="other")
     assert kit.partition("b") is not None
+
+
+def claim_handles_due_work_of_its_queues_by_name(kit: Kit) -> None:
+    """Whether a due task is parked does not depend on the order in which a claim names its queues (§8)."""
+    claimed = []
+    for first, second, order in (("a", "b", 1), ("c", "d", -1)):
+        kit.publish(f"lost {second}", queue=second, limit=Limit(first, 9))
+        kit.claim(1, second)
+        kit.publish(f"limited {first}", queue=first, limit=Limit(first, 1), delay=1)
+        kit.publish(f"partitioned {first}", queue=first, partition="p", delay=2)
+        kit.advance(LEASE + 1)
+        claimed.append([name.split()[0] for name in kit.claim(9, *[first, second][::order])])
+    assert claimed[0] == claimed[1]

@@ -194,7 +194,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     def reserve(self, params: Reserve) -> Reserved:
         with self._lock:
             now = self._now()
-            queues = [self._queues[name] for name in dict.fromkeys(params.queues) if name in self._queues]
+            queues = [self._queues[name] for name in sorted(set(params.queues)) if name in self._queues]
             more = crowded = False
             for queue in queues:
                 more |= self._promote(queue, now) >= BATCH

@@ -29,6 +29,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import sys
 from collections.abc import Mapping, Sequence
 from copy import copy
 from dataclasses import asdict
@@ -97,7 +98,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20
-    """Total size of the bodies in one publish. The server answers no other client while the script copies them."""
+    """Total size of the bodies in one publish or claim. The server is blocked while a script copies them."""
 
     many = 50
     """From so many queues on, the server gets their names once and keeps them ranked; calls send only a digest."""
@@ -110,6 +111,8 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         self._patience = min(RESTART, runner.settings.patience)
         self._last_set: tuple[Sequence[str], str] = (), ""
         self._tidied = 0
+        self._claim_limit = sys.maxsize
+        """How many tasks of the size last claimed fit into ``max_batch_bytes``."""
         self._untidy: list[str] = []
 
     # ── the hot path ──
@@ -168,7 +171,15 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             answer = self._run(RESERVE, *self._reserve_args(params), home="")
             if answer[0] == b"?":
                 answer = self._run(RESERVE, *self._claim_args(params, params.limit), *params.queues, home="")
-        return reserved(answer)
+        return self._bounded(params, reserved(answer))
+
+    def _bounded(self, params: Reserve, claimed: Reserved) -> Reserved:
+        """Size the next claim by this one's tasks, and set ``more`` if this one was cut short."""
+        count, limit = len(claimed.deliveries), self._claim_limit
+        if count:
+            size = sum([len(delivery.body) for delivery in claimed.deliveries])
+            self._claim_limit = self.max_batch_bytes * count // (size + 1) or 1
+        return msgspec.structs.replace(claimed, more=True) if limit <= count < params.limit else claimed
 
     def _subscribe(self, queues: Sequence[str]) -> None:
         """Tell the server the names. One whose memory is full may evict them at once: then calls must bring them."""
@@ -183,9 +194,10 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return digest
 
     def _reserve_args(self, params: Reserve) -> list[Any]:
+        limit = min(params.limit, self._claim_limit)
         if len(params.queues) < self.many:
-            return [*self._claim_args(params, params.limit), *params.queues]
-        return [*self._claim_args(params, params.limit, look=1), self._digest_of(params.queues)]
+            return [*self._claim_args(params, limit), *params.queues]
+        return [*self._claim_args(params, limit, look=1), self._digest_of(params.queues)]
 
     def _claim_args(self, params: Reserve, limit: int, *, look: int = 0, plan: str = "", batch: str = "") -> list[Any]:
         """The arguments of a claim (``lua/reserve.lua``), but for the queues at their end."""

@@ -54,6 +54,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from taskmq.clock import Clock
@@ -310,14 +311,16 @@ class RedisClusterTransport(ClusterWorkflows):
         """Both. The settles and the looks at the queues are sent together."""
         parts = _by_queue([item.delivery for item in settle.items])
         calls, notes = self._settle_calls(settle, parts), self._looks_for_notes(settle.items)
-        queues = list(dict.fromkeys(reserve.queues))
+        queues, wanted = list(dict.fromkeys(reserve.queues)), reserve
+        if reserve.limit > self._claim_limit:
+            reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
         looks = [self._look(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
         asked = _wishes(looks)
         replies = iter(self._each([*calls, *notes.values(), *asked], hasty=len(asked) if len(queues) > 1 else 0))
         answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
         self._bring_found(notes, [*islice(replies, len(notes))])
         try:
-            return answers, self._claimed(self._claim(reserve, looks, [*replies]))
+            return answers, self._bounded(wanted, self._claimed(self._claim(reserve, looks, [*replies])))
         except (OutcomeUnknown, TransportUnavailable):
             if not calls:
                 raise

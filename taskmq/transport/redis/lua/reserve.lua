@@ -98,10 +98,10 @@ elseif many.is_known(ARGV[from]) then
     send()
     return claimed
   end
-  table.sort(names, before)
 else
   return {'?', ''}
 end
+table.sort(names, before) -- a slot that one queue frees decides whether a due task of the next one is parked
 load_queues(names, true)
 for i = 1, #names do -- a claim makes no queue
   local q = Q[names[i]]

@@ -54,7 +54,7 @@ def reserve(
     ``shares``: they are for these workers, in this order, not for ``params.worker``. ``quota``: of starts. ``rival``:
     queues of the same claim that are not opened.
     """
-    queue_states = [opened[name] for name in dict.fromkeys(params.queues) if name in opened]
+    queue_states = [opened[name] for name in sorted(set(params.queues)) if name in opened]
     if not queue_states:
         return lambda: Reserved(deliveries=[])
     batch = session.batch
