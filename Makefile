@@ -3,25 +3,36 @@
 PYTHON ?= python3
 VENV   ?= .venv
 BIN    := $(VENV)/bin
-# Where extra words for pytest go: make test ARGS="-k partition". N is the number of test processes.
+# Python compiles modules when they are first imported; most of the installed ones never are.
+INSTALL = $(BIN)/pip install --quiet --disable-pip-version-check --no-compile --editable
+# Where extra words for pytest go: make test ARGS="-k partition". N is the number of test processes. Many tests wait for
+# servers and timeouts, so two processes per core finish soonest.
 ARGS ?=
-N    ?= auto
+N    ?= $(shell $(PYTHON) -c 'import os; print(min(8, 2 * os.cpu_count()))')
 
 # The tests start a thousand Pythons, and each would compile every module anew.
 unexport PYTHONDONTWRITEBYTECODE
 
 SOURCES := taskmq tests bench $(wildcard docs/*.py) $(wildcard examples)
+QUICK   := tests/unit tests/cli $(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
+	-k "not (redis or postgresql or mariadb or amqp or health or crowd)"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-all lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## what there is
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
-demo: $(VENV)/ready  ## a small shop that publishes and works off tasks, on SQLite
+demo: $(VENV)/demo-ready  ## a small shop that publishes and works off tasks, on SQLite
 	$(BIN)/python -m examples.demo.demo
 
-test: packages check pytest  ## everything that must hold before a commit: check, then the test suite
+quick: lint  ## lint and the fast tests that need no server: under a minute
+	$(BIN)/pytest -q -n auto $(QUICK) $(ARGS)
+
+test: packages check pytest  ## everything that must hold before a commit: check, then the test suite on every store
+
+test-all: export TASKMQ_TEST_ALL = 1
+test-all: test  ## the same at large sizes, with more seeds and with every driver
 
 packages:  ## the servers and programs that the tests start, from Debian; as root
 	@tests/packages.sh
@@ -44,11 +55,13 @@ redis-cluster-down: $(VENV)/ready  ## end them
 torture: $(VENV)/ready  ## kill, freeze and cut off what works on each store, and count what is lost; ARGS="redis freeze"
 	$(BIN)/python -m tests.torture $(ARGS)
 
-check: $(VENV)/ready  ## lint, format, types and the import contract, without running a test
+lint: $(VENV)/ready  ## lint, format and the import contracts
 	$(BIN)/ruff check $(SOURCES)
 	$(BIN)/ruff format --check $(SOURCES)
-	$(BIN)/mypy
 	$(BIN)/lint-imports
+
+check: lint  ## lint and types, without running a test
+	$(BIN)/mypy
 
 schema: $(VENV)/ready  ## write the SQL files of the schema, after a change in a tables.py
 	$(BIN)/python -m taskmq.transport.sql.schema.generate
@@ -73,12 +86,19 @@ clean:  ## remove the virtual environment and every cache
 	rm -rf $(VENV) .peers .servers .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis build dist
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# Anew whenever the dependencies change. A half-made environment has no "ready" and is completed by the next make.
-$(VENV)/ready: pyproject.toml
+# The marker files are written last, so the next make completes an interrupted installation.
+$(VENV)/created:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 		|| { echo "taskmq needs Python 3.11 or newer; $(PYTHON) is $$($(PYTHON) -V 2>&1). Say: make PYTHON=python3.11"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null \
 		|| { echo "Python's venv module is missing. On Debian: apt-get install python3-venv"; exit 1; }
 	$(PYTHON) -m venv $(VENV)
-	$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[dev]'
 	@touch $@
+
+$(VENV)/demo-ready: pyproject.toml | $(VENV)/created
+	$(INSTALL) '.[web]'
+	@touch $@
+
+$(VENV)/ready: pyproject.toml | $(VENV)/created
+	$(INSTALL) '.[dev]'
+	@touch $@ $(VENV)/demo-ready

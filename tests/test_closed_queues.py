@@ -20,6 +20,7 @@ from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.statements.standing import Crowd
 from taskmq.transport.sql.verbs import many_queues
+from tests.sizes import size
 from tests.stores import STORES
 
 QUEUES = [f"q{number}" for number in range(14)]
@@ -67,7 +68,7 @@ def test_closed_queues_have_their_turns(
     monkeypatch.setattr(Crowd, "many", 2)
     monkeypatch.setattr(RedisTransport, "many", 2)
     monkeypatch.setattr(many_queues, "SPARE", 0)
-    for seed in range(programs):
+    for seed in range(size(1 + programs // 5, programs)):
         clock, dice = FakeClock(), random.Random(seed)
         place = tmp_path / str(seed)
         place.mkdir()

@@ -17,6 +17,7 @@ from packaging.requirements import Requirement
 
 from taskmq import __version__
 from taskmq.extras import EXTRAS
+from tests.sizes import exhaustive
 
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -74,7 +75,7 @@ def needed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.mark.parametrize("source", ["wheel", "sdist", "git"])
+@pytest.mark.parametrize("source", ["wheel", *(pytest.param(name, marks=exhaustive) for name in ("sdist", "git"))])
 def test_the_quick_start_runs_from_each_package(
     source: str, built: tuple[Path, Path], needed: Path, tmp_path: Path
 ) -> None:

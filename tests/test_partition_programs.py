@@ -10,6 +10,7 @@ import pytest
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.memory import MemoryTransport
 from tests.partition_programs import Program
+from tests.sizes import size
 from tests.stores import STORES
 
 PROGRAMS = [
@@ -22,7 +23,7 @@ PROGRAMS = [
 @pytest.mark.parametrize(("name", "programs"), PROGRAMS)
 def test_partitions_are_claimed_like_the_memory_model(name: str, programs: int, tmp_path: Path) -> None:
     """Order, runs, leases, counts and partitions are the model's, whatever way the store takes."""
-    for seed in range(programs):
+    for seed in range(size(1 + programs // 8, programs)):
         clock = FakeClock()
         place = tmp_path / uuid.uuid4().hex
         place.mkdir()

@@ -19,6 +19,7 @@ from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.statements import due
 from taskmq.transport.sql.statements.standing import Crowd
+from tests.sizes import size
 from tests.stores import STORES
 
 EXAMPLES = os.environ.get("TASKMQ_EXAMPLES")
@@ -82,7 +83,7 @@ def _compare(opener: Callable[[FakeClock], Store], examples: int = 200, *, apart
     run_state_machine_as_test(
         machine(opener, apart=apart),
         settings=settings(
-            max_examples=int(EXAMPLES or examples),
+            max_examples=int(EXAMPLES or size(examples // 5, examples)),
             stateful_step_count=40,
             deadline=None,
             derandomize=EXAMPLES is None,

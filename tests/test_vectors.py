@@ -14,21 +14,28 @@ from taskmq.testing.vectors import Program
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.statements.standing import Crowd
 from taskmq.transport.sql.verbs import many_queues
+from tests.sizes import size
 from tests.stores import STORES
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")
 """One call a step; the others are told steps together, for an exchange with a server takes its time."""
+STRIDES = {"memory": 1, "sqlite": 1, "redis": 1, "postgresql": 4, "mariadb": 8, "redis-cluster": 4}
+"""``make test`` runs every n-th program on a store. Neighbouring programs differ only in their seed."""
+CASES = [
+    pytest.param(name, program, id=f"{name}-{program['name']}")
+    for name in STORES
+    for program in PROGRAMS[:: size(STRIDES.get(name, 24), 1)]
+]
 
 
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program["name"])
-@pytest.mark.parametrize("name", STORES)
+@pytest.mark.parametrize(("name", "program"), CASES)
 def test_claims_follow_the_rule(name: str, program: dict[str, Any], tmp_path: Path) -> None:
     """Every reserve of the program returns exactly the tasks that the claim rule says, in order."""
     _run(name, program, tmp_path)
 
 
-@pytest.mark.parametrize("program", PROGRAMS[::4], ids=lambda program: program["name"])
+@pytest.mark.parametrize("program", PROGRAMS[:: size(16, 4)], ids=lambda program: program["name"])
 @pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb", "redis"])
 def test_claims_that_open_few_queues_follow_the_rule(
     name: str, program: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

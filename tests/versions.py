@@ -207,6 +207,7 @@ def _run(version: Version, processes: str) -> str:
     programs = _installed(version)
     python = shutil.which(programs.with_name("venv") / "bin/python") or sys.executable
     place = {**os.environ, "PATH": f"{programs}{os.pathsep}{os.environ['PATH']}", "CI": "true"}
+    place["TASKMQ_TEST_ALL"] = "1"
     place["GOPATH"] = str(programs.with_name("root") / "usr/share/gocode")
     select = ["-k", version.but] if version.but else []
     done = subprocess.run(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
@@ -71,10 +72,15 @@ class Pgbouncer:
             )
         atexit.register(self.stop)
         end = time.monotonic() + PATIENCE
-        while not Path(self.folder, ".s.PGSQL.6432").exists():
+        while not self._accepts():
             if self._process.poll() is not None or time.monotonic() > end:
                 raise RuntimeError(f"pgbouncer does not start: {Path(self.folder, 'log').read_text()[-1000:]}")
             time.sleep(0.01)
+
+    def _accepts(self) -> bool:
+        """Return whether the pooler accepts connections. Its socket file appears before it listens."""
+        with socket.socket(socket.AF_UNIX) as client:
+            return client.connect_ex(f"{self.folder}/.s.PGSQL.6432") == 0
 
     def url(self, schema: str, **more: str) -> str:
         """A URL of a place on the server, by way of the pooler."""

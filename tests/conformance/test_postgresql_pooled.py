@@ -9,6 +9,7 @@ from taskmq.testing.conformance import conformance
 from taskmq.testing.pgbouncer import pgbouncer
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
+from tests.sizes import size
 
 
 def _opened(clock: FakeClock, place: Path) -> Store:
@@ -17,4 +18,4 @@ def _opened(clock: FakeClock, place: Path) -> Store:
 
 
 FAMILIES = ("publish", "order", "turns", "settle", "leases", "limits", "watch", "processes")
-globals().update(conformance(_opened, supports=FAMILIES))
+globals().update(conformance(_opened, supports=size(("publish", "settle", "watch"), FAMILIES)))

@@ -1,19 +1,18 @@
 """A server keeps every promise of the conformance suite but those it declares, to whoever comes with a token."""
 
-import os
-
 from taskmq.client.limitations import LIMITATIONS
 from taskmq.testing.conformance import FAMILIES, conformance
 from tests.server.suite import SteeredStore, stop_server
+from tests.sizes import TEST_ALL
 
 BEHIND = {
     *("fairness", "turns", "partitions", "runs", "gates", "rates", "limits", "partition_limits", "parking", "missed"),
     *("poison", "concurrency", "crowds"),
 }
 """Rules that the store behind the server applies in one transaction, as ``test_sqlite.py`` asks it to. They take more
-than half of the suite's time; with TASKMQ_WHOLE=1 they are asked here, too."""
+than half of the suite's time; ``make test-all`` runs them here, too."""
 
-asked = set(FAMILIES) if os.environ.get("TASKMQ_WHOLE") else set(FAMILIES) - BEHIND
+asked = set(FAMILIES) if TEST_ALL else set(FAMILIES) - BEHIND
 globals().update(conformance(SteeredStore, supports=asked, limited=LIMITATIONS))
 
 

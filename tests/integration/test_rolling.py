@@ -8,12 +8,13 @@ import sys
 import pytest
 
 from tests.integration.rolling import POOLS
+from tests.sizes import size
 
 
 @pytest.mark.parametrize("pool", POOLS)
 def test_rolling_restarts_lose_and_repeat_nothing(pool: str) -> None:
     """Workers replaced under load hand back what they hold and end what they run: every task runs exactly once."""
-    command = [sys.executable, "-m", "tests.integration.rolling", "4", pool]
+    command = [sys.executable, "-m", "tests.integration.rolling", size("2", "4"), pool]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "nothing lost, nothing repeated" in ran.stdout

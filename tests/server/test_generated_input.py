@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.server.kit import Running
+from tests.sizes import size
 
 ODD: list[Any] = [
     None, True, False, 0, -1, 1, 9, 10, 2**31, 2**53, 2**63, 10**30, 0.5, 1e308, "", "x", "\u0000", "ü" * 300, "0" * 32,
@@ -50,7 +51,7 @@ def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random,
     return rng.choice(ODD)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(size(2, 8)))
 def test_no_request_is_answered_with_a_bug(server: Running, seed: int) -> None:
     """Random requests to every route get a status that the document names for it, and none of 500 or above."""
     own, rng = server.tenant(f"generated-{seed}"), random.Random(seed)

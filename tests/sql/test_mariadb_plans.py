@@ -30,10 +30,11 @@ from taskmq.transport.sql.mysql.settings import Settings
 from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from taskmq.transport.sql.statements.shared import OLD_RECORDS
+from tests.sizes import size
 from tests.sql.help import churn, claim, message, publish_all
 from tests.sql.reads import new_place, rows_read
 
-READY, LATER, PARTITIONS = 150_000, 100_000, 50_000
+READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
 FAR = 1 << 60
 
 FILL = (

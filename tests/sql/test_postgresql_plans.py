@@ -29,10 +29,11 @@ from taskmq.transport.sql.postgresql.settings import PLANS
 from taskmq.transport.sql.statements.due import RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from taskmq.transport.sql.statements.shared import OLD_RECORDS
+from tests.sizes import size
 from tests.sql.help import churn, message, publish_all, work_off
 from tests.sql.reads import new_place
 
-READY, LATER, PARTITIONS = 150_000, 100_000, 50_000
+READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
 
 FILL = f"""
 INSERT INTO taskmq_tasks(seq, id, queue_id, state, lane, priority, aging_us, available_at, due_at, max_attempts,

@@ -12,11 +12,12 @@ from taskmq.testing.sql_fill import Server, fill_history, fill_keys, fill_tasks
 from taskmq.transport.base import Maintain, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.codes import SHARED_BATCH as BATCH
+from tests.sizes import size
 from tests.sql.help import churn
 from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
 
-FINISHED = 100_000
+FINISHED = size(20_000, 100_000)
 DAY = 86_400_000_000
 
 

@@ -23,6 +23,7 @@ from taskmq.transport.sql.servers import shortlist
 from taskmq.transport.sql.statements import standing
 from taskmq.transport.sql.statements.standing import PAGE, Crowd
 from taskmq.transport.sql.verbs import many_queues
+from tests.sizes import size
 from tests.sql.sides import shared
 
 EVERY = [f"q{number:02}" for number in range(70)]
@@ -220,7 +221,7 @@ def test_a_task_that_has_kept_its_aging_key_is_claimed(twins: Twins) -> None:
     assert twins.served(4) == ["q07", "q04", "q05", "q06"]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(size(1, 3)))
 def test_random_programs_take_what_the_model_takes(twins: Twins, seed: int) -> None:
     """Whatever others publish, claim, cancel or set between two claims; and most of these need no look at all."""
     dice, band = random.Random(seed), 4 * (seed % 2)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sizes import exhaustive
 from tests.torture.cell import torment
 
 
@@ -15,7 +16,7 @@ from tests.torture.cell import torment
         ("sqlite", ["kill-producer", "freeze"]),
         ("redis", ["restart", "kill-worker"]),
         ("postgresql", ["answers", "clock"]),
-        ("server", ["restart"]),
+        pytest.param("server", ["restart"], marks=exhaustive),
         ("websocket", ["stall"]),
     ],
 )

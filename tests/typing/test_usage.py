@@ -6,15 +6,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 HERE = Path(__file__).parent
 
 
-@pytest.mark.parametrize("name", ["usage.py", "schedules.py", "workflows.py", "sandbox.py"])
-def test_usage_type_checks_exactly_as_written(name: str) -> None:
+def test_usage_type_checks_exactly_as_written() -> None:
     """Correct use passes mypy --strict, and each wrong use that is marked in the file is an error."""
-    command = [sys.executable, "-m", "mypy", "--strict", "--warn-unused-ignores", str(HERE / name)]
+    files = [str(HERE / name) for name in ("usage.py", "schedules.py", "workflows.py", "sandbox.py")]
+    command = [sys.executable, "-m", "mypy", "--strict", "--warn-unused-ignores", *files]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
 

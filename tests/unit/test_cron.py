@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from taskmq.errors import InvalidArgument
 from taskmq.policy.cron import check_cron, check_zone, ticks
+from tests.sizes import size
 
 MINUTE = timedelta(minutes=1)
 WARSAW, LORD_HOWE = "Europe/Warsaw", "Australia/Lord_Howe"
@@ -125,10 +126,10 @@ def field(chance: random.Random, low: int, high: int, star: float) -> str:
 
 
 def test_random_expressions_agree_with_brute_force() -> None:
-    """1,000 expressions, six hours each, around all changes of offset in thirteen zones."""
+    """Random expressions, six hours each, around all changes of offset in thirteen zones."""
     chance = random.Random(11)
     places = [(zone, at) for zone in map(ZoneInfo, ZONES) for at in changes(zone)]
-    for _ in range(1000):
+    for _ in range(size(150, 1000)):
         zone, at = chance.choice(places)
         after = at + MINUTE * chance.randint(-300, 700)
         until = after + timedelta(hours=6)

@@ -23,6 +23,7 @@ from taskmq.transport.redis.client.inprocess import Transaction
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import RedisTransport
 from tests.integration.redis_help import admin, own_server
+from tests.sizes import exhaustive
 
 QUEUES = [f"q{i}" for i in range(60)]
 
@@ -84,6 +85,7 @@ def test_housekeeping_goes_round_very_many_queues(store: RedisTransport, monkeyp
     assert rounds == [(True, 4), (True, 6), (False, 6), (True, 10), (False, 10)]
 
 
+@pytest.mark.parametrize("store", ["on", pytest.param("off", marks=exhaustive)], indirect=True)
 def test_one_call_may_name_more_than_lua_can_unpack(store: RedisTransport) -> None:
     """A server's Lua has room for 8,000 values on its stack; ids and queues may be more."""
     task = publish(store, "q8000")

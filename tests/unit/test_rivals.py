@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from taskmq.names import MAX_PRIORITY
 from taskmq.policy import claim
 from taskmq.policy.rivals import in_turn
+from tests.sizes import size
 
 PRIORITIES = st.lists(st.sampled_from([0, 0, 0, 5]), min_size=1, max_size=6)
 QUEUES = st.lists(
@@ -36,7 +37,7 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
     return [(queue.name, key, queue.served) for queue, _, key in picks]
 
 
-@settings(max_examples=500, derandomize=True, deadline=None)
+@settings(max_examples=size(150, 500), derandomize=True, deadline=None)
 @given(QUEUES, st.integers(1, 6))
 def test_the_first_few_queues_are_enough(wanted: list[Wanted], n: int) -> None:
     """Tasks, their order and what is written back are the same, whoever was idle, served most or is more urgent."""

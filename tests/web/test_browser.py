@@ -18,6 +18,8 @@ from taskmq.testing.guarded import GuardedProcess
 from taskmq.testing.servers import missing
 from taskmq.web.signin import add_user
 from taskmq.workflow import ROOT
+from tests.sizes import exhaustive
+from tests.waiting import until
 from tests.web.shop import end, fill, make_app, worker
 
 DEAD = 30
@@ -143,12 +145,13 @@ def test_a_double_click_acts_once(browser: Browser, shop: tuple[App, str]) -> No
         page.goto("/schedules")
         page.route("**/do/**", sent.append)
         page.dblclick("text=Run now", delay=60)
-        assert len(sent) == 1
+        until(lambda: page.wait_for_timeout(10) or sent)  # Playwright calls route handlers only while it is waiting
         sent[0].continue_()
         page.wait_for_url("**/schedules?done=run_schedule**")
+        assert len(sent) == 1
 
 
-@pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1280, "light")])
+@pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), pytest.param(1280, "light", marks=exhaustive)])
 def test_everybody_can_use_every_page(browser: Browser, shop: tuple[App, str], width: int, scheme: str) -> None:
     """On a phone at night and on a desk by day no page has a finding of axe-core, or is wider than the screen."""
     app, address = shop
