@@ -143,7 +143,7 @@ def _hash(content: bytes) -> str:
 
 def _terms(limit: Limit) -> tuple[object, ...]:
     rate = limit.pace
-    return (limit.key, limit.n) if rate is None else (limit.key, limit.n, rate.count, rate.per_us, rate.burst)
+    return (limit.key, limit.n) if rate is None else (limit.key, limit.n, rate.count, rate.period_us, rate.burst)
 
 
 def available_at(message: Message, now: int) -> int:

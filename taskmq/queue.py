@@ -24,7 +24,10 @@ _PERIODS = {"s": 1.0, "m": 60.0, "h": 3600.0}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rate:
-    """At most ``count`` starts in ``per`` seconds, up to ``burst`` of them at once (default: ``count``)."""
+    """A token bucket that gains ``count`` tokens in ``per`` seconds and holds ``burst`` (default: ``count``).
+
+    ``Rate.parse("100/m")`` and ``Rate.window(100, 60)`` are stricter: never more than 100 starts in any 60 seconds.
+    """
 
     count: int
     per: float = 1.0
@@ -42,7 +45,24 @@ class Rate:
         count, slash, unit = text.partition("/")
         if not slash or not count.isascii() or not count.isdigit() or len(count) > 9 or unit not in _PERIODS:
             raise InvalidArgument(f'rate {short(text)} is not of the form "N/s", "N/m" or "N/h"')
-        return cls(count=int(count), per=_PERIODS[unit])
+        return cls.window(int(count), _PERIODS[unit])
+
+    @classmethod
+    def window(cls, count: int, per: float) -> Rate:
+        """Return a rate of at most ``count`` starts in any ``per`` seconds (whole milliseconds, less than a day)."""
+        # One extra microsecond marks the window. Every stored format can carry it, and workers and stores that know no
+        # windows read a token bucket of practically the same rate.
+        return cls(count=count, per=(round(seconds("rate per", per, 0.001, 86399.999) * 1000) * 1000 + 1) / 1e6)
+
+    @property
+    def is_window(self) -> bool:
+        """Return whether this is a sliding window and not a token bucket."""
+        return self.burst is None and self.per_us % 1000 == 1
+
+    @property
+    def period_us(self) -> int:
+        """Return the period in microseconds, without the mark of a window."""
+        return self.per_us - self.is_window
 
     def __str__(self) -> str:
         burst = "" if self.burst is None else f", {self.burst} at once"
@@ -50,7 +70,7 @@ class Rate:
 
     @property
     def per_us(self) -> int:
-        """Microseconds of ``per``."""
+        """Return ``per`` in microseconds, as it is stored."""
         return round(self.per * 1e6)
 
 
@@ -73,7 +93,7 @@ class QueueConfig:
     ``aging_step``   seconds, ``"5m"`` or timedelta, 1 s to 1 h
     ``max_running``  tasks of the queue in workers' hands at once, over all processes
     ``max_queued``   a publish above it raises QueueFull
-    ``rate``         starts per time, ``"100/s"`` or Rate
+    ``rate``         ``"100/s"``: at most 100 starts in any second; or a Rate
     ``paused``       nothing is claimed
     ``on_dead``      what a dead task does to its ordered partition: ``"continue"`` or ``"hold"``
     ``lease``        seconds of a delivery's lease; None: the app's

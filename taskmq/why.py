@@ -262,7 +262,9 @@ def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
             f"and it lets {most} run at once; {counted(parked, 'is parked', 'are parked')} until one of them ends"
         )
         yield Reason("limit", text, "resource_key", running=running)
-    opens_at = None if info is None or rate is None else pace.opens_at(rate, info.booked_until or 0, store.now())
+    opens_at = (
+        None if info is None or rate is None else pace.opens_at(rate, info.booked_until or 0, store.now(), info.windows)
+    )
     if opens_at is not None:
         text = (
             f"its limit {key} has let as many tasks start as its rate allows, {rate}; the next one may start at "

@@ -12,7 +12,7 @@ from taskmq.cli.exits import FAILED, NOT_FOUND, OK
 from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time
 from taskmq.codec import Place
 from taskmq.names import check_id, check_name
-from taskmq.queue import Limit
+from taskmq.queue import Limit, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, QueueStats, Store, WorkerInfo
 
@@ -78,7 +78,7 @@ def queue_json(queue: QueueStats) -> dict[str, Any]:
         "by_handler": dict(queue.by_handler),
         "max_running": queue.config.max_running,
         "max_queued": queue.config.max_queued,
-        "rate": msgspec.to_builtins(queue.config.rate),
+        "rate": _rate(queue.config.rate),
         "next_start_at": iso(queue.next_start_at),
     }
 
@@ -238,3 +238,7 @@ def replay_outcomes(store: Store, task_ids: Sequence[str], queue: str | None) ->
             yield task_id, NOT_FOUND, _GONE
         else:
             yield task_id, FAILED, f"is no dead letter: {task.state}; only a FAILED task is queued again"
+
+
+def _rate(rate: Rate | str | None) -> dict[str, Any] | None:
+    return {"count": rate.count, "per": rate.period_us / 1e6, "burst": rate.burst} if isinstance(rate, Rate) else None

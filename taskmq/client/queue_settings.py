@@ -22,6 +22,7 @@ def as_server(settings: Mapping[str, Any]) -> dict[str, Any]:
             "count": rate["count"],
             "period_ms": round(rate["per"] * 1000),
             "burst": rate["burst"] or rate["count"],
+            **({"window": True} if Rate(**rate).is_window else {}),
         }
     return options
 
@@ -33,7 +34,7 @@ def as_library(queue: Queue) -> QueueConfig:
     return QueueConfig(
         **settings,
         aging_step=queue.aging_step_ms / 1000,
-        rate=None if rate is None else _rate(rate["count"], rate["period_ms"] / 1000, rate.get("burst")),
+        rate=None if rate is None else _of_server(rate),
         lease=None if queue.lease_ms == _DEFAULT_LEASE else queue.lease_ms / 1000,
     )
 
@@ -47,6 +48,11 @@ def stored_config(settings: Mapping[str, Any]) -> QueueConfig:
         rate=None if rate is None else _rate(**rate),
         lease=settings["lease"],
     )
+
+
+def _of_server(rate: Mapping[str, int]) -> Rate:
+    count, per = rate["count"], rate["period_ms"] / 1000
+    return Rate.window(count, per) if rate.get("window") else _rate(count, per, rate.get("burst"))
 
 
 def _rate(count: int, per: float, burst: int | None) -> Rate:

@@ -176,7 +176,7 @@ def rates(facts: Facts) -> Iterator[Finding]:
     """Keys whose rate lets nothing start for long, with tasks waiting."""
     for limit, info in facts.rated:
         rate = limit.pace
-        opens_at = None if rate is None else pace.opens_at(rate, info.booked_until or 0, facts.now)
+        opens_at = None if rate is None else pace.opens_at(rate, info.booked_until or 0, facts.now, info.windows)
         if rate is not None and opens_at is not None and opens_at - facts.now > LONG_BLOCK:
             what = f"{counted(info.parked, 'task')} with the limit {info.key} must wait for its rate, {rate}"
             more = f"the next one may start in {_seconds(opens_at - facts.now)}"

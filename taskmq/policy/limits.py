@@ -39,6 +39,7 @@ from typing import Generic, TypeVar
 
 from taskmq.policy import pace
 from taskmq.policy.turns import U
+from taskmq.policy.window import Window
 from taskmq.queue import Limit
 
 L = TypeVar("L")
@@ -77,15 +78,16 @@ class ParkedLine:
 class LimitedKey(Generic[L]):
     """One key: its tasks in workers' hands, what their rates have booked, and its parked ones by (handler, limit).
 
-    ``booked``  until when, by ``pace.py``
+    ``booked``  until when, by ``pace.py`` · ``windows``  the recent starts of its rates that are sliding windows
     ``now``     the time of whoever looks
     """
 
-    __slots__ = ("booked", "lines", "now", "running")
+    __slots__ = ("booked", "lines", "now", "running", "windows")
 
     def __init__(self, running: int = 0, booked: int = 0, now: int = 0) -> None:
         self.running = running
         self.booked = booked
+        self.windows: list[Window] = []
         self.now = now
         self.lines: dict[tuple[L, Limit], ParkedLine] = {}
 
@@ -94,18 +96,26 @@ class LimitedKey(Generic[L]):
         rate = limit.pace
         if rate is None:
             return (limit.n or 0) - self.running
-        tokens = pace.tokens(rate, self.booked, self.now)
+        tokens = pace.tokens(rate, self.booked, self.now, self.windows)
         return tokens if limit.n is None else min(tokens, limit.n - self.running)
+
+    @property
+    def kept_until(self) -> int:
+        """Return the time from which its past starts no longer matter."""
+        return max([self.booked, *(window.end for window in self.windows)])
 
     def empty(self) -> bool:
         """Whether nothing keeps it."""
-        return not self.running and not self.lines and self.booked <= self.now
+        return not self.running and not self.lines and self.kept_until <= self.now
 
     def start(self, limit: Limit) -> None:
         """A slot is taken, and a token."""
         self.running += 1
         if limit.pace is not None:
             self.booked = pace.book(limit.pace, self.booked, self.now)
+            if limit.pace.is_window:
+                needed = [one for one in self.windows if self.lines or one.end > self.now]  # lines count from the past
+                self.windows = pace.count_start(limit.pace, needed, self.now)
 
     def release(self) -> None:
         """A slot is given back; every line that can use it is owed a return."""
@@ -123,13 +133,14 @@ class LimitedKey(Generic[L]):
         """When the next token comes for which this line is owed a return; None: none comes, or no slot is free."""
         if limit.pace is None or (limit.n is not None and self.running >= limit.n):
             return None
-        return pace.next_token_at(limit.pace, self.booked, self.lines[handler, limit].seen)
+        return pace.next_token_at(limit.pace, self.booked, self.lines[handler, limit].seen, self.windows)
 
     def open(self, handler: L, limit: Limit) -> None:
         """Tokens have come: so many more tasks of this line are owed their return."""
         line = self.lines.get((handler, limit))
         if line is not None and limit.pace is not None:
-            line.owed = min(_most(limit), line.owed + pace.came(limit.pace, self.booked, line.seen, self.now))
+            came = pace.came(limit.pace, self.booked, line.seen, self.now, self.windows)
+            line.owed = min(_most(limit), line.owed + came)
             line.seen = self.now
 
     def park(self, handler: L, limit: Limit) -> ParkedLine:

@@ -4,37 +4,47 @@ A bucket holds at most ``burst`` tokens and gains ``count`` of them in ``per``; 
 gives it back. The level is kept in units of which ``count`` flow in per microsecond and a token costs ``per``
 microseconds' worth, so filling and taking are integer arithmetic, the same in Python, Lua and SQL, and no fraction of
 a token is ever lost or made. A bucket that nobody has touched is full: None.
+
+For a rate that is a sliding window, the level and its time are the two integers of ``window.py``.
 """
 
 from __future__ import annotations
 
+from taskmq.policy.window import Window
 from taskmq.queue import Rate
 
 
-def _cost(rate: Rate) -> int:
-    """Units of one token: the microseconds of ``per``."""
-    return round(rate.per * 1e6)
+def tokens(rate: Rate, level: int | None, since: int, now: int) -> int:
+    """Return how many tasks may start at ``now``, if the level was ``level`` at ``since``."""
+    if rate.is_window:
+        return _window(rate, level, since).tokens(now)
+    return level_at(rate, level, since, now) // rate.per_us
+
+
+def take(rate: Rate, level: int | None, since: int, now: int, started: int) -> tuple[int | None, int]:
+    """Return the level and its time after this many starts."""
+    if not started:
+        return level, since
+    if rate.is_window:
+        window = _window(rate, level, since).add(started, now)
+        return window.starts, window.last
+    return level_at(rate, level, since, now) - started * rate.per_us, now
+
+
+def next_token_at(rate: Rate, level: int | None, since: int, now: int) -> int | None:
+    """Return when the next task may start, or None if one may start now."""
+    if rate.is_window:
+        window = _window(rate, level, since)
+        return None if window.tokens(now) else window.room_at(1)
+    missing = rate.per_us - level_at(rate, level, since, now)
+    return None if missing <= 0 else now + -(-missing // rate.count)
 
 
 def level_at(rate: Rate, level: int | None, since: int, now: int) -> int:
-    """The bucket's level at ``now``, if it was ``level`` at ``since``."""
-    full = _cost(rate) * (rate.burst or rate.count)
-    if level is None:
-        return full
-    return min(full, level + max(0, now - since) * rate.count)
+    """Return a bucket's level at ``now``, if it was ``level`` at ``since``."""
+    full = rate.per_us * (rate.burst or rate.count)
+    return full if level is None else min(full, level + max(0, now - since) * rate.count)
 
 
-def tokens(rate: Rate, level: int) -> int:
-    """How many tasks may start at this level."""
-    return level // _cost(rate)
-
-
-def take(rate: Rate, level: int, started: int) -> int:
-    """The level after so many starts."""
-    return level - started * _cost(rate)
-
-
-def next_token_at(rate: Rate, level: int, now: int) -> int | None:
-    """When the next start is allowed; None: now."""
-    missing = _cost(rate) - level
-    return None if missing <= 0 else now + -(-missing // rate.count)
+def _window(rate: Rate, level: int | None, since: int) -> Window:
+    return Window(rate.count, rate.period_us) if level is None else Window(rate.count, rate.period_us, level, since)

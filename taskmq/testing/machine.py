@@ -56,7 +56,9 @@ configs = st.builds(
     order=st.sampled_from(["strict", "strict", "aging"]),
     max_running=st.sampled_from([None, None, 2, 5]),
     max_queued=st.sampled_from([None, None, None, 6]),
-    rate=st.sampled_from([None, None, None, Rate(count=2, per=3.0), Rate(count=5, per=7.0, burst=2)]),
+    rate=st.sampled_from(
+        [None, None, None, Rate(count=2, per=3.0), Rate(count=5, per=7.0, burst=2), Rate.window(3, 4)]
+    ),
     on_dead=st.sampled_from(["continue", "hold"]),
 )
 
@@ -64,6 +66,7 @@ limits = st.sampled_from(
     [
         *(None, None, None, Limit("u:1", 1), Limit("u:1", 2), Limit("u:2", 1)),
         *(Limit("u:1", rate=Rate(count=2, per=3.0)), Limit("u:1", rate=Rate(count=1, per=5.0))),
+        *(Limit("u:1", rate=Rate.window(2, 3)), Limit("u:2", 2, rate=Rate.window(3, 7))),
         Limit("u:2", 2, rate=Rate(count=3, per=7.0, burst=2)),
     ]
 )

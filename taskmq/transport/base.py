@@ -20,6 +20,7 @@ from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Outcome
 from taskmq.policy.steps import Stage
+from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState
 
@@ -407,7 +408,8 @@ class QueueStats:
     partitions: int = 0
     oldest_ready_age: int | None = None
     """How long the oldest has been ready of the tasks that are next: of each priority, the first unpartitioned one of
-    each handler, and the head of the next partition."""
+    each handler, and the head of the next partition. Tasks whose delay or lease has ended count from then, also
+    while no worker has looked at the queue."""
     oldest: Mapping[int, int] = field(default_factory=dict)
     """The same by priority. An aging queue has one line for all of them, so there it has only what is first in that."""
     lagging: bool = False
@@ -455,6 +457,8 @@ class LimitInfo:
     running: int
     parked: int
     booked_until: int | None = None
+    windows: tuple[Window, ...] = ()
+    """The recent starts of its rates that are sliding windows, sorted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -112,6 +112,11 @@ def rate_burst_ignored(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant("rates")
+def rate_window_is_a_bucket(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Rate, "is_window", property(lambda _: False))
+
+
+@mutant("rates")
 def rate_bucket_overfull(patch: pytest.MonkeyPatch) -> None:
     def level_at(original: Any, limit: Rate, level: int | None, since: int, now: int) -> int:
         if level is None:

@@ -315,7 +315,7 @@ def parked_tasks_do_not_expire(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("key_rates")
 def key_rate_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pace, "tokens", lambda rate, booked, now: pace.burst(rate))
+    patch.setattr(pace, "tokens", lambda rate, *_: pace.burst(rate))
 
 
 @mutant("key_rates")

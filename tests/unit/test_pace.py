@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from random import Random
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from taskmq.message import Message
 from taskmq.policy import pace
-from taskmq.queue import Rate
+from taskmq.policy.window import Window
+from taskmq.queue import Limit, Rate
 
 SECOND = 1_000_000
 rates = st.builds(
@@ -50,3 +55,26 @@ def test_the_moment_that_is_told_is_that_of_the_next_token(rate: Rate, pauses: l
         booked = pace.book(rate, booked, now)
         if pace.tokens(rate, booked, now) < 0:  # this one did not ask
             return
+
+
+@pytest.mark.parametrize("count", [1, 3, 100, 1000, 1_000_000])
+def test_window_never_allows_more_than_its_size_and_loses_little(count: int) -> None:
+    chance, period = Random(count), 1_000_000
+    window, now, starts = Window(count, period), 1_800_000_000_000_000, []
+    for _ in range(600):
+        now += chance.randrange(period // 20)
+        started = min(window.tokens(now), chance.randint(1, count // 4 + 1))
+        if started:
+            window = window.add(started, now)
+            starts.append((now, started))
+        assert sum(n for at, n in starts if at > now - period) <= count
+        assert window.starts < 2**53
+    assert sum(n for _, n in starts) >= 0.5 * count * (now - starts[0][0]) / period
+
+
+def test_string_rate_matches_the_idempotency_keys_of_earlier_releases() -> None:
+    def digest(rate: Rate | str) -> str:
+        return Message(id="", queue="q", handler="h", body=b"{}", limit=Limit("k", rate=rate)).digest()
+
+    assert digest("100/m") == digest(Rate(count=100, per=60.0)) != digest(Rate(count=100, per=60.0, burst=5))
+    assert not Rate(count=100, per=60.0).is_window

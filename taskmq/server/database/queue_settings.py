@@ -28,6 +28,24 @@ class StartRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return Rate(count=self.count, per=self.period_ms / 1000, burst=self.burst or self.count)
 
 
+class QueueRate(StartRate, frozen=True, forbid_unknown_fields=True):
+    """A queue's rate. With ``window``, never more than ``count`` starts in any ``period_ms``."""
+
+    window: bool | msgspec.UnsetType = msgspec.UNSET
+
+    def __post_init__(self) -> None:
+        if self.window is True and ((self.burst or self.count) != self.count or self.period_ms >= 86_400_000):
+            raise ValueError("window needs a period of less than a day, and no burst other than count")
+
+    def normal(self) -> QueueRate:
+        """Return it with its default filled in, so that equal rates are equal."""
+        return QueueRate(self.count, self.period_ms, self.burst or self.count, self.window)
+
+    def rate(self) -> Rate:
+        """Return it as the store has it."""
+        return Rate.window(self.count, self.period_ms / 1000) if self.window is True else StartRate.rate(self)
+
+
 class QueueSettings(msgspec.Struct, frozen=True):
     """What PATCH can change. Defaults are those of the API: ``aging``.
 
@@ -40,7 +58,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     paused: bool = False
     max_running: Count | None = None
     max_queued: Count | None = None
-    start_rate: StartRate | None = None
+    start_rate: QueueRate | None = None
     on_dead: Literal["continue", "hold"] = "continue"
     lease_ms: Annotated[int, Meta(ge=5000, le=3_600_000)] = 30_000
 

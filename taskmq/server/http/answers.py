@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from taskmq.server.database.queue_settings import StartRate
+from taskmq.server.database.queue_settings import QueueRate, StartRate
 from taskmq.server.database.quotas import Quotas, Usage
 from taskmq.server.http.bodies import Id, RetryPolicy, ScheduleDefinition, TokenScope
 from taskmq.state import TaskState
@@ -188,7 +188,7 @@ class QueueObject(msgspec.Struct, kw_only=True, omit_defaults=True):
     paused: bool
     max_running: int | None
     max_queued: int | None
-    start_rate: StartRate | None
+    start_rate: QueueRate | None
     on_dead: Literal["continue", "hold"]
     lease_ms: int
     created_at: Time

@@ -143,6 +143,7 @@ class ChangeRate(msgspec.Struct, forbid_unknown_fields=True):
     count: Count | UnsetType | None = UNSET
     period_ms: Annotated[int, Meta(ge=1000, le=86_400_000)] | UnsetType | None = UNSET
     burst: Count | UnsetType | None = UNSET
+    window: bool | UnsetType | None = UNSET
 
 
 class ChangeQueue(msgspec.Struct, forbid_unknown_fields=True):

@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 from taskmq.queue import Limit, Rate
 from taskmq.testing.conformance.kit import SECOND, Kit, names, needs
+from taskmq.testing.conformance.rates import _check_window
 from taskmq.transport.base import LimitInfo, Wait
 
-THREE = Limit("k", rate="3/m")
+THREE = Limit("k", rate=Rate(count=3, per=60.0))
 ONE = Limit("k", rate=Rate(count=1, per=10.0))
 
 
@@ -51,7 +52,7 @@ def key_rate_takes_back_no_token(kit: Kit) -> None:
     ]
     for end in ends:
         kit.store.flush()
-        kit.publish(*names("T", 3), limit=Limit("k", rate="1/h"), max_attempts=9)
+        kit.publish(*names("T", 3), limit=Limit("k", rate=Rate(count=1, per=3600.0)), max_attempts=9)
         assert kit.claim(9) == ["T1"]
         end()
         assert kit.claim(9) == []
@@ -59,7 +60,7 @@ def key_rate_takes_back_no_token(kit: Kit) -> None:
 
 def key_rate_holds_beside_n(kit: Kit) -> None:
     """Of a limit with both, a task starts with a slot and a token, whichever comes last (§8)."""
-    kit.publish(*names("T", 9), limit=Limit("k", 2, rate="3/m"))
+    kit.publish(*names("T", 9), limit=Limit("k", 2, rate=Rate(count=3, per=60.0)))
     assert kit.claim(9, lease=3600) == ["T1", "T2"]
     kit.ack("T1", "T2")
     assert kit.claim(9, lease=3600) == ["T3"]
@@ -73,7 +74,7 @@ def key_rate_counts_no_task_without_one(kit: Kit) -> None:
     """Tasks of the key that have no rate take its slots and none of its tokens (§8)."""
     kit.publish("plain", limit=Limit("k", 5))
     kit.publish("A", "B", limit=ONE)
-    kit.publish("one", limit=Limit("k", 1, rate="9/s"))
+    kit.publish("one", limit=Limit("k", 1, rate=Rate(count=9, per=1.0)))
     assert kit.claim(9) == ["plain", "A"]
     kit.ack("plain", "A")
     kit.advance(10)
@@ -121,7 +122,7 @@ def key_rate_returns_the_most_urgent_in_turn(kit: Kit) -> None:
 
 def key_rate_returns_handlers_in_order(kit: Kit) -> None:
     """Of the tasks that return at once those of the handler with the first name join the turns first (§8, §6)."""
-    kit.publish("first", limit=Limit("k", rate="1/m"))
+    kit.publish("first", limit=Limit("k", rate=Rate(count=1, per=60.0)))
     kit.claim()
     kit.ack("first")
     for handler, code in (("g", None), ("h", "p")):
@@ -220,3 +221,27 @@ def key_rate_survives_a_restart(kit: Kit) -> None:
     assert kit.limit("k") == (1, 1)
     kit.advance(10)
     assert kit.claim(9) == ["B"]
+
+
+def key_rate_string_is_a_sliding_window(kit: Kit) -> None:
+    """``"5/m"`` lets five start at once, and never more than five in any minute (§8)."""
+    _check_window(kit, 5, limit=Limit("k", rate="5/m"))
+
+
+def key_rate_window_outlives_its_tasks(kit: Kit) -> None:
+    """A start counts for a whole period, also when nothing runs or waits. Then the key is forgotten (§8)."""
+    limit = Limit("k", rate="3/m")
+    kit.publish("first", limit=limit)
+    kit.work_off()
+    kit.advance(50)
+    kit.maintain()
+    assert [window.tokens(kit.store.now()) for window in kit.store.limits()[0].windows] == [2]
+    kit.publish("A", "B", "C", limit=limit)
+    assert kit.claim(9) == ["A", "B"]
+    kit.ack("A", "B")
+    kit.advance(15)
+    assert kit.claim(9) == ["C"]
+    kit.ack("C")
+    kit.advance(60)
+    kit.maintain()
+    assert kit.store.limits() == []

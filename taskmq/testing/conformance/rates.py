@@ -34,8 +34,11 @@ def rate_refills_evenly(kit: Kit) -> None:
 
 
 def rate_counts_by_the_minute_and_the_hour(kit: Kit) -> None:
-    """``"6/m"`` is one in ten seconds after its burst, ``"2/h"`` one in half an hour (§8)."""
-    for queue, rate, burst, pause in (("m", "6/m", 6, 10.0), ("h", "2/h", 2, 1800.0)):
+    """A bucket of 6 a minute gives one in ten seconds after its burst, of 2 an hour one in half an hour (§8)."""
+    for queue, rate, burst, pause in (
+        ("m", Rate(count=6, per=60.0), 6, 10.0),
+        ("h", Rate(count=2, per=3600.0), 2, 1800.0),
+    ):
         kit.configure(queue, rate=rate)
         kit.publish(*names(queue, 9), queue=queue)
         assert len(kit.claim(9, queue)) == burst
@@ -78,7 +81,7 @@ def rate_burst_may_be_larger_than_its_count(kit: Kit) -> None:
 
 def rate_saves_no_more_than_its_burst(kit: Kit) -> None:
     """A bucket is full when it is full: an idle hour brings one burst (§8)."""
-    kit.configure(rate="3/s")
+    kit.configure(rate=Rate(count=3, per=1.0))
     _tasks(kit)
     assert len(kit.claim(9)) == 3
     kit.advance(3600)
@@ -88,7 +91,7 @@ def rate_saves_no_more_than_its_burst(kit: Kit) -> None:
 
 def rate_bounds_a_batch_and_its_singles_alike(kit: Kit) -> None:
     """A batch takes a token for each of its tasks (§8, §5)."""
-    kit.configure(rate="5/m")
+    kit.configure(rate=Rate(count=5, per=60.0))
     _tasks(kit)
     assert kit.claim(3) == ["T1", "T2", "T3"]
     assert kit.claim(9) == ["T4", "T5"]
@@ -97,7 +100,7 @@ def rate_bounds_a_batch_and_its_singles_alike(kit: Kit) -> None:
 
 def rate_counts_followers(kit: Kit) -> None:
     """The tasks of a run take a token each, too (§8)."""
-    kit.configure(rate="3/m")
+    kit.configure(rate=Rate(count=3, per=60.0))
     _tasks(kit, partition="!x")
     assert kit.claim(9) == ["T1", "T2", "T3"]
     kit.ack("T1", "T2", "T3")
@@ -113,7 +116,7 @@ def rate_takes_back_no_token(kit: Kit) -> None:
     ]
     for end in ends:
         kit.store.flush()
-        kit.configure(rate="1/h")
+        kit.configure(rate=Rate(count=1, per=3600.0))
         _tasks(kit, 3, max_attempts=9)
         assert kit.claim(9) == ["T1"]
         end()
@@ -122,7 +125,7 @@ def rate_takes_back_no_token(kit: Kit) -> None:
 
 def rate_costs_nothing_where_nothing_starts(kit: Kit) -> None:
     """Empty claims, other queues' tasks, expired and paused ones take no token (§8)."""
-    kit.configure(rate="2/h")
+    kit.configure(rate=Rate(count=2, per=3600.0))
     for _ in range(5):
         assert kit.claim(9) == []
     kit.publish("other", queue="other")
@@ -139,7 +142,7 @@ def rate_costs_nothing_where_nothing_starts(kit: Kit) -> None:
 
 def rate_stops_no_other_queue(kit: Kit) -> None:
     """A queue without tokens leaves the places of a batch to others, and its urgent head makes no band (§8, §5.1)."""
-    kit.configure("a", rate="1/h")
+    kit.configure("a", rate=Rate(count=1, per=3600.0))
     kit.publish(*names("a", 3), queue="a", priority=9)
     kit.publish(*names("b", 3), queue="b")
     assert kit.claim(9, "a", "b") == ["a1", "b1", "b2", "b3"]
@@ -147,7 +150,7 @@ def rate_stops_no_other_queue(kit: Kit) -> None:
 
 def rate_goes_with_max_running(kit: Kit) -> None:
     """Both gates hold: a task starts with a token and a place (§8)."""
-    kit.configure(rate="5/h", max_running=2)
+    kit.configure(rate=Rate(count=5, per=3600.0), max_running=2)
     _tasks(kit)
     assert kit.claim(9) == ["T1", "T2"]
     kit.ack("T1", "T2")
@@ -160,7 +163,7 @@ def rate_goes_with_max_running(kit: Kit) -> None:
 
 def rate_tells_when_the_next_start_is_allowed(kit: Kit) -> None:
     """An empty claim says when a token is there, and so does the queue; None means now (base.py)."""
-    kit.configure(rate="4/m")
+    kit.configure(rate=Rate(count=4, per=60.0))
     _tasks(kit)
     assert kit.stats().next_start_at is None
     kit.claim(4, lease=3600)
@@ -174,7 +177,7 @@ def rate_tells_when_the_next_start_is_allowed(kit: Kit) -> None:
 
 def rate_makes_waiting_tasks_no_work_until_a_token_is_there(kit: Kit) -> None:
     """``wait`` does not return for tasks that may not start yet, and does when they may (base.py, wait)."""
-    kit.configure(rate="1/m")
+    kit.configure(rate=Rate(count=1, per=60.0))
     _tasks(kit)
     kit.claim(lease=3600)
     assert not kit.store.wait(Wait(queues=["q"], timeout=0.02))
@@ -184,22 +187,22 @@ def rate_makes_waiting_tasks_no_work_until_a_token_is_there(kit: Kit) -> None:
 
 def rate_that_is_new_starts_full(kit: Kit) -> None:
     """Another rate begins with a full bucket; the same one, given again, keeps what it has (§8)."""
-    kit.configure(rate="2/h")
+    kit.configure(rate=Rate(count=2, per=3600.0))
     _tasks(kit)
     assert kit.claim(9) == ["T1", "T2"]
-    kit.configure(rate="2/h", weight=3)
+    kit.configure(rate=Rate(count=2, per=3600.0), weight=3)
     assert kit.claim(9) == []
-    kit.configure(rate="3/h")
+    kit.configure(rate=Rate(count=3, per=3600.0))
     assert kit.claim(9) == ["T3", "T4", "T5"]
     kit.configure()
     assert len(kit.claim(9)) == 9
-    kit.configure(rate="3/h")
+    kit.configure(rate=Rate(count=3, per=3600.0))
     assert len(kit.claim(9)) == 3
 
 
 def rate_is_shown(kit: Kit) -> None:
     """A queue shows its rate as it was given, in words or not (base.py, QueueStats)."""
-    kit.configure(rate="20/m")
+    kit.configure(rate=Rate(count=20, per=60.0))
     assert kit.stats().config.rate == Rate(count=20, per=60.0)
     kit.configure(rate=Rate(count=7, per=0.5, burst=3))
     assert kit.stats().config.rate == Rate(count=7, per=0.5, burst=3)
@@ -208,20 +211,20 @@ def rate_is_shown(kit: Kit) -> None:
 
 def rate_is_gone_with_its_queue(kit: Kit) -> None:
     """A deleted queue's bucket does not outlive it (base.py, delete_queue)."""
-    kit.configure(rate="1/h")
+    kit.configure(rate=Rate(count=1, per=3600.0))
     _tasks(kit, 2)
     kit.claim()
     kit.ack("T1")
     kit.cancel("T2")
     assert kit.store.delete_queue("q")
-    kit.configure(rate="1/h")
+    kit.configure(rate=Rate(count=1, per=3600.0))
     kit.publish("A", "B")
     assert kit.claim(9) == ["A"]
 
 
 def rate_counts_a_lost_start_again(kit: Kit) -> None:
     """A task that comes back from a dead worker takes a second token for its second start (§8)."""
-    kit.configure(rate="2/h")
+    kit.configure(rate=Rate(count=2, per=3600.0))
     kit.publish("A", "B", max_attempts=9)
     assert kit.claim() == ["A"]
     kit.advance(LEASE)
@@ -233,7 +236,7 @@ def rate_counts_a_lost_start_again(kit: Kit) -> None:
 def rate_is_exact_across_stores(kit: Kit) -> None:
     """The bucket is in the store: two processes share its tokens (§8)."""
     other = kit.open()
-    kit.configure(rate="3/h")
+    kit.configure(rate=Rate(count=3, per=3600.0))
     _tasks(kit)
     assert kit.claim(2) == ["T1", "T2"]
     assert kit.claim(9, store=other) == ["T3"]
@@ -246,7 +249,7 @@ def rate_is_exact_across_stores(kit: Kit) -> None:
 @needs("durable")
 def rate_survives_a_restart(kit: Kit) -> None:
     """A store that is opened again has no token that was spent (§8)."""
-    kit.configure(rate="2/h")
+    kit.configure(rate=Rate(count=2, per=3600.0))
     _tasks(kit)
     kit.claim(9)
     kit.ack("T1", "T2")
@@ -255,3 +258,37 @@ def rate_survives_a_restart(kit: Kit) -> None:
     assert kit.claim(9) == []
     kit.advance(1800)
     assert kit.claim(9) == ["T3"]
+
+
+def _check_window(kit: Kit, count: int, **options: object) -> None:
+    """Check a rate of ``count`` a minute: the first burst, then irregular claims from a backlog."""
+    _tasks(kit, 8 * count, **options)
+    assert len(kit.claim(count - 1, lease=3600)) + len(kit.claim(count, lease=3600)) == count
+    kit.advance(59.999999)
+    assert kit.claim(count) == []
+    kit.advance(0.000001)
+    assert len(kit.claim(2 * count, lease=3600)) == count
+    starts = [0] * count
+    for second in range(7, 281, 7):
+        kit.advance(7)
+        kit.maintain()
+        starts += [second] * len(kit.claim(1 + second % 3, lease=3600))
+    assert all(later - earlier >= 60 for earlier, later in zip(starts, starts[count:], strict=False))
+    assert len(starts) >= 4 * count
+
+
+def rate_string_is_a_sliding_window(kit: Kit) -> None:
+    """``"5/m"`` lets five start at once, and never more than five in any minute (§8)."""
+    kit.configure(rate="5/m")
+    _check_window(kit, 5)
+    assert kit.stats().config.rate == Rate.parse("5/m")
+
+
+def rate_window_says_when_it_opens(kit: Kit) -> None:
+    """A full window opens one period after its oldest start (§8)."""
+    kit.configure(rate="2/m")
+    _tasks(kit, 3)
+    kit.claim(2, lease=3600)
+    opens_at = kit.store.now() + 60 * SECOND
+    kit.advance(45)
+    assert kit.stats().next_start_at == opens_at

@@ -172,6 +172,20 @@ def stats_measure_a_retry_from_its_own_time(kit: Kit) -> None:
         kit.work_off()
 
 
+def stats_measure_what_is_due_while_no_worker_runs(kit: Kit) -> None:
+    """Delayed tasks, retries and expired leases have an age before any claim has looked at them (base.py)."""
+    kit.publish("retried", priority=1, max_attempts=9, queue="r")
+    kit.publish("ordered", priority=2, partition="!x", max_attempts=9)
+    kit.publish("lost", priority=3, max_attempts=9)
+    kit.claim(3, "q", "r", lease=30)
+    kit.retry("retried", delay=5)
+    kit.retry("ordered", delay=20)
+    kit.publish("delayed", priority=4, delay=10)
+    kit.advance(40)
+    assert dict(kit.stats().oldest) == {2: 20 * SECOND, 3: 10 * SECOND, 4: 30 * SECOND}
+    assert dict(kit.stats("r").oldest) == {1: 35 * SECOND}
+
+
 def stats_show_the_next_start_of_a_rate_only(kit: Kit) -> None:
     """Without a rate every queue may start now (base.py, QueueStats)."""
     kit.publish("A", delay=60)

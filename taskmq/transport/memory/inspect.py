@@ -305,6 +305,8 @@ class MemoryInspect(MemoryWorkflows):
         for task in queue.next_in_turn():
             priority = task.message.priority
             oldest[priority] = max(oldest.get(priority, 0), now - task.ready_at())
+        for task, since in queue.overdue(now):
+            oldest[task.message.priority] = max(oldest.get(task.message.priority, 0), now - since)
         return QueueStats(
             name=queue.name,
             config=queue.settings(),

@@ -210,8 +210,8 @@ class Limits:
                 self._owing.setdefault(queue, SortedDict())[line] = None
             if limit.rate is not None:
                 self._expect(line, known.opens_at((queue, spec), limit))
-        if known.booked > self.now and not (known.running or known.lines):
-            self._booked[known.booked, key] = None
+        if known.kept_until > self.now and not (known.running or known.lines):
+            self._booked[known.kept_until, key] = None
         if known.empty():
             del self._keys[key]
 
@@ -231,6 +231,7 @@ class Limits:
                 running=known.running,
                 parked=sum(line.parked for line in known.lines.values()),
                 booked_until=known.booked if known.booked > self.now else None,
+                windows=tuple(sorted(window for window in known.windows if window.end > self.now)),
             )
             for key, known in ((key, self._keys[key]) for key in sorted(set(keys) or self._keys) if key in self._keys)
         ]

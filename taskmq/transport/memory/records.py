@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from itertools import islice
+from itertools import islice, takewhile
 from typing import TypeVar
 
 from sortedcontainers import SortedList
@@ -288,20 +288,19 @@ class QueueRecord:
         if self.config.max_running is not None:
             rooms.append(max(0, self.config.max_running - self.running))
         if self._rate is not None:
-            rooms.append(rate.tokens(self._rate, rate.level_at(self._rate, self.level, self.level_at, now)))
+            rooms.append(rate.tokens(self._rate, self.level, self.level_at, now))
         return min(rooms, default=None)
 
     def count_starts(self, started: int, now: int) -> None:
         """Take what these starts cost from the rate's bucket."""
-        if self._rate is not None and started:
-            level = rate.level_at(self._rate, self.level, self.level_at, now)
-            self.level, self.level_at = rate.take(self._rate, level, started), now
+        if self._rate is not None:
+            self.level, self.level_at = rate.take(self._rate, self.level, self.level_at, now, started)
 
     def next_start_at(self, now: int) -> int | None:
         """When the rate lets the next task start; None: now."""
         if self._rate is None:
             return None
-        return rate.next_token_at(self._rate, rate.level_at(self._rate, self.level, self.level_at, now), now)
+        return rate.next_token_at(self._rate, self.level, self.level_at, now)
 
     @property
     def _rate(self) -> Rate | None:
@@ -318,6 +317,18 @@ class QueueRecord:
             yield from (self.tasks[key[2]] for key in self._first_of_each_rank(line))
         for turn in self._first_of_each_rank(self.turns.walk()):
             yield self.head(self.flows[turn[-1]])
+
+    def overdue(self, now: int) -> Iterator[tuple[TaskRecord, int]]:
+        """Yield tasks that the next claim would make ready, each with the time since when.
+
+        These are the first delayed task, the head of the first partition whose block has ended, and all expired leases.
+        """
+        due = list(takewhile(lambda entry: entry[0] <= now, self.due))
+        yield from islice(((self.tasks[seq], at) for at, seq, code in due if code is None), 1)
+        for at, code in islice(((at, code) for at, _, code in due if code is not None), 1):
+            if (head := self.flows[code].head()) is not None:
+                yield self.tasks[head[2]], at
+        yield from ((self.tasks[seq], at) for at, seq in takewhile(lambda entry: entry[0] <= now, self.leases))
 
     def _first_of_each_rank(self, entries: Iterable[T]) -> Iterator[T]:
         ranks = set()

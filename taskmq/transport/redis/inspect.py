@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from taskmq.clock import Clock
+from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import reordering
@@ -288,7 +289,8 @@ class RedisInspect:
             texts = self._commands([("MGET", at.limit(key), at.rated(key)) for key in wanted])
             for key, (text, rated) in zip(wanted, texts, strict=True):
                 booked = _first_number(rated)
-                if text or booked > now:
+                windows = [window for window in _windows(rated) if window.end > now]
+                if text or booked > now or windows:
                     other = found.get(key) or LimitInfo(key=key.decode(), running=0, parked=0)
                     lines = [*parked_lines(text), *parked_lines(rated)]
                     found[key] = LimitInfo(
@@ -296,6 +298,7 @@ class RedisInspect:
                         running=_first_number(text) + other.running,
                         parked=sum(parked for *_, parked in lines) + other.parked,
                         booked_until=max(booked if booked > now else 0, other.booked_until or 0) or None,
+                        windows=tuple(sorted([*other.windows, *windows])),
                     )
         return [found[key] for key in sorted(found)]
 
@@ -357,6 +360,11 @@ def _has_ended(letter: bytes) -> bool:
 def _first_number(text: bytes | None) -> int:
     """What the text of a limit begins with."""
     return int(text.partition(b"\n")[0]) if text else 0
+
+
+def _windows(rated: bytes | None) -> list[Window]:
+    """Return the sliding windows after the last newline of a key's rates."""
+    return [Window(*map(int, one.split(b","))) for one in (rated or b"").rpartition(b"\n")[2].split()]
 
 
 def parked_lines(text: bytes | None) -> Iterator[tuple[str, int, str, int]]:

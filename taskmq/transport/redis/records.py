@@ -467,11 +467,13 @@ def conf(config: QueueConfig, marked: frozenset[str] | None = frozenset()) -> by
     return ",".join(map(str, numbers)).encode() + b"\n" + _json(asdict(config) | marks)
 
 
-def _bucket(rate: Rate) -> tuple[int, int, int]:
-    """Units per microsecond, units for a start, burst (policy/rate.py). In lowest terms, to stay exact in doubles."""
-    cost = round(rate.per * 1e6)
-    common = math.gcd(rate.count, cost)
-    return rate.count // common, cost // common, rate.burst or rate.count
+def _bucket(rate: Rate) -> tuple[int, int, str]:
+    """Return units per microsecond, units for a start and burst (policy/rate.py), in lowest terms for Lua's doubles.
+
+    A leading zero in the burst marks a sliding window. The scripts of earlier releases read it as a token bucket.
+    """
+    common = math.gcd(rate.count, rate.period_us)
+    return rate.count // common, rate.period_us // common, f"{'0' * rate.is_window}{rate.burst or rate.count}"
 
 
 class QueueState(NamedTuple):

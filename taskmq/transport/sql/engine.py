@@ -24,6 +24,7 @@ from taskmq.transport.settings import StoredConfig
 from taskmq.transport.sql.rows import (
     Due,
     Found,
+    RateRow,
     Row,
 )
 from taskmq.transport.sql.session import Session
@@ -110,8 +111,8 @@ class Queries(Protocol):
         """Concurrency limits with tasks running or parked, or those of these keys."""
         ...
 
-    def booked(self, keys: Sequence[str], now: int) -> dict[str, int]:
-        """Until when those of these keys, or of all, are booked that still are."""
+    def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
+        """Return the bookings and windows that have not ended, of these keys or of all."""
         ...
 
     def next_token(self, queues: Sequence[str]) -> int | None:

@@ -157,8 +157,13 @@ class SqlInspect:
         with suppress(ConfigError):  # a database that has no table for rates yet
             now = self._clock.now()
             booked = self._engine.read(lambda queries: queries.booked(keys, now), long=True)
-            for key, until in booked.items():
-                found[key] = replace(found.get(key, LimitInfo(key=key, running=0, parked=0)), booked_until=until)
+            for row in booked:
+                info = found.get(row.limit_key, LimitInfo(key=row.limit_key, running=0, parked=0))
+                if row.n > 1:
+                    info = replace(info, windows=tuple(sorted([*info.windows, row.window()])))
+                elif row.booked > now:
+                    info = replace(info, booked_until=row.booked)
+                found[row.limit_key] = info
         return [found[key] for key in sorted(found)]
 
     def workers(self) -> list[WorkerInfo]:

@@ -12,6 +12,7 @@ import msgspec
 
 from taskmq.policy.order import Key
 from taskmq.policy.rivals import Line
+from taskmq.policy.window import Window
 from taskmq.queue import Limit
 from taskmq.transport.sql.codes import READY
 from taskmq.transport.terms import part
@@ -275,6 +276,9 @@ class RateRow(NamedTuple):
 
     ``moment``    until when it is booked, or until when the tokens that came are among what the line is owed
     ``opens_at``  when the next token comes for the line
+
+    A key with sliding windows has a row for each, with ``n`` from 2: ``moment`` is its end and ``opens_at`` its packed
+    starts. In the key's own row, ``moment`` then covers the windows too, and ``opens_at`` is until when it is booked.
     """
 
     limit_key: str
@@ -283,6 +287,21 @@ class RateRow(NamedTuple):
     handler_id: int | None = None
     terms: str | None = None
     opens_at: int | None = None
+
+    @classmethod
+    def of_window(cls, key: str, index: int, window: Window) -> RateRow:
+        """Return the row of a key's window."""
+        return cls(key, 2 + index, window.end, None, f"0,{window.size},{window.period},0", window.starts)
+
+    def window(self) -> Window:
+        """Return the window in a row whose ``n`` is 2 or more."""
+        _, size, period, _ = map(int, str(self.terms).split(","))
+        return Window(size, period, self.opens_at or 0, self.moment - period)
+
+    @property
+    def booked(self) -> int:
+        """Return until when the key is booked, from a row whose ``n`` is 0 or 1."""
+        return self.moment if self.opens_at is None else self.opens_at
 
 
 class ParkedRow(NamedTuple):

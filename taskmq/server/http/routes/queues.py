@@ -16,7 +16,7 @@ from taskmq.names import check_code
 from taskmq.server.auth import unauthenticated
 from taskmq.server.database import directory
 from taskmq.server.database import queues as queue_rows
-from taskmq.server.database.queue_settings import QueueSettings, StartRate
+from taskmq.server.database.queue_settings import QueueRate, QueueSettings
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, denied, invalid, not_found
 from taskmq.server.http.bodies import ChangeRate, NewQueue, PartitionAction, convert
@@ -146,11 +146,17 @@ def _patched(old: QueueSettings, patch: Any) -> QueueSettings:
     return msgspec.structs.replace(old, **changes).normal()
 
 
-def _patched_rate(old: StartRate | None, patch: ChangeRate) -> StartRate:
+def _patched_rate(old: QueueRate | None, patch: ChangeRate) -> QueueRate:
     fields = {} if old is None else msgspec.structs.asdict(old)
+    if patch.burst is not UNSET:
+        fields.pop("window", None)
+    elif fields.get("window") is True or patch.window is True:
+        fields.pop("burst", None)  # it follows the count
     fields |= {name: value for name, value in msgspec.structs.asdict(patch).items() if value is not UNSET}
     try:
-        rate: StartRate = convert({name: value for name, value in fields.items() if value is not None}, StartRate)
+        rate: QueueRate = convert(
+            {name: value for name, value in fields.items() if value not in (None, UNSET)}, QueueRate
+        )
     except ApiError as error:
         raise error.at("start_rate") from None
     return rate

@@ -89,7 +89,7 @@ for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
     conf = nil
   else
     local new = settings_of(conf)
-    if new.rate ~= q.rate or new.token_cost ~= q.token_cost or new.burst ~= q.burst then
+    if new.rate ~= q.rate or new.token_cost ~= q.token_cost or new.burst ~= q.burst or new.is_window ~= q.is_window then
       take_service(q, redis.call('GET', K('served', q.name)))
       q.level, q.level_at, q.service_changed = nil, nil, true -- a new rate starts with a full bucket
     end

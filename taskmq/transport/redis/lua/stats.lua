@@ -57,6 +57,24 @@ for _, h in pairs(heads) do
   if head[1] then look(head[1]) end
 end
 
+-- ── tasks that the next claim would make ready: QueueRecord.overdue in memory/records.py ──
+
+local function overdue(what, most)
+  return redis.call('ZRANGEBYSCORE', K(what, name), '-inf', upto, 'WITHSCORES', 'LIMIT', 0, most)
+end
+local function waits_since(priority, at) oldest[priority] = min(tonumber(at), oldest[priority] or now) end
+local first, retry = overdue('delayed', 1), overdue('retries', 1)
+if retry[1] then
+  local gap = first[1] and tonumber(retry[2]) - tonumber(first[2])
+  if not gap or gap < 0 or (gap == 0 and before(retry[1], first[1])) then first = retry end
+end
+if first[1] then waits_since(priority_of_due(first[1]), first[2]) end
+local block = overdue('blocks', 1)
+local blocked_head = block[1] and redis.call('ZRANGE', K2('part', name, sub(block[1], 9)), 0, 0)[1]
+if blocked_head then waits_since(tonumber(priority_in(blocked_head)), block[2]) end
+local expired = overdue('leases', 10000)
+for i = 1, #expired, 2 do waits_since(priority_of_due(lease_member.due_member(expired[i])), expired[i + 1]) end
+
 -- ── what is due but not in its line yet, and what is in line but must wait for its retry ──
 
 local by_priority, lagging = {}, 0

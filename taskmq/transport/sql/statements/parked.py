@@ -50,7 +50,7 @@ SELECT min((SELECT opens_at FROM taskmq_rates r WHERE r.handler_id=h.handler_id 
 FROM taskmq_queues q {JOIN_HANDLERS} WHERE q.namespace=:namespace AND q.name IN @names
 """
 SPENT = "SELECT limit_key FROM taskmq_rates WHERE namespace=:namespace AND n=0 AND moment<=:now LIMIT :limit"
-FORGET_RATES = f"{DELETE_RATES} AND n=0 AND moment<=:now"
+FORGET_RATES = f"{DELETE_RATES} AND (n=0 OR n>1) AND moment<=:now"
 FLUSH_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace"
 
 

@@ -16,7 +16,7 @@ from taskmq.transport.serving import Keyed
 from taskmq.transport.settings import StoredConfig
 from taskmq.transport.sql.codes import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING
 from taskmq.transport.sql.configs import QUEUE_CONFIGS, stored_configs
-from taskmq.transport.sql.rows import Due, QuotaRow, Row
+from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
 from taskmq.transport.sql.statements import due, emptying, moving, schedules
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.finding import BY_ID, HISTORY, TASKS, as_rows, find
@@ -114,6 +114,26 @@ FROM heads WHERE seq IS NOT NULL
 """
 
 
+def _overdue_since(wanted: str) -> str:
+    """Select queue, priority and due time of tasks that the next claim would make ready (memory/records.py)."""
+    task = f"FROM {_OVERDUE} AND t.queue_id=q.queue_id ORDER BY t.due_at, t.seq LIMIT 1"
+    block = """FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<=:now
+  ORDER BY f.blocked_until, f.blocked_seq LIMIT 1"""
+    head = (
+        f"SELECT t.priority FROM taskmq_tasks t WHERE t.lane=f.flow_id AND t.state={READY} ORDER BY t.s1, t.s2, t.seq"
+    )
+    queues = f"q.namespace=:namespace{wanted}"
+    return f"""
+SELECT q.queue_id, (SELECT t.priority {task}), (SELECT t.due_at {task}) FROM taskmq_queues q WHERE {queues}
+UNION ALL
+SELECT q.queue_id, (SELECT ({head} LIMIT 1) {block}), (SELECT f.blocked_until {block})
+FROM taskmq_queues q WHERE {queues}
+UNION ALL
+SELECT t.queue_id, t.priority, min(t.due_at) FROM taskmq_queues q JOIN taskmq_tasks t LOOKUP t.queue_id=q.queue_id
+WHERE {queues} AND t.state={RUNNING} AND t.due_at<=:now GROUP BY 1, 2
+"""
+
+
 def _queues(wanted: str) -> str:
     return f"""
 SELECT q.queue_id, name, config, paused, served, flows, CASE WHEN open_at>:now THEN open_at END
@@ -132,7 +152,8 @@ SELECT limit_key, running, (SELECT coalesce(sum(parked), 0) FROM taskmq_parked p
 FROM taskmq_limits l WHERE namespace=:namespace{wanted} ORDER BY limit_key
 """
 BOOKED = """
-SELECT limit_key, moment FROM taskmq_rates WHERE namespace=:namespace AND n>=0 AND moment>:now{wanted}
+SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
+WHERE namespace=:namespace AND n>=0 AND moment>:now{wanted}
 """
 KEYED = """
 SELECT idem_key, task_id, digest FROM taskmq_keys k JOIN taskmq_queues q USING (queue_id)
@@ -230,8 +251,9 @@ class Queries:
             for queue_id, kind, priority, count in self._ask(COUNT_MISPLACED, now=now, most=MOST_COUNTED, **asked):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
         oldest: dict[int, dict[int, int]] = {}
-        for queue_id, priority, since in self._ask(_next_in_turn(wanted), **names):
-            if since is not None:
+        waiting = [*self._ask(_next_in_turn(wanted), **names), *self._ask(_overdue_since(wanted), now=now, **names)]
+        for queue_id, priority, since in waiting:
+            if priority is not None and since is not None:
                 ages = oldest.setdefault(queue_id, {})
                 ages[priority] = max(now - since, ages.get(priority, 0))
         return [
@@ -271,9 +293,9 @@ class Queries:
         rows = self._ask(LIMITS.format(wanted=wanted), **some)
         return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
 
-    def booked(self, keys: Sequence[str], now: int) -> dict[str, int]:
+    def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
         wanted, some = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        return {row[0]: row[1] for row in self._ask(BOOKED.format(wanted=wanted), now=now, **some)}
+        return [RateRow(*row) for row in self._ask(BOOKED.format(wanted=wanted), now=now, **some)]
 
     def next_token(self, queues: Sequence[str]) -> int | None:
         moment: int | None = self._ask(OPENS_AT, names=queues)[0][0]

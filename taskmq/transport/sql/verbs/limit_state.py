@@ -52,10 +52,12 @@ class LimitState:
         rows = self._session.load_rates(keys)
         for row in rows:
             if row.terms is None:
-                self._keys[row.limit_key].booked = row.moment
+                self._keys[row.limit_key].booked = row.booked
+            elif row.n > 0:
+                self._keys[row.limit_key].windows.append(row.window())
             else:
                 self._rated[row.limit_key][row.n] = with_terms(row.limit_key, row.terms)
-        return {(row.limit_key, row.n): row for row in rows if row.terms is not None}
+        return {(row.limit_key, row.n): row for row in rows if row.n < 0}
 
     def look(self, limit: Limit) -> LimitedKey[int]:
         """The key of a limit, to be read."""
@@ -113,8 +115,12 @@ class LimitState:
         for key in running:
             known = self._keys[key]
             numbers = self._number(key)
-            if numbers or (key in self._rated and known.booked > known.now):
-                rates.append(RateRow(key, 1 if numbers else 0, known.booked))  # lines count their tokens by it
+            if numbers or (
+                key in self._rated and known.kept_until > known.now
+            ):  # lines count their tokens by these rows
+                booked = known.booked if known.windows else None
+                rates.append(RateRow(key, 1 if numbers else 0, known.kept_until, opens_at=booked))
+                rates += [RateRow.of_window(key, index, window) for index, window in enumerate(known.windows)]
             for (handler_id, limit), line in known.lines.items():
                 n = limit.n or 0
                 if limit.rate is not None:

@@ -157,7 +157,7 @@ def _room(row: QueueRow, now: int) -> int | None:
         rooms.append(max(0, row.max_running - row.running))
     limit = stored_rate(row.rate)
     if limit is not None:
-        rooms.append(rate.tokens(limit, rate.level_at(limit, row.level, row.level_at, now)))
+        rooms.append(rate.tokens(limit, row.level, row.level_at, now))
     return min(rooms, default=None)
 
 
@@ -387,5 +387,5 @@ def _count_starts(row: QueueRow, started: int, now: int) -> None:
     """Take what these starts cost from the rate's bucket."""
     limit = stored_rate(row.rate)
     if limit is not None:
-        row.level = rate.take(limit, rate.level_at(limit, row.level, row.level_at, now), started)
-        row.level_at, row.open_at = now, rate.next_token_at(limit, row.level, now)
+        row.level, row.level_at = rate.take(limit, row.level, row.level_at, now, started)
+        row.open_at = rate.next_token_at(limit, row.level, row.level_at, now)

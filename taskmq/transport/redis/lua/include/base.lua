@@ -5,6 +5,7 @@
 --
 -- @include base             this file
 -- @include format           the texts of tasks, partitions and queues, and the patterns that read them
+-- @include window           a sliding window of starts
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
 -- @include limits           concurrency limits by key

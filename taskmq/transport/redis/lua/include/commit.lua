@@ -82,7 +82,7 @@ local function commit_limits()
       local text, rated = limits.texts(k)
       if rated then
         write('SET', H .. 'rated:' .. key, rated)
-        if k.booked > now then write('ZADD', H .. 'booked', I(k.booked), key) end
+        if k.kept_until > now then write('ZADD', H .. 'booked', I(k.kept_until), key) end
       elseif k.rated then
         write('DEL', H .. 'rated:' .. key)
       end

@@ -15,7 +15,8 @@
 --
 -- A limit with a rate (policy/pace.py) has terms (terms.py) in the place of n, and three keys of its own:
 --
--- rated:<key>             until when the key is booked, and "\n"; then its parked lines as above, each with `seen` at its end
+-- rated:<key>             until when the key is booked, and "\n"; then its parked lines as above, each with `seen` at its end;
+--                         after the last "\n", its sliding windows, each as "size,period,starts,last "
 -- returning:<q>           ZSET of "terms\0key\0spec" of these lines, as `owing`
 -- opening:<q>             the same of those for which a token comes, by its time
 -- booked                  ZSET of the keys by when all their tokens are back: for those who look, and for tidy.lua
@@ -26,7 +27,6 @@
 -- L has for each key how many run, and its parked lines by queue, spec and n: a local k is one of these, line a parked
 -- line
 
-local limits = {}
 local wake, wakes, L
 do
 
@@ -48,9 +48,11 @@ local function terms(of)
   local n, count, per, burst = match(of, '^(%d+),(%d+),(%d+),(%d+)$')
   n, count, per, burst = tonumber(n), tonumber(count), tonumber(per), tonumber(burst)
   if n == 0 then n = nil end
+  local period = burst == 0 and per % 1000 == 1 and per - 1 or nil -- of a sliding window (queue.py)
   if burst == 0 then burst = count end
-  local up = per + count - 1
-  return remember_terms(of, {n = n, most = n or burst, label = of, burst = burst, cost = (up - up % count) / count})
+  local up = (period or per) + count - 1
+  local cost = (up - up % count) / count
+  return remember_terms(of, {n = n, most = n or burst, label = of, burst = burst, cost = cost, period = period})
 end
 
 local function name_of_line(name, spec, n) return name .. '\t' .. I(spec) .. '\t' .. terms(n).label end
@@ -71,7 +73,7 @@ local function limit(key)
   if not k then
     local got = redis.call('MGET', H .. 'limit:' .. key, H .. 'rated:' .. key)
     local text, rated = got[1], got[2]
-    k = {key = key, running = 0, booked = 0, lines = {}, stored = text and true, rated = rated and true}
+    k = {key = key, running = 0, booked = 0, windows = {}, lines = {}, stored = text and true, rated = rated and true}
     if text then
       k.running = tonumber(match(text, '^%d+'))
       for name, spec, n, parked, owed, v, j in gmatch(text, '\n([^\t]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)') do
@@ -82,6 +84,10 @@ local function limit(key)
     end
     if rated then
       k.booked = tonumber(match(rated, '^%d+'))
+      for size, period, starts, last in gmatch(match(rated, '\n([^\n]*)$') or '', '(%d+),(%d+),(%d+),(%d+) ') do
+        k.windows[size .. ',' .. period] =
+          {size = tonumber(size), period = tonumber(period), starts = tonumber(starts), last = tonumber(last)}
+      end
       for name, spec, n, parked, owed, v, j, seen in gmatch(rated, pattern.RATED_LINE) do
         local line = new_line(key, name, tonumber(spec), n)
         line.parked, line.owed, line.v, line.j = tonumber(parked), tonumber(owed), tonumber(v), tonumber(j)
@@ -103,7 +109,13 @@ function limits.texts(k)
     list[#list + 1] = concat(words, '\t')
   end
   k.rated_lines = #rated > 1
-  return concat(lines, '\n') .. '\n', (k.rated_lines or k.booked > now) and concat(rated, '\n') .. '\n'
+  local windows = ''
+  k.kept_until = k.booked
+  for name, w in pairs(k.windows) do
+    windows = windows .. name .. ',' .. I(w.starts) .. ',' .. I(w.last) .. ' '
+    k.kept_until = max(k.kept_until, w.last + w.period)
+  end
+  return concat(lines, '\n') .. '\n', (k.rated_lines or k.kept_until > now) and concat(rated, '\n') .. '\n' .. windows
 end
 
 -- ── slots and tokens ──
@@ -114,12 +126,25 @@ local function ahead(k, of, at)
   return (up - up % of.cost) / of.cost
 end
 
+-- The key's window for these terms, and its name.
+local function window_of(k, of)
+  local name = I(of.burst) .. ',' .. I(of.period)
+  return k.windows[name] or {size = of.burst, period = of.period, starts = 0, last = 0}, name
+end
+
+local function tokens_at(k, of, at)
+  local tokens = of.burst - ahead(k, of, at)
+  if not of.period then return tokens end
+  local w = window_of(k, of)
+  return min(tokens, at >= w.last and limits.window.tokens(w, at) or 0)
+end
+
 -- How many tasks with this limit may start; 0 or less: none.
 local function free(k, n)
   local of = terms(n)
   local slots = of.n and of.n - k.running
   if not of.cost then return slots end
-  local tokens = of.burst - ahead(k, of, now)
+  local tokens = tokens_at(k, of, now)
   return slots and min(slots, tokens) or tokens
 end
 
@@ -128,9 +153,10 @@ function limits.free(key, n) return free(limit(key), n) end
 -- When the next token comes for which this line is owed a return; nil: none comes, or no slot is free for it.
 local function opens_at(k, line)
   local of = terms(line.n)
-  local times = ahead(k, of, line.seen)
-  if times == 0 or (of.n and k.running >= of.n) then return nil end
-  return k.booked - (min(times, of.burst) - 1) * of.cost
+  local wanted = max(0, tokens_at(k, of, line.seen)) + 1
+  if wanted > of.burst or (of.n and k.running >= of.n) then return nil end
+  local at = k.booked - (of.burst - wanted) * of.cost
+  return of.period and max(at, limits.window.room_at(window_of(k, of), wanted)) or at
 end
 
 -- The queues of its parked lines are to know when a token comes for them.
@@ -165,9 +191,16 @@ local function owe(k, line)
 end
 
 function limits.start(key, n)
-  local k, cost = limit(key), terms(n).cost
+  local k, of = limit(key), terms(n)
   k.running, k.dirty = k.running + 1, true
-  if cost then k.booked = max(k.booked, now) + cost end
+  if of.cost then k.booked = max(k.booked, now) + of.cost end
+  if of.period then
+    local own, name = window_of(k, of)
+    for other, w in pairs(k.windows) do
+      if w.last + w.period <= now and not next(k.lines) then k.windows[other] = nil end
+    end
+    k.windows[name] = limits.window.add(own, 1, now)
+  end
   for _, line in pairs(k.lines) do
     if line.rated then expect(k, line) end
   end
@@ -339,7 +372,7 @@ function limits.open(q, most)
     local n, key, spec = match(found[i], pattern.RATED_MEMBER)
     local k, of = limit(key), terms(n)
     local line = k.lines[name_of_line(q.name, tonumber(spec), n)]
-    local came = max(0, of.burst - ahead(k, of, now)) - max(0, of.burst - ahead(k, of, line.seen))
+    local came = max(0, tokens_at(k, of, now)) - max(0, tokens_at(k, of, line.seen))
     line.owed, line.seen = min(of.most, line.owed + came), now
     save_limit(k)
   end
@@ -390,7 +423,7 @@ function limits.forget(most)
   for i = 1, #spent do keys[i] = H .. 'rated:' .. spent[i] end
   local texts = redis.call('MGET', unpack(keys))
   for i = 1, #spent do
-    if texts[i] and not match(texts[i], '\n.') then write('DEL', keys[i]) end -- no task is parked there
+    if texts[i] and not match(texts[i], '\t') then write('DEL', keys[i]) end -- no task is parked there
   end
   write('ZREM', H .. 'booked', unpack(spent))
 end

@@ -58,7 +58,8 @@ local function parse_settings(text)
   return {
     conf = text, paused = paused == '1', weight = tonumber(weight) or 1, aging = tonumber(aging) or 0,
     max_running = tonumber(max_running), max_queued = tonumber(max_queued), hold = hold == '1', lease = tonumber(lease),
-    rate = tonumber(rate), token_cost = tonumber(token_cost), burst = tonumber(burst)
+    rate = tonumber(rate), token_cost = tonumber(token_cost), burst = tonumber(burst),
+    is_window = burst ~= nil and sub(burst, 1, 1) == '0'
   }
 end
 
@@ -278,6 +279,11 @@ local function running(q)
   return q.leased + q.started
 end
 
+function limits.window.of_queue(q)
+  local last = q.level and q.level_at or 0
+  return {size = q.burst, period = q.token_cost * q.burst / q.rate, starts = q.level or 0, last = last}
+end
+
 local function level_now(q)
   local full = q.token_cost * q.burst
   if not q.level then return full end
@@ -289,20 +295,27 @@ local function room(q)
   local most
   if q.max_running then most = max(0, q.max_running - running(q)) end
   if q.rate then
-    local tokens = floor(level_now(q) / q.token_cost)
+    local tokens = q.is_window and limits.window.tokens(limits.window.of_queue(q), now) or floor(level_now(q) / q.token_cost)
     if not most or tokens < most then most = tokens end
   end
   return most
 end
 
 local function count_starts(q, n)
-  if q.rate and n > 0 then
+  if q.is_window and n > 0 then
+    local w = limits.window.add(limits.window.of_queue(q), n, now)
+    q.level, q.level_at, q.service_changed = w.starts, w.last, true
+  elseif q.rate and n > 0 then
     q.level, q.level_at, q.service_changed = level_now(q) - n * q.token_cost, now, true
   end
 end
 
 local function next_start_at(q)
   if not q.rate then return nil end
+  if q.is_window then
+    local w = limits.window.of_queue(q)
+    return limits.window.tokens(w, now) == 0 and limits.window.room_at(w, 1) or nil
+  end
   local missing = q.token_cost - level_now(q)
   if missing > 0 then return now - floor(-missing / q.rate) end
 end

@@ -1,0 +1,69 @@
+"""A sliding window of at most ``count`` starts in any ``period`` (model.md §8), stored in two integers.
+
+Time is divided into slots. ``starts`` has one digit per slot, in base ``count + 1``, with the slot of the ``last``
+start as its lowest digit. A start counts as if it were at the end of its slot, or at ``last`` if that is earlier. So a
+start may count for up to one slot too long, and never too briefly. There are as many slots as fit into a Lua number.
+
+The Redis scripts have the same functions in ``lua/include/window.lua``.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import NamedTuple
+
+MAX_SLOTS = 16
+MAX_PACKED = 2**50
+
+
+class Window(NamedTuple):
+    """The recent starts under one rate. ``period`` and ``last`` are in microseconds."""
+
+    size: int
+    period: int
+    starts: int = 0
+    last: int = 0
+
+    @property
+    def end(self) -> int:
+        """Return the time from which no start counts."""
+        return self.last + self.period
+
+    def tokens(self, now: int) -> int:
+        """Return how many tasks may start at ``now``."""
+        return max(0, self.size - sum(count for _, count, until in self._slots() if until > now))
+
+    def room_at(self, wanted: int) -> int:
+        """Return the time from which ``wanted`` tasks may start; ``last`` if they already could then."""
+        counted = 0
+        for _, count, until in self._slots():
+            counted += count
+            if counted > self.size - wanted:
+                return until
+        return self.last
+
+    def add(self, started: int, now: int) -> Window:
+        """Return the window after this many more starts."""
+        now = max(now, self.last)
+        current = now // _layout(self.size, self.period)[1]
+        kept = sum(count * (self.size + 1) ** (current - slot) for slot, count, until in self._slots() if until > now)
+        return Window(self.size, self.period, kept + started, now)
+
+    def _slots(self) -> list[tuple[int, int, int]]:
+        """Return each used slot's number, its starts and the time until which they count, newest first."""
+        slots, width = _layout(self.size, self.period)
+        found, rest = [], self.starts
+        for slot in range(self.last // width, self.last // width - slots, -1):
+            rest, count = divmod(rest, self.size + 1)
+            if count:
+                found.append((slot, count, min(self.last, (slot + 1) * width - 1) + self.period))
+        return found
+
+
+@lru_cache(256)
+def _layout(size: int, period: int) -> tuple[int, int]:
+    """Return the number of slots and their width. All but the newest slot cover one period."""
+    slots = 2
+    while slots < MAX_SLOTS and (size + 1) ** (slots + 1) <= MAX_PACKED:
+        slots += 1
+    return slots, -(-period // (slots - 1))
