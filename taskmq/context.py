@@ -64,7 +64,7 @@ class Context:
         """Return whether the handler should stop: after a cancel, a timeout, or the grace period of a shutdown.
 
         A handler that reads True and then returns has not succeeded: the attempt counts as cancelled, timed out or
-        interrupted, and the return value is discarded. Threads cannot be stopped, so long loops should check this.
+        interrupted, and the return value is discarded. Check this in long loops: threads cannot be stopped.
         The pool ``processes`` kills the handler 0.2 seconds after setting it.
         """
         if self._cancelled:

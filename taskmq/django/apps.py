@@ -38,7 +38,7 @@ def _configure_sqlite(connection: Any, **_: Any) -> None:
             begin_immediately(connection)
             # Opening the store may write, which would deadlock inside a transaction. Its first use reports any error.
             with suppress(TaskMQError):
-                _ = backend.app.store
+                backend.app._open_store()
 
 
 def _make_tables(using: str, **_: Any) -> None:

@@ -88,7 +88,7 @@ class _Attempts:
         if asyncio.get_running_loop() not in AsyncToSync.loop_thread_executors:
             stack = AsyncExitStack()
             _thread.set(stack)
-            await stack.enter_async_context(ThreadSensitiveContext())  # type: ignore[no-untyped-call]
+            await stack.enter_async_context(ThreadSensitiveContext())
             stack.push_async_callback(sync_to_async(_close_connections), even_usable=True)
             for connection in of_test:
                 connection.inc_thread_sharing()

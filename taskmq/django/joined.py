@@ -10,6 +10,7 @@ from taskmq.state import TaskInfo
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.sqlite.connection import SqliteEngine
 from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
 from taskmq.transport.sql.sqlite.errors import map_errors
 from taskmq.transport.sql.statements.queries import Queries
@@ -21,7 +22,7 @@ T = TypeVar("T")
 def join(store: SqlTransport, connection: Any) -> SqlTransport:
     """Return a view of ``store`` that is valid during the current transaction of Django's ``connection``."""
     if connection.vendor == "sqlite":
-        return _SqliteView(cast(Engine, _JoinedEngine(store._engine, connection.connection)))
+        return _SqliteView(cast(Engine, _JoinedEngine(cast(SqliteEngine, store._engine), connection.connection)))
     return _ServerView(store._engine, connection.connection)
 
 
@@ -57,7 +58,7 @@ class _SqliteView(SqlTransport):
 class _JoinedEngine:
     """Runs every read and write in the transaction. SQLite has one write lock, so another connection would deadlock."""
 
-    def __init__(self, engine: Engine, connection: Any) -> None:
+    def __init__(self, engine: SqliteEngine, connection: Any) -> None:
         self._engine = engine
         self._connection = connection
 

@@ -23,7 +23,7 @@ How it stops, and why in this order
    during a long grace and the tasks run twice.
 4. *Settle what ends*, until nothing runs. Each settle is acknowledged before anything is closed.
 5. *Grace over:* running tasks are told to stop (``current().cancelled``; coroutines are cancelled), and have a last
-   moment to. What still runs then is given back: another worker runs it at once, and the attempt is not counted
+   moment to. What still runs then is given back: another worker runs it next, and the attempt is not counted
    (``failure.after_shutdown`` has the exceptions). Waiting for its lease could block an ordered partition for half a
    minute. A late result is discarded.
 6. *Stop the handlers, then the heartbeat, then forget the worker's row*; exit code 0. Only now is nothing left that

@@ -340,7 +340,7 @@ def test_each_async_attempt_has_its_own_orm_thread(tasks: Any, backend: Settings
 def test_every_way_to_enqueue_joins_the_transaction(
     tasks: Any, backend: Settings, tmp_path: Path, database: Callable[[Path], dict[str, Any]] | None
 ) -> None:
-    """Reads inside the transaction see its tasks, and waiting for them fails at once. None: a separate store."""
+    """Reads inside the transaction see its tasks, and waiting for them fails immediately. None: a separate store."""
     from asgiref.sync import async_to_sync
     from django.core.management import call_command
     from django.db import transaction

@@ -554,15 +554,25 @@ def test_cancel_sets_the_flag_of_that_delivery_only(app: App, executor: Executor
     @app.task
     def handler() -> list[bool]:
         executor.cancel(deliver(message))
-        other = current().cancelled
+        assert not current().cancelled
         executor.cancel(deliveries[0])
-        return [other, current().cancelled]
+        return [current().cancelled]
 
     message = handler.message()
     deliveries.append(deliver(message))
     ended = executor.run(deliveries[0])
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "Interrupted: cancelled by the worker"
+
+
+def test_handler_that_never_reads_cancelled_keeps_its_result(app: App, executor: Executor) -> None:
+    @app.task
+    def handler() -> int:
+        executor.cancel(delivery)
+        return 7
+
+    delivery = deliver(handler.message())
+    assert executor.run(delivery) == outcome.Ack(b"7")
 
 
 @pytest.mark.parametrize("decorated", [False, True])

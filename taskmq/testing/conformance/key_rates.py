@@ -224,7 +224,7 @@ def key_rate_survives_a_restart(kit: Kit) -> None:
 
 
 def key_rate_string_is_a_sliding_window(kit: Kit) -> None:
-    """``"5/m"`` lets five start at once, and never more than five in any minute (§8)."""
+    """``"5/m"`` lets five start immediately, and never more than five in any minute (§8)."""
     _check_window(kit, 5, limit=Limit("k", rate="5/m"))
 
 

@@ -278,7 +278,7 @@ def _check_window(kit: Kit, count: int, **options: object) -> None:
 
 
 def rate_string_is_a_sliding_window(kit: Kit) -> None:
-    """``"5/m"`` lets five start at once, and never more than five in any minute (§8)."""
+    """``"5/m"`` lets five start immediately, and never more than five in any minute (§8)."""
     kit.configure(rate="5/m")
     _check_window(kit, 5)
     assert kit.stats().config.rate == Rate.parse("5/m")
