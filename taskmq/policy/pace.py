@@ -44,7 +44,7 @@ def tokens(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) ->
 
 
 def _window(rate: Rate, windows: Sequence[Window]) -> Window:
-    empty = Window(rate.count, rate.period_us)
+    empty = Window.of(rate)
     return next((one for one in windows if (one.size, one.period) == (empty.size, empty.period)), empty)
 
 

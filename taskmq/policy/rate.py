@@ -47,4 +47,4 @@ def level_at(rate: Rate, level: int | None, since: int, now: int) -> int:
 
 
 def _window(rate: Rate, level: int | None, since: int) -> Window:
-    return Window(rate.count, rate.period_us) if level is None else Window(rate.count, rate.period_us, level, since)
+    return Window.of(rate) if level is None else Window.of(rate)._replace(starts=level, last=since)

@@ -12,8 +12,11 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
+from taskmq.queue import Rate
+
 MAX_SLOTS = 16
 MAX_PACKED = 2**50
+MAX_MARGIN = 500_000
 
 
 class Window(NamedTuple):
@@ -23,6 +26,16 @@ class Window(NamedTuple):
     period: int
     starts: int = 0
     last: int = 0
+
+    @classmethod
+    def of(cls, rate: Rate) -> Window:
+        """Return the empty window of a rate.
+
+        The store counts claims, and a handler starts a little after its claim. Without a margin, a full batch that
+        started late and the next batch would fall into one period.
+        """
+        margin = 0 if rate.count == 1 else min(rate.period_us * 3 // 20, MAX_MARGIN)
+        return cls(rate.count, rate.period_us + margin)
 
     @property
     def end(self) -> int:

@@ -242,6 +242,6 @@ def key_rate_window_outlives_its_tasks(kit: Kit) -> None:
     kit.advance(15)
     assert kit.claim(9) == ["C"]
     kit.ack("C")
-    kit.advance(60)
+    kit.advance(61)
     kit.maintain()
     assert kit.store.limits() == []

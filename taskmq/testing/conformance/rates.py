@@ -264,7 +264,7 @@ def _check_window(kit: Kit, count: int, **options: object) -> None:
     """Check a rate of ``count`` a minute: the first burst, then irregular claims from a backlog."""
     _tasks(kit, 8 * count, **options)
     assert len(kit.claim(count - 1, lease=3600)) + len(kit.claim(count, lease=3600)) == count
-    kit.advance(59.999999)
+    kit.advance(60.499999)
     assert kit.claim(count) == []
     kit.advance(0.000001)
     assert len(kit.claim(2 * count, lease=3600)) == count
@@ -285,10 +285,10 @@ def rate_string_is_a_sliding_window(kit: Kit) -> None:
 
 
 def rate_window_says_when_it_opens(kit: Kit) -> None:
-    """A full window opens one period after its oldest start (§8)."""
+    """A full window opens one period and the margin after its oldest start (§8)."""
     kit.configure(rate="2/m")
     _tasks(kit, 3)
     kit.claim(2, lease=3600)
-    opens_at = kit.store.now() + 60 * SECOND
+    opens_at = kit.store.now() + 60 * SECOND + SECOND // 2
     kit.advance(45)
     assert kit.stats().next_start_at == opens_at

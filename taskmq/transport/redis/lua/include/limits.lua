@@ -52,6 +52,7 @@ local function terms(of)
   if burst == 0 then burst = count end
   local up = (period or per) + count - 1
   local cost = (up - up % count) / count
+  period = period and limits.window.span(count, period)
   return remember_terms(of, {n = n, most = n or burst, label = of, burst = burst, cost = cost, period = period})
 end
 

@@ -281,7 +281,8 @@ end
 
 function limits.window.of_queue(q)
   local last = q.level and q.level_at or 0
-  return {size = q.burst, period = q.token_cost * q.burst / q.rate, starts = q.level or 0, last = last}
+  local period = limits.window.span(q.burst, q.token_cost * q.burst / q.rate)
+  return {size = q.burst, period = period, starts = q.level or 0, last = last}
 end
 
 local function level_now(q)

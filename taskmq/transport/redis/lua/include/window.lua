@@ -5,6 +5,9 @@ local limits = {window = {}}
 do
 local window = limits.window
 
+-- The period of a rate with its margin: Window.of.
+function window.span(size, period) return size == 1 and period or period + min(floor(period * 3 / 20), 500000) end
+
 -- The number of slots and their width.
 function window.layout(w)
   local slots, base = 2, w.size + 1
