@@ -6,8 +6,10 @@ from dataclasses import fields
 from typing import Any
 
 import msgspec
+import pytest
 from sqlalchemy import select
 
+from taskmq import App
 from taskmq.client import Queue
 from taskmq.queue import QueueConfig
 from taskmq.server.database.queue_settings import QueueSettings
@@ -73,3 +75,16 @@ def test_servers_of_two_versions_share_the_rows(own: Running) -> None:
     assert None not in written.values()
     newer = msgspec.json.encode({**written, "of_a_newer_server": 1})
     assert msgspec.json.decode(newer, type=QueueSettings) == QueueSettings()
+
+
+def test_app_does_not_reorder_a_queue_that_has_tasks(own: Running, caplog: pytest.LogCaptureFixture) -> None:
+    with App(own.url, credentials=own.credentials()) as app:
+        app.ref("h", queue="busy", delay=3600).enqueue()
+        before = app.queue("busy").stats().config.order
+    wanted = QueueConfig(order="strict" if before == "aging" else "aging", weight=2)
+    with App(own.url, credentials=own.credentials(), queues={"busy": wanted}) as app:
+        app.task(name="h", queue="busy")(lambda: None)
+        with app.worker(concurrency=1):
+            config = app.queue("busy").stats().config
+    assert (config.order, config.weight) == (before, 2)
+    assert f"queue busy: order stays {before!r}" in caplog.text

@@ -214,3 +214,10 @@ def test_a_schedule_needs_both_scopes_for_its_queue(own: Running) -> None:
             if seen is limited:
                 assert data(http.get("/v1/schedules"))["items"] == []
                 assert error(http.get(path))[:2] == (403, "PERMISSION_DENIED")
+
+
+def test_blocked_schedule_names_the_unfinished_task(own: Running) -> None:
+    path = f"/v1/schedules/{data(make(own, 'stuck', EACH_SECOND, overlap='skip'), 201)['schedule_id']}"
+    until(lambda: "skipped" in data(own.http.get(path))["why"])
+    (task_id,) = [one["task_id"] for one in data(own.http.get(f"{path}/firings"))["items"] if "task_id" in one]
+    assert f"because task {task_id} is still QUEUED" in data(own.http.get(path))["why"]

@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from taskmq import App, Retry, TaskState
@@ -17,6 +18,7 @@ from taskmq.scheduler import decide_due
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
+from taskmq.transport.scheduling import WriteSchedule, scheduling
 from tests.deployments import YEAR, deploy
 from tests.stores import STORES
 
@@ -176,3 +178,12 @@ def test_doctor_reports_schedule_call_removed_from_module(tmp_path: Path) -> Non
                 time.sleep(0.01)
             (finding,) = findings(new)
     assert finding.startswith("schedule poll-de still runs")
+
+
+def test_state_written_by_earlier_release_is_read(store: Store, clock: FakeClock) -> None:
+    deploy(store)
+    keeper = scheduling(store)
+    (row,) = keeper.schedules()
+    earlier = msgspec.structs.replace(row, state=f'{{"at":{clock.now()},"version":1,"declared":true}}')
+    assert keeper.write_schedules([WriteSchedule(name=row.name, seen=row.revision, row=earlier)]) == [True]
+    assert tick(store, clock) == 1
