@@ -14,8 +14,8 @@ N    ?= $(shell $(PYTHON) -c 'import os; print(min(8, 2 * os.cpu_count()))')
 unexport PYTHONDONTWRITEBYTECODE
 
 SOURCES := taskmq tests bench $(wildcard docs/*.py) $(wildcard examples)
-QUICK   := tests/unit tests/cli $(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
-	-k "not (redis or postgresql or mariadb or amqp or health or crowd)"
+QUICK   := tests/unit $(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
+	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
 .PHONY: help demo quick test test-all lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
