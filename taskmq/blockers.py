@@ -8,14 +8,15 @@ blame, whether a start was interrupted, and whether ordered partitions wait for 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import islice, starmap
 from typing import NamedTuple
 
 from taskmq.ids import number_of, step_id
 from taskmq.policy.steps import Fate, Review, Stage, When, fulfils, parents_of, review, stages_to_review
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport.base import Inspect, Line, Workflows
+from taskmq.transport.base import Inspect, Line, Unblocking, Workflows
 
 FIRST_PAGE_SIZE = 16
 PAGE_SIZE = 1000
@@ -115,6 +116,28 @@ class WorkflowView:
         waiting, opened = stages_to_review(self.stages, self._parents, everything=everything)
         return review(waiting, self._parents, self._fates(opened))
 
+    def review_part(self) -> list[int]:
+        """Find the stages that may run, in a view that has only some of the stages.
+
+        A stage is decided only if the edges from this view account for all that it still waits for.
+        """
+        waiting, opened = stages_to_review(self.stages, self._parents)
+        fates: dict[int, Counter[Fate]] = {stage.first: Counter() for stage in opened}
+        for number, task in self.read(number for stage in opened for number in stage.numbers):
+            fates[self.stage_of(number).first]["pending" if task is None else self._fate(task)] += 1
+
+        def unsatisfied(when: When, parent: Stage) -> int:
+            if parent.waits:
+                return len(parent.numbers) if when == "ok" else parent.size
+            counts = fates[parent.first]
+            return counts["pending"] + {"ok": counts["failed"], "failed": counts["succeeded"], "ended": 0}[when]
+
+        known: dict[int, Collection[Fate]] = dict(fates)
+        for stage in waiting:
+            if stage.size and stage.waits != sum(starmap(unsatisfied, self._parents.get(stage.first, ()))):
+                known[stage.first] = {"pending"}
+        return review([stage for stage in waiting if stage.first not in known], self._parents, known).ready
+
     def _fates(self, opened: Sequence[Stage]) -> dict[int, set[Fate]]:
         """Read how the steps of opened stages have ended."""
         fates: dict[int, set[Fate]] = {stage.first: set() for stage in opened}
@@ -182,6 +205,23 @@ def _satisfies(task: TaskInfo | None, when: When) -> bool:
     if task is None:
         return when != "ok"
     return task.state.terminal and fulfils(when, task.state is TaskState.SUCCEEDED)
+
+
+def ready_near(store: Inspect, workflow: str, first: int, last: int) -> list[int]:
+    """Find stages that may run in and behind this range of steps, without reading the whole workflow.
+
+    A chain with a blocked or skipped step in every link needs one review for each link. Starting where the last review
+    stopped keeps their total cost linear. An empty result decides nothing.
+    """
+    span, count = last - first + FIRST_PAGE_SIZE, 0
+    while isinstance(store, Unblocking):
+        view = WorkflowView(store, workflow, store.stages_between(workflow, first, last + span))
+        if view.live_count or len(view.stages) == count:
+            break
+        if ready := view.review_part():
+            return ready
+        span, count = 4 * span, len(view.stages)
+    return []
 
 
 def waiting_tasks(store: Inspect, queue: str, partition: str | None = None) -> Iterator[list[TaskInfo]]:

@@ -63,6 +63,7 @@ class Returned(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``replays``   how often its task had been replayed when it last began to wait for them
     ``optional``  the positions in ``places`` whose steps need not succeed
+    ``unblocked`` the first and last of the steps that its task unblocked at its last turn
     """
 
     workflow: str
@@ -70,6 +71,7 @@ class Returned(msgspec.Struct, frozen=True, omit_defaults=True):
     places: list[Place] = []
     replays: int = 0
     optional: list[int] = []
+    unblocked: tuple[int, int] | None = None
 
     def required(self) -> list[int]:
         """Return the steps that must succeed, in order."""
@@ -106,9 +108,9 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     returned: Returned | None = None
     """What its steps will make of it; then the handler is not called any more."""
     misfit: Misfit | None = None
-    optional: list[int] = []
+    optional: tuple[int, ...] = ()
     """The positions in ``places`` whose steps need not succeed."""
-    guards: list[str] = []
+    guards: tuple[str, ...] = ()
     """Of a step: the ids of the enclosing tasks that have a deadline. The step does not start once one has expired."""
 
     @property

@@ -116,8 +116,8 @@ class Call:
             args=self.args,
             kwargs=self.kwargs,
             places=_places(self.gaps),
-            optional=_optional(self.gaps),
-            guards=list(guards),
+            optional=tuple(_optional(self.gaps)),
+            guards=tuple(guards),
             **self.fields.envelope,
         )
         fields = {**self.fields.message, "retention": KEEP}
@@ -389,7 +389,7 @@ class Plan:
         return found
 
     def _own_pieces(self, workflow: str, root: Message | None, headers: Mapping[str, str]) -> Iterator[Start]:
-        """Return the pieces of a workflow that has a root of its own; without ``root``, that is stored already."""
+        """Return the pieces of a workflow that ``start`` stores; ``root`` is None if it is stored already."""
         root_id = step_id(workflow, 0)
         return self.pieces(workflow, root_id, first=root, headers=headers, guards=[root_id] if self._guarded else [])
 

@@ -25,7 +25,7 @@ from taskmq.workflow import PAGE, START, interrupted_start, is_stalled
 START_TIMEOUT = 60_000_000
 """Microseconds after which every start should have stored all its steps."""
 MAX_EXAMINED, MAX_EXAMINED_QUICKLY = 200, 20
-"""The most workflows, and the most partitions, that are examined with queries of their own."""
+"""The most workflows, and the most partitions, that are examined with separate queries."""
 MAX_FAILED_NAMED = 20
 
 

@@ -14,7 +14,7 @@ still waits will never run, unless something that failed is replayed.
 *Replays.* A failed step that is queued again counts for the root as before, and takes back what its failure had
 fulfilled for stages that still wait. What has been opened stays open.
 
-Whoever ends a step counts it in the same transaction. So no callback is lost or doubled, whoever dies.
+The transaction that ends a step also counts it, so a crash can neither lose nor repeat a callback.
 
 *Steps that cannot run.* Once all steps that a stage waits for are decided and an edge is still unsatisfied, the stage
 is *skipped* if it asked for a failure that did not happen, and otherwise *blocked*. Both satisfy ``"ended"``, and a
@@ -24,7 +24,7 @@ replay unblocks them again. ``review`` derives it from the steps' states, at the
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
@@ -163,9 +163,9 @@ def stages_to_review(
     return waiting[::-1], opened[::-1]
 
 
-def review(waiting: Iterable[Stage], parents: Parents, opened: Mapping[int, Collection[Fate]]) -> Review:
-    """Decide the waiting stages, given the fates of the steps in each opened stage."""
-    fates = dict(opened)
+def review(waiting: Iterable[Stage], parents: Parents, known: Mapping[int, Collection[Fate]]) -> Review:
+    """Decide the waiting stages, given the fates of the steps in the other stages that they wait for."""
+    fates = dict(known)
     doomed: set[int] = set()  # stages that will probably never run, even if they are not decided yet
     ready, pending = [], False
     for stage in waiting:
@@ -233,6 +233,11 @@ class Ledger:
     def stage_of(self, number: int) -> Stage:
         """The stage of a step."""
         return self._stages[self._firsts[bisect_right(self._firsts, number) - 1]]
+
+    def between(self, first: int, last: int) -> list[Stage]:
+        """Return the stages that lie wholly in this range of steps."""
+        firsts = self._firsts[bisect_left(self._firsts, first) : bisect_right(self._firsts, last)]
+        return [self._stages[one] for one in firsts if self._stages[one].last <= last]
 
     def end(self, number: int, good: bool) -> list[Stage]:
         """A step has ended, with success or otherwise; the stages whose turn has come with it."""

@@ -73,7 +73,7 @@ def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     except TransportError as error:
         log.warning("task %s waits 1 s: what its steps have made cannot be read: %s", delivery.id, error)
         return Defer(SECOND)
-    body = codec.encode(msgspec.structs.replace(envelope, args=found.args, kwargs=found.kwargs, places=[], optional=[]))
+    body = codec.encode(msgspec.structs.replace(envelope, args=found.args, kwargs=found.kwargs, places=[], optional=()))
     return msgspec.structs.replace(delivery, body=body)
 
 

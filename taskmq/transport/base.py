@@ -556,9 +556,13 @@ class Workflows(Protocol):
 class Unblocking(Protocol):
     """A store with ``Workflows`` that can continue a workflow although its counts say that it must wait.
 
-    Without these methods, steps behind a blocked step never run, and deadlocks are reported but not resolved. All
-    three may be repeated, and do nothing if the workflow does not exist.
+    Without these methods, steps behind a blocked step never run, and deadlocks are reported but not resolved. The
+    writes may be repeated, and do nothing if the workflow does not exist.
     """
+
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        """Return the root's stage and those that lie wholly in this range of steps, in order, as of one moment."""
+        ...
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
         """Open the stages that begin with these steps, and count their steps as live (``Ledger.unblock``)."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 import msgspec
 
 from taskmq import codec
-from taskmq.blockers import Blocker, WorkflowView, awaits_turn, describe_deadlock, find_deadlock
+from taskmq.blockers import Blocker, WorkflowView, awaits_turn, describe_deadlock, find_deadlock, ready_near
 from taskmq.clock import SECOND, monotonic
 from taskmq.codec import Envelope, Returned
 from taskmq.errors import InvalidArgument, QueueFull, TaskNotFound, TransportError
@@ -125,7 +125,7 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
     plan = Plan(value)
     _refuse_own_partition(plan, delivery)
     refuse_old_workers(store)
-    guards = envelope.guards if delivery.deadline_at is None else [*envelope.guards, delivery.id]
+    guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
     try:
         for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards[:1] + guards[1:][1 - MAX_GUARDS :]):
             workflows_in(store).start_steps(piece)
@@ -165,18 +165,23 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
     are still active. Otherwise it succeeds if all required steps of its value have succeeded.
     """
     workflow = returned.workflow
+    ready = [] if returned.unblocked is None else ready_near(store, workflow, *returned.unblocked)
+    if ready and _replays(store, delivery) == returned.replays:
+        return _unblock(store, delivery, envelope, returned, ready)
     view = WorkflowView(store, workflow, workflows_in(store).stages(workflow))
-    failure = _failure(view, returned)
-    if failure is not None and (replays := _replays(store, delivery)) > returned.replays:
+    early = _woken_early(store, delivery, view) if view.live_count else None
+    ready = view.review(everything=view.live_count > 0).ready if early is None and isinstance(store, Unblocking) else []
+    failure = None if early or ready else _failure(view, returned)
+    if (early or ready or failure) and (replays := _replays(store, delivery)) > returned.replays:
         _replay_failed(store, workflow)
         return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
-    if view.live_count and (early := _woken_early(store, delivery, view)) is not None:
-        return early if isinstance(early, Dead) else _await(delivery, envelope, returned)
-    if isinstance(store, Unblocking) and (ready := view.review(everything=view.live_count > 0).ready):
-        store.unblock_stages(workflow, ready)
+    if isinstance(early, Dead):
+        log.error("task %s (%s) is dead (%s): %s", delivery.id, delivery.handler, early.reason, early.error)
+        return early
+    if ready:
+        return _unblock(store, delivery, envelope, returned, ready)
+    if early:
         return _await(delivery, envelope, returned)
-    if view.live_count:  # steps may have finished since they were read
-        failure = _failure(view, returned)
     if failure is None:
         cancel_waiting(store, workflow, view.stages)
         return Ack()
@@ -188,6 +193,13 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
     return Dead(STEPS, failure)
 
 
+def _unblock(store: Store, delivery: Delivery, envelope: Envelope, returned: Returned, ready: Sequence[int]) -> Await:
+    """Start the stages behind blocked or skipped steps, and wait for them."""
+    assert isinstance(store, Unblocking)
+    store.unblock_stages(returned.workflow, ready)
+    return _await(delivery, envelope, msgspec.structs.replace(returned, unblocked=(ready[0], ready[-1])))
+
+
 def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead | Literal["wait"] | None:
     """Decide about a task whose workflow still counts live steps. None means that the count is wrong."""
     if next(view.active_steps(), None) is not None:
@@ -195,16 +207,13 @@ def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead |
         cycle = [] if task is None else find_deadlock(store, task)
         if not cycle:
             return "wait"
-        dead = Dead(DEADLOCK, f"{describe_deadlock(cycle)}. Its steps still run: retry it to collect their results")
-    elif view.is_started():
+        return Dead(DEADLOCK, f"{describe_deadlock(cycle)}. Its steps still run: retry it to collect their results")
+    if view.is_started():
         return None
-    elif delivery.handler != ROOT:  # waiting again releases the first steps, unless their records were deleted
-        first_steps = view.read(range(1, view.stages[0].size + 1))
-        return "wait" if any(task is not None and awaits_turn(task) for _, task in first_steps) else None
-    else:
-        dead = Dead(START, "app.start was interrupted before it had stored all steps: start the workflow again")
-    log.error("task %s (%s) is dead (%s): %s", delivery.id, delivery.handler, dead.reason, dead.error)
-    return dead
+    if delivery.handler == ROOT:
+        return Dead(START, "app.start was interrupted before it had stored all steps: start the workflow again")
+    first_steps = view.read(range(1, view.stages[0].size + 1))  # waiting again releases those that still exist
+    return "wait" if any(task is not None and awaits_turn(task) for _, task in first_steps) else None
 
 
 def _failure(view: WorkflowView, returned: Returned) -> str | None:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from taskmq import steps, workflow
+from taskmq import blockers, purging, steps, workflow
 from taskmq.durations import Moment
 from taskmq.ids import is_step, new_id
 from taskmq.message import Message
@@ -256,3 +256,31 @@ def waiting_steps_do_not_count_as_queued(patch: pytest.MonkeyPatch) -> None:
 @mutant("steps")
 def step_has_any_number_of_followers(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(steps, "MAX_FOLLOWERS", 10**9)
+
+
+# ── steps that cannot run ──
+
+
+@mutant("steps")
+def step_behind_a_blocked_one_never_runs(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(blockers, "review", lambda *_: policy.Review([], pending=False))
+
+
+@mutant("steps")
+def failure_is_not_reviewed_while_other_steps_run(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Ledger, "blocks", lambda ledger, number, good: False)
+
+
+@mutant("steps")
+def root_is_never_woken_early(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(memory.MemoryWorkflows, "wake_root", lambda store, name: None)
+
+
+@mutant("steps")
+def step_starts_after_its_workflow_has_expired(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(worker, "_has_expired", lambda store, task_ids: False)
+
+
+@mutant("steps")
+def purge_starts_steps(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(purging, "triggered_by", lambda stages, firsts: [])

@@ -28,9 +28,9 @@ class Witness:
     def __init__(self, store: Store, journal: Journal) -> None:
         self._store = store
         self._journal = journal
-        for verb in dir(type(store)):  # isinstance() with a protocol does not call __getattr__
-            if not verb.startswith("_") and not hasattr(Witness, verb) and callable(getattr(store, verb)):
-                setattr(self, verb, getattr(store, verb))
+        for name in dir(type(store)):  # isinstance() with a protocol does not call __getattr__
+            if not name.startswith("_") and not hasattr(Witness, name) and callable(getattr(store, name)):
+                setattr(self, name, getattr(store, name))
 
     def __getattr__(self, verb: str) -> Any:
         return getattr(self._store, verb)

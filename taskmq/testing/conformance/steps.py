@@ -217,7 +217,7 @@ def final_step_waits_for_the_running_part_but_not_for_other_branches(kit: Kit) -
     assert run.state() is TaskState.WAITING
 
 
-def failure_makes_maintenance_check_for_a_final_step_at_once(kit: Kit) -> None:
+def failure_makes_maintenance_check_for_a_final_step(kit: Kit) -> None:
     """While another branch runs, the next maintenance starts the step behind a blocked or skipped one (§13)."""
     shop = _Shop(kit)
     for shop.closed in (True, False, False):
@@ -241,6 +241,24 @@ def skipped_step_has_ended_but_not_failed(kit: Kit) -> None:
     assert run.result(0) == "receipt 1"
     assert shop.ran == [{"order": 1}, "done"]
     assert _states(run) == ["SUCCEEDED", "CANCELLED", "CANCELLED", "SUCCEEDED"]
+
+
+def chain_of_skipped_steps_is_read_in_parts(kit: Kit) -> None:
+    """A chain that skips or blocks a step in every link runs in order, without reading all stages for each (§13)."""
+    shop = _Shop(kit)
+    shop.closed = True
+    after: Any = None
+    for link in range(8):
+        first = shop.note.using(after=after).step(link)
+        never = shop.note.using(after=failed(first)).step("never") if link % 2 else shop.note.step(shop.pay.step(first))
+        after = ended(first, never)
+    run = shop.app.start(shop.note.using(after=after).step(8))
+    store: Any = kit.store
+    stages, reads = store.stages, []
+    store.stages = lambda workflow: reads.append(workflow) or stages(workflow)  # type: ignore[func-returns-value]
+    shop.work()
+    del store.stages
+    assert (run.result(0), shop.ran, len(reads)) == (8, [*range(9)], 2)
 
 
 def optional_steps_give_partial_results(kit: Kit) -> None:

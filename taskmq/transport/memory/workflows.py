@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 
 from taskmq.ids import is_step, number_of, step_id, workflow_of
 from taskmq.policy.steps import Stage, next_look
@@ -17,7 +18,7 @@ class MemoryWorkflows(MemoryCore):
     def stages(self, workflow: str) -> list[Stage]:
         with self._lock:
             self._now()
-            return self._ledgers[workflow].stages if workflow in self._ledgers else []
+            return [copy(stage) for stage in self._ledgers[workflow].stages] if workflow in self._ledgers else []
 
     def open_steps(self, workflow: str) -> bool:
         """Nobody dies in the middle of a verb."""
@@ -35,6 +36,12 @@ class MemoryWorkflows(MemoryCore):
             self._now()
             self._ledgers.pop(workflow, None)
             self._looks.pop(workflow, None)
+
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        with self._lock:
+            self._now()
+            ledger = self._ledgers.get(workflow)
+            return [] if ledger is None else [copy(stage) for stage in (ledger.root, *ledger.between(first, last))]
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
         with self._lock:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from taskmq.errors import InvalidArgument
@@ -52,17 +52,17 @@ class RedisWorkflows(RedisInspect):
         keys = self._at(self._other_home(flow_home(workflow)))
         of, counts = (keys.workflow(what, workflow) for what in ("stages", "waits"))
         members, fields = self._runner.commands([("ZRANGE", of, 0, -1), ("HGETALL", counts)])
-        numbers = dict(zip(fields[::2], fields[1::2], strict=True))
-        if b"0" not in numbers:
-            return []
-        size, waits = int(numbers[b"s0"]), int(numbers[b"0"])
-        stages = [Stage(first=0, last=0, size=size, waits=waits, root=numbers[b"root"].decode())]
-        for member in members:
-            first, last, opens = member.decode().split(":")
-            size, waits = int(numbers[b"s" + first.encode()]), int(numbers[first.encode()])
-            edges: list[Edge] = [(_WHENS[letter], int(number)) for letter, number in _EDGE.findall(opens)]
-            stages.append(Stage(first=int(first), last=int(last), size=size, waits=waits, opens=tuple(edges)))
-        return stages
+        return _stages(members, dict(zip(fields[::2], fields[1::2], strict=True)))
+
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        """Return the root's stage and the stages in this range of steps."""
+        keys = self._at(self._other_home(flow_home(workflow)))
+        found = self._runner.command("ZRANGEBYSCORE", keys.workflow("stages", workflow), first, last)
+        members = {number: member for member in found if int(number := member.partition(b":")[0]) >= first}
+        fields = [b"root", *(prefix + number for number in (b"0", *members) for prefix in (b"", b"s"))]
+        values = self._runner.command("HMGET", keys.workflow("waits", workflow), *fields)
+        numbers = {field: value for field, value in zip(fields, values, strict=True) if value is not None}
+        return _stages(list(members.values()), numbers)
 
     def open_steps(self, workflow: str) -> bool:
         """Open steps that may run and were not opened yet."""
@@ -110,6 +110,20 @@ class RedisWorkflows(RedisInspect):
         for workflow in ended | returned:
             while self.open_steps(workflow):
                 pass
+
+
+def _stages(members: Sequence[bytes], numbers: Mapping[bytes, bytes]) -> list[Stage]:
+    """Build stages from members of ``stages:<workflow>`` and fields of ``waits:<workflow>``."""
+    if b"0" not in numbers or b"root" not in numbers:
+        return []
+    size, waits = int(numbers[b"s0"]), int(numbers[b"0"])
+    stages = [Stage(first=0, last=0, size=size, waits=waits, root=numbers[b"root"].decode())]
+    for member in members:
+        first, last, opens = member.decode().split(":")
+        size, waits = int(numbers[b"s" + first.encode()]), int(numbers[first.encode()])
+        edges: list[Edge] = [(_WHENS[letter], int(number)) for letter, number in _EDGE.findall(opens)]
+        stages.append(Stage(first=int(first), last=int(last), size=size, waits=waits, opens=tuple(edges)))
+    return stages
 
 
 def stage_words(stage: Stage) -> tuple[int | str, ...]:

@@ -139,6 +139,10 @@ class Queries(Protocol):
         """The stages of a workflow, the root's first."""
         ...
 
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        """Return the root's stage and the stages in this range of steps, in order."""
+        ...
+
     def stale_workflows(self, now: int, limit: int) -> list[str]:
         """Workflows that somebody should look at."""
         ...

@@ -230,6 +230,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             self._engine.signal(opened.queues)
         return bool(opened.more)
 
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        return self._engine.read(lambda queries: queries.stages_between(workflow, first, last))
+
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
         self._go_on(self._opening(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
 
@@ -239,12 +242,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         self._engine.write(lambda session: session.look_sooner(workflow, session.now() + delay))
 
-    def _opening(self, verb: Callable[..., None]) -> Opened:
-        """Run a verb that opens steps in a transaction of its own, and return what it has opened."""
+    def _opening(self, operation: Callable[..., None]) -> Opened:
+        """Run an operation that opens steps in a separate transaction, and return what it has opened."""
 
         def work(session: Session) -> Opened:
             opened = Opened()
-            verb(session, now=session.now(), opened=opened)
+            operation(session, now=session.now(), opened=opened)
             return opened
 
         return self._engine.write(work)

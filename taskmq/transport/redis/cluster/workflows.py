@@ -38,7 +38,7 @@ class ClusterWorkflows(RedisTransport):
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         """Store steps and their stages, so that no step runs unless all of them were stored.
 
-        The stages come first, so that maintenance finds an interrupted start, and the steps that may run at once come
+        The stages come first, so that maintenance finds an interrupted start, and the steps that wait for nothing come
         last. If those are in several queues, they are stored as WAITING and released by one write.
         """
         if connection is not None:

@@ -24,7 +24,7 @@ from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TA
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.quotas import APPLICATION, QUOTAS, allowance_of, count_tasks
-from taskmq.transport.sql.statements.stages import STAGES, STALE, stage
+from taskmq.transport.sql.statements.stages import STAGES, STAGES_BETWEEN, STALE, stage
 from taskmq.transport.sql.statements.stats import OVERDUE, RETRY_IN_LINE, RETRY_OVERDUE, Counts, queue_stats
 
 
@@ -323,6 +323,10 @@ class Queries:
 
     def stages(self, workflow: str) -> list[Stage]:
         return [stage(row) for row in self._ask(STAGES, workflow=workflow)]
+
+    def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
+        rows = self._ask(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
+        return sorted(map(stage, rows), key=lambda found: found.first)
 
     def stale_workflows(self, now: int, limit: int) -> list[str]:
         return [row[0] for row in self._ask(STALE, now=now, limit=limit)]

@@ -24,6 +24,10 @@ _OF = "namespace=:namespace AND workflow=:workflow"
 STAGE_OF = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first<=:number ORDER BY first DESC LIMIT 1"
 STAGES_AT = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first IN #firsts ORDER BY first"
 STAGES = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=0 ORDER BY first"
+STAGES_BETWEEN = f"""
+SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first=0 UNION ALL
+SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=:first AND first<=:last AND last<=:last
+"""
 LEFT = f"SELECT first, last FROM taskmq_stages WHERE {_OF} AND first<0 ORDER BY first DESC LIMIT 1"
 ADD = f"""
 INSERT INTO taskmq_stages(namespace, workflow, {COLUMNS}, look_at)
