@@ -493,7 +493,8 @@ def _is_importing() -> bool:
     """Return whether the caller runs as part of a module's top-level code, other than that of the main script."""
     frame = inspect.currentframe()
     while frame is not None:
-        if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__":
+        names = frame.f_globals  # code that runs through exec() has no __spec__
+        if frame.f_code.co_name == "<module>" and names.get("__spec__") and names.get("__name__") != "__main__":
             return True
         frame = frame.f_back
     return False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-import time
+import importlib.util
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -21,6 +21,7 @@ from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.scheduling import WriteSchedule, scheduling
 from tests.deployments import YEAR, deploy
 from tests.stores import STORES
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -167,15 +168,18 @@ def test_doctor_reports_schedule_call_removed_from_module(tmp_path: Path) -> Non
     url = f"sqlite:///{tmp_path}/q.db?synchronous=off"
     with App(url) as old, App(url) as new:
         poll, _ = (app.task(name="poll")(lambda: None) for app in (old, new))
-        exec('app.schedule("poll-de", poll.message(), every="1h")', {"__name__": "shop", "app": old, "poll": poll})
-        old.schedule("at-run-time", poll.message(), every="1h")
+        source = tmp_path / "shop.py"
+        source.write_text('app.schedule("poll-de", poll.message(), every="1h")')
+        spec: Any = importlib.util.spec_from_file_location("shop", source)
+        module = importlib.util.module_from_spec(spec)
+        vars(module).update(app=old, poll=poll)
+        spec.loader.exec_module(module)
+        exec('app.schedule("at-run-time", poll.message(), every="1h")', {"app": old, "poll": poll})
         with old.worker(concurrency=1):
-            while '"created_on_import"' not in old.store.schedules(["poll-de"])[0].state:  # type: ignore[attr-defined]
-                time.sleep(0.01)
+            until(lambda: '"created_on_import"' in scheduling(old.store).schedules(["poll-de"])[0].state)
             assert findings(old) == []
         with new.worker(concurrency=1):
-            while not new.store.workers():
-                time.sleep(0.01)
+            until(new.store.workers)
             (finding,) = findings(new)
     assert finding.startswith("schedule poll-de still runs")
 
