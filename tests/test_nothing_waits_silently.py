@@ -386,7 +386,7 @@ class BrokerProgram(Program):
         ]:
             assert time.monotonic() < end, f"tasks {left} never finish: {self.doctor()}"
             if not self.reserve([*QUEUES], 10):
-                self.places.maintain()
+                self.places.lose_leases()
                 self.places.store.wait(Wait(queues=QUEUES, timeout=0.1))
             while self.held:
                 self.finish()

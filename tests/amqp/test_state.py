@@ -13,12 +13,14 @@ from sqlalchemy import text, update
 
 from taskmq import App, Retry, TaskState
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
+from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.amqp.remembering import RememberingTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.registry import open_store
+from tests.stores import remembering
 from tests.waiting import until
 
 pytestmark = GROUP
@@ -135,3 +137,20 @@ def test_a_redis_is_no_place_for_the_state() -> None:
         open_store(rabbitmq_server().url(state="redis://127.0.0.1"))
     with pytest.raises(ConfigError, match="must be a sqlite:///, postgresql:// or mysql:// URL"):
         open_store(rabbitmq_server().url(state="somewhere"))
+
+
+def test_last_attempt_that_dies_with_its_worker_is_recorded_as_failed(tmp_path: Path) -> None:
+    """The broker moves such a task to the dead letters; maintenance records that, so ``result()`` does not wait."""
+    with Kit(remembering, tmp_path) as kit:
+        kit.publish("last", max_attempts=1)
+        until(lambda: kit.claim() == ["last"])
+        kit.start("last")
+        kit.store.close()
+        kit.store = kit.open()
+
+        def has_failed() -> bool:
+            kit.lose_leases()
+            return kit.state("last") is TaskState.FAILED
+
+        until(has_failed)
+        assert kit.store.get([kit.id("last")])[0].reason == "max_attempts"  # type: ignore[union-attr]

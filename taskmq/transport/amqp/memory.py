@@ -343,6 +343,13 @@ class Memory:
             state = connection.scalar(select(tasks.c.state).where(self._mine, tasks.c.id == task_id))
         return state in ENDED
 
+    def lost_since(self, since: int) -> list[StoredTask]:
+        """Return the started, unfinished tasks whose lease has ended between that time and now."""
+        unfinished = self._mine, tasks.c.delete_at.is_(None), tasks.c.state == "RUNNING"
+        lost = select(tasks.c.body).where(*unfinished, tasks.c.seen_until > since, tasks.c.seen_until <= self._now())
+        with self._read() as connection:
+            return [decode(body) for body in connection.scalars(lost)]
+
     def sweep(self, limit: int) -> int:
         """Delete records whose retention is over, and keys with them; how many."""
         now = self._now()

@@ -11,6 +11,7 @@ import msgspec
 from taskmq.clock import Clock
 from taskmq.errors import OutcomeUnknown, TransportError
 from taskmq.message import Message
+from taskmq.policy.lease import DIED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.amqp import refusals
 from taskmq.transport.amqp.claims import Held
@@ -37,6 +38,10 @@ log = logging.getLogger("taskmq.amqp")
 
 SWEEP = 500
 FIRST_PAUSE, LONGEST_PAUSE = 0.010, 0.250
+LOST_CHECK_INTERVAL = 5_000_000
+"""Microseconds between two checks for tasks that died with their worker."""
+CLOCK_TOLERANCE = 300_000_000
+"""Microseconds by which the clock that wrote the end of a lease may be behind."""
 
 
 class RememberingTransport(AmqpTransport):
@@ -49,6 +54,10 @@ class RememberingTransport(AmqpTransport):
         self.capabilities = Capabilities(durable=True, shared=True, waiting=False)
         self._memory = Memory(url, namespace, self.now)
         self._dead_letter_counts: dict[str, int] = {}
+        self._lost_checked_at = 0
+        self._lost: set[str] = set()
+        """Ids of the lost tasks that the broker may still move to the dead letters."""
+        self._lost_counts: dict[str, int] = {}
 
     def open(self) -> None:
         super().open()
@@ -150,6 +159,8 @@ class RememberingTransport(AmqpTransport):
         super().maintain(params)
         late = self._memory.unplaced()
         self._send_late(late)
+        if abs(self.now() - self._lost_checked_at) >= LOST_CHECK_INTERVAL:
+            self._record_lost()
         limit = params.limit or SWEEP
         deleted = self._memory.sweep(limit)
         return Maintained(deleted=deleted, more=deleted >= limit)
@@ -197,13 +208,37 @@ class RememberingTransport(AmqpTransport):
 
     def _record_evicted(self) -> None:
         """Record the tasks that a policy moved to the dead letters. No worker has seen these end."""
-        with self._told():
-            queues = [self._names.dead(name) for name, entry in self._directory.read().queues.items() if entry.dead]
-            sizes = counts(self._working, queues)
+        sizes = self._count_dead_letters()
         if sizes != self._dead_letter_counts and any(sizes.values()):
             evicted = [task for task in self._dead_letters() if task.reason == EVICTED]
             self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in evicted])
         self._dead_letter_counts = sizes
+
+    def _count_dead_letters(self) -> dict[str, int]:
+        with self._told():
+            queues = [self._names.dead(name) for name, entry in self._directory.read().queues.items() if entry.dead]
+            return counts(self._working, queues)
+
+    def _record_lost(self) -> None:
+        """Record the tasks that the broker moved to the dead letters when their worker died (wills.py).
+
+        Reading dead letters is slow, so it is done only while a last attempt is lost, and only after a change.
+        """
+        now = self.now()
+        lost = self._memory.lost_since(self._lost_checked_at - CLOCK_TOLERANCE)
+        ids = self._lost | {task.id for task in lost if task.watched or task.attempt >= task.max_attempts}
+        waiting = (
+            {task.id: task for task in self._memory.get(sorted(ids)) if task and not task.state.terminal} if ids else {}
+        )
+        sizes = self._count_dead_letters() if waiting else {}
+        if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost):
+            died = [
+                task
+                for task in self._dead_letters()
+                if task.error == DIED and task.id in waiting and task.replays == waiting[task.id].replays
+            ]
+            self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in died])
+        self._lost, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
 
     def watch(self, task_id: str, timeout: float) -> bool:
         end, pause = time.monotonic() + timeout, FIRST_PAUSE
