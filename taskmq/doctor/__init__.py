@@ -35,6 +35,8 @@ def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Findi
         found += _writable(store)
     facts = read_facts(app, store, found, quick)
     found += chain.from_iterable(check(facts) for check in CHECKS)
+    if any(finding.check == "housekeeping" for finding in found):  # the cause of the wait, with the better fix
+        found = [finding for finding in found if finding.check != "backlog"]
     return sorted(dict.fromkeys(found), key=lambda finding: finding.level != "error")  # stable: in order of the checks
 
 

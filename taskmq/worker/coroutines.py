@@ -73,7 +73,11 @@ class CoroutineRun:
                 self._cancelled = True
                 pause.drop()
                 raise asyncio.CancelledError
-            return await _within(pause.attempt, pause), None
+            result = await _within(pause.attempt, pause)
+            task = asyncio.current_task()
+            if self._cancelled and task is not None and task.cancelling():  # the handler caught our CancelledError
+                pause.attempt.context._cancel_seen = True
+            return result, None
         except asyncio.CancelledError as error:  # ours, or that of something the handler has awaited: its own affair
             return None, interrupted().with_traceback(error.__traceback__) if self._cancelled else error
         except BaseException as error:
@@ -86,8 +90,11 @@ async def _within(attempt: Execution, pause: Pause) -> Any:
     scope = asyncio.timeout(None if bound is None else attempt.ends_at - monotonic())
     try:
         async with scope:
-            return await pause.begin()
+            result = await pause.begin()
     except TimeoutError as error:
         if bound is not None and scope.expired():
             raise timed_out(bound) from error
         raise
+    if bound is not None and scope.expired():
+        raise timed_out(bound, "the handler stopped early")
+    return result

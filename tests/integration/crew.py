@@ -216,9 +216,8 @@ def newsletter() -> int:
 @app.task
 async def anewsletter() -> int:
     say("newsletter")
-    while not current().cancelled:
-        with suppress(asyncio.CancelledError):
-            await asyncio.sleep(0.002)
+    with suppress(asyncio.CancelledError):
+        await asyncio.Event().wait()
     return 50
 
 

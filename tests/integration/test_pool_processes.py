@@ -733,3 +733,11 @@ def test_child_over_the_memory_limit_starts_no_further_task(crew: MakeCrew) -> N
     handles = [one.tasks.grow.enqueue(150) for _ in range(3)]
     with one.worker(max_memory_per_child=140):
         assert len({handle.result(timeout=LONG) for handle in handles}) == 3
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio"])
+def test_coroutine_that_catches_its_timeout_has_not_succeeded(crew: MakeCrew, pool: str) -> None:
+    one = crew()
+    handle = one.tasks.anewsletter.using(timeout=0.01, retry=Retry(max_attempts=1)).enqueue()
+    with one.app.worker(pool=pool, concurrency=1), pytest.raises(TaskFailed, match="TimeoutError"):
+        handle.result(timeout=LONG)

@@ -399,8 +399,11 @@ def test_functions_are_told_that_their_timeout_is_over(app: App) -> None:
             time.sleep(0)
         return True
 
-    with Sandbox(app):
-        assert work.enqueue().result()
+    with Sandbox(app) as tasks:
+        handle = work.enqueue()
+        with pytest.raises(TimeoutError, match="the handler stopped early"):
+            tasks.run()
+        assert handle.state() == "RETRYING"
 
 
 def test_hooks_are_called_as_by_a_worker(app: App, caplog: pytest.LogCaptureFixture) -> None:

@@ -108,6 +108,10 @@ class Drive:
             pause.attempt.coroutine = None
             if isinstance(error, asyncio.CancelledError):
                 error = self._meaning(pause, error)
+            elif error is None and self._expired:  # the handler caught our CancelledError and returned
+                value, error = None, timed_out(pause.attempt.timeout or 0.0, "the handler stopped early")
+            elif error is None and self._cancelled:
+                pause.attempt.context._cancel_seen = True
         return self._context.run(pause.then, pause.attempt, value, error)
 
     # ── timeouts and cancels ──
