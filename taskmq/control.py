@@ -16,7 +16,7 @@ from taskmq.names import check_code, check_id, check_key, check_name, short
 from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store, Workflows
+from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
 from taskmq.transport.emptying import Emptying
 from taskmq.twins import StoreUser, twin, twin_of_iterator
 from taskmq.workflow import cancel_tasks
@@ -260,7 +260,7 @@ def task_query(
 
 def check_deletable(store: Store, queue: str) -> None:
     """Raise InvalidArgument if a workflow still needs the record of a step in this queue."""
-    if not isinstance(store, Workflows) or any(any(found.by_handler.values()) for found in store.stats([queue])):
+    if not purging.may_have_workflows(store) or any(any(found.by_handler.values()) for found in store.stats([queue])):
         return  # the store itself rejects a queue with unfinished tasks
     guard = purging.ResultGuard(store, queue)
     for task in task_query(store, queue=queue):

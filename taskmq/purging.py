@@ -12,10 +12,15 @@ from taskmq.blockers import WorkflowView, waiting_tasks
 from taskmq.ids import is_step, number_of, step_id, workflow_of
 from taskmq.policy.steps import triggered_by
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect, Workflows
+from taskmq.transport.base import Inspect, Unblocking, Workflows
 from taskmq.workflow import PAGE, cancel_steps, cancel_tasks
 
 Selector = Callable[[TaskInfo], bool]
+
+
+def may_have_workflows(store: Inspect) -> bool:
+    """Return False if the store certainly has no workflow, so that nothing needs to be searched."""
+    return store.has_workflows() if isinstance(store, Unblocking) else isinstance(store, Workflows)
 
 
 def purge(store: Inspect, selects: Selector, cancel_selected: Callable[[], int]) -> int:
@@ -24,7 +29,7 @@ def purge(store: Inspect, selects: Selector, cancel_selected: Callable[[], int])
     ``cancel_selected`` is the purge itself, and ``selects`` says whether it applies to an unfinished task. The steps
     that it would start are cancelled first, in whatever queue they are. A selected root cancels its whole workflow.
     """
-    if not isinstance(store, Workflows):
+    if not may_have_workflows(store):
         return cancel_selected()
     workflows: set[str] = set()
     parents: list[str] = []  # selected tasks that wait for the steps that they have returned

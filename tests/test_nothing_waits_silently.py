@@ -43,6 +43,7 @@ from taskmq.transport.base import Extend, Finding, Renewal, Reserve, Settle, Set
 from taskmq.worker.executor import Executor
 from taskmq.worker.loop import LoopThread
 from taskmq.workflow import ROOT, look_after
+from tests.sizes import size
 from tests.stores import STORES, remembering
 
 EXAMPLES = int(os.environ.get("TASKMQ_EXAMPLES", "0"))
@@ -409,7 +410,7 @@ class BrokerProgram(Program):
 def run_programs(
     kind: type[Program], factory: Factory, count: int, folder: Path, log: pytest.LogCaptureFixture
 ) -> None:
-    for seed in range(EXAMPLES or count):
+    for seed in range(EXAMPLES or size(count, 5 * count)):
         log.clear()
         with Places(factory, folder) as places:
             program = kind(places, seed)
@@ -425,7 +426,7 @@ def run_programs(
 
 @pytest.mark.parametrize(
     ("store", "count"),
-    [("memory", 25), ("sqlite", 6), ("postgresql", 2), ("mariadb", 2), ("redis", 4), ("redis-cluster", 3)],
+    [("memory", 20), ("sqlite", 4), ("postgresql", 2), ("mariadb", 2), ("redis", 4), ("redis-cluster", 3)],
 )
 def test_every_task_finishes_or_doctor_names_its_blocker(
     store: str, count: int, tmp_path: Path, caplog: pytest.LogCaptureFixture

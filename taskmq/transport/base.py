@@ -560,6 +560,10 @@ class Unblocking(Protocol):
     writes may be repeated, and do nothing if the workflow does not exist.
     """
 
+    def has_workflows(self) -> bool:
+        """Return whether any workflow is stored, finished or not, without changing anything."""
+        ...
+
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         """Return the root's stage and those that lie wholly in this range of steps, in order, as of one moment."""
         ...

@@ -39,7 +39,7 @@ def seen(**fields: Any) -> Facts:
         "running": [],
         "rated": [],
         "schedules": [],
-        "unfinished": [],
+        "workflows": [],
     }
     return Facts(**{**well, **fields})
 

@@ -37,6 +37,10 @@ class MemoryWorkflows(MemoryCore):
             self._ledgers.pop(workflow, None)
             self._looks.pop(workflow, None)
 
+    def has_workflows(self) -> bool:
+        with self._lock:
+            return bool(self._ledgers)
+
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         with self._lock:
             self._now()

@@ -54,6 +54,10 @@ class RedisWorkflows(RedisInspect):
         members, fields = self._runner.commands([("ZRANGE", of, 0, -1), ("HGETALL", counts)])
         return _stages(members, dict(zip(fields[::2], fields[1::2], strict=True)))
 
+    def has_workflows(self) -> bool:
+        """Return whether any workflow is stored."""
+        return bool(self._runner.command("EXISTS", self._at(self._other_home(FLOWS)).looks))
+
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         """Return the root's stage and the stages in this range of steps."""
         keys = self._at(self._other_home(flow_home(workflow)))

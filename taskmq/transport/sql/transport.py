@@ -17,6 +17,7 @@ from taskmq.policy.allowance import SUBMITS
 from taskmq.policy.rivals import Line
 from taskmq.policy.steps import Stage, next_look
 from taskmq.queue import QueueConfig
+from taskmq.state import UNKNOWN
 from taskmq.transport import reordering
 from taskmq.transport.base import (
     Extend,
@@ -229,6 +230,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         if opened.queues:
             self._engine.signal(opened.queues)
         return bool(opened.more)
+
+    def has_workflows(self) -> bool:
+        try:
+            return bool(self._engine.read(lambda queries: queries.stale_workflows(UNKNOWN, 1)))
+        except ConfigError:  # an older database without the table
+            return False
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         return self._engine.read(lambda queries: queries.stages_between(workflow, first, last))
