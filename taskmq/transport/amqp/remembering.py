@@ -55,7 +55,7 @@ class RememberingTransport(AmqpTransport):
         self._memory = Memory(url, namespace, self.now)
         self._dead_letter_counts: dict[str, int] = {}
         self._lost_checked_at = 0
-        self._lost: set[str] = set()
+        self._lost_ids: set[str] = set()
         """Ids of the lost tasks that the broker may still move to the dead letters."""
         self._lost_counts: dict[str, int] = {}
 
@@ -226,19 +226,19 @@ class RememberingTransport(AmqpTransport):
         """
         now = self.now()
         lost = self._memory.lost_since(self._lost_checked_at - CLOCK_TOLERANCE)
-        ids = self._lost | {task.id for task in lost if task.watched or task.attempt >= task.max_attempts}
+        ids = self._lost_ids | {task.id for task in lost if task.watched or task.attempt >= task.max_attempts}
         waiting = (
             {task.id: task for task in self._memory.get(sorted(ids)) if task and not task.state.terminal} if ids else {}
         )
         sizes = self._count_dead_letters() if waiting else {}
-        if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost):
+        if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost_ids):
             died = [
                 task
                 for task in self._dead_letters()
                 if task.error == DIED and task.id in waiting and task.replays == waiting[task.id].replays
             ]
             self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in died])
-        self._lost, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
+        self._lost_ids, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
 
     def watch(self, task_id: str, timeout: float) -> bool:
         end, pause = time.monotonic() + timeout, FIRST_PAUSE
