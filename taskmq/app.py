@@ -20,6 +20,7 @@ from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.forks import renew_in_forks
 from taskmq.handle import Handle, find_task, typed_by
 from taskmq.hooks import Event, Hook, Hooks
+from taskmq.logs import sanitize_own_records
 from taskmq.message import Message
 from taskmq.names import check_code, check_id, check_name, short
 from taskmq.options import PublishOptions, refuse_unknown
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
 H = TypeVar("H", bound=Hook)
 
 log = logging.getLogger("taskmq.app")
+sanitize_own_records()
 
 
 class TaskDecorator(Protocol):

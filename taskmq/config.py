@@ -8,7 +8,6 @@ from functools import partial
 from os import PathLike
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, TypedDict
-from urllib.parse import urlsplit
 
 from taskmq.durations import Duration, seconds
 from taskmq.errors import ConfigError, InvalidArgument
@@ -16,7 +15,7 @@ from taskmq.names import check_int, check_name, short
 from taskmq.queue import QueueConfig
 from taskmq.settings import DEFAULT_URL, KIB, find
 from taskmq.transport.registry import SERVERS
-from taskmq.urls import without_secrets
+from taskmq.urls import check_url, is_parsable, scheme_of, without_secrets
 
 if TYPE_CHECKING:
     from taskmq.wire.credentials import Credentials
@@ -114,19 +113,17 @@ class Config:
 def _fault(check: Callable[[], object]) -> str | None:
     try:
         check()
-    except InvalidArgument as error:
+    except (InvalidArgument, ConfigError) as error:
         return str(error)
     return None
 
 
 def _check_url(url: Any) -> None:
     if not isinstance(url, str) or "://" not in url:
-        shown = repr(without_secrets(url)) if isinstance(url, str) else repr(url)
+        shown = repr(without_secrets(url)) if isinstance(url, str) else short(url)
         raise InvalidArgument(f"url {shown} is not a store's URL, e.g. {DEFAULT_URL}")
-    try:
-        urlsplit(url)
-    except ValueError as error:
-        raise InvalidArgument(f"url {without_secrets(url)!r} cannot be read: {error}") from None
+    if not is_parsable(url):
+        check_url(url)
     if any(0xD800 <= ord(character) <= 0xDFFF for character in url):
         raise InvalidArgument(f"url {without_secrets(url)!r} is not text: it has bytes that are not UTF-8")
 
@@ -136,7 +133,7 @@ def _check_credentials(credentials: Any, url: Any) -> None:
         return
     from taskmq.wire.credentials import Credentials  # for those who have a server
 
-    if urlsplit(str(url)).scheme not in SERVERS:
+    if scheme_of(str(url)) not in SERVERS:
         raise InvalidArgument(f"credentials are for a server, https://…, and not for {without_secrets(str(url))!r}")
     if not isinstance(credentials, (str, PathLike, Credentials)):
         raise InvalidArgument(f"credentials must be a file's name or Credentials, not {type(credentials).__name__}")

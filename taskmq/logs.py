@@ -1,4 +1,4 @@
-"""Log records that know their task, and a format for machines.
+"""Add task fields to log records, and format records without secrets or control characters.
 
 A record that is made while a handler runs has the task's fields as attributes, whichever logger it came from. They are
 set when the record is made, so every handler and formatter finds them, also in another thread. A worker sees to it when
@@ -9,15 +9,24 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import sys
 import time
 from collections.abc import Callable, Collection
 from typing import Any
 
 from taskmq.context import task_fields
+from taskmq.escaping import escape_controls, sanitize
+from taskmq.urls import mask_secrets
 
 _MAKE_RECORD = logging.Logger.makeRecord.__code__
 _PLAIN = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
+_UNINDENTED_LINE = re.compile(r"\n(?=\S)")
+_RECORD_LIKE_LINE = re.compile(r"\n(?=[\d{\[])")
+
+_CHILDREN = ("amqp", "app", "client", "hooks", "schedule", "server", "task", "web", "worker")
+LOGGERS = ("taskmq", *(f"taskmq.{name}" for name in _CHILDREN))
+"""Every logger that taskmq writes to. A logger's filters do not apply to its children."""
 
 
 class _Marking:
@@ -52,6 +61,46 @@ def _extra() -> Collection[str]:
     return frame.f_locals["extra"] or ()
 
 
+def sanitize_own_records() -> None:
+    """Sanitize the records of taskmq's loggers, whichever handlers and formatters the program has installed."""
+    for name in LOGGERS:
+        logging.getLogger(name).addFilter(_sanitize_record)
+
+
+def _sanitize_record(record: logging.LogRecord) -> bool:
+    try:
+        message = record.getMessage()
+    except Exception:  # the handler reports a message that cannot be formatted
+        return True
+    if (safe := _safe_message(message)) != message:  # otherwise keep the template, by which Sentry groups events
+        record.msg, record.args = safe, ()
+    if record.exc_info and record.exc_info[0] is not None:
+        record.exc_text = safe_traceback(record.exc_text or logging.Formatter().formatException(record.exc_info))
+    return True
+
+
+def _safe_message(text: str) -> str:
+    """Sanitize a message and indent its continuation lines, so that none looks like a record of its own."""
+    return _UNINDENTED_LINE.sub("\n  ", sanitize(text, multiline=True))
+
+
+def safe_traceback(text: str) -> str:
+    """Sanitize a traceback. Only lines that start like a record are indented, because log collectors parse the rest."""
+    return _RECORD_LIKE_LINE.sub("\n  ", sanitize(text, multiline=True))
+
+
+class TextFormatter(logging.Formatter):
+    """A ``logging.Formatter`` that masks secrets and escapes control characters."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
+        """Format the record without its traceback."""
+        return _safe_message(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Format the record with its traceback, which another formatter may have cached."""
+        return safe_traceback(super().format(record))
+
+
 class JsonFormatter(logging.Formatter):
     """An object a line: ``time``, ``level``, ``logger``, ``message``, the fields of the running task and those of
     ``extra=``, and of an exception ``error.type``, ``error.message`` and ``error.stack``.
@@ -73,8 +122,15 @@ class JsonFormatter(logging.Formatter):
             line["error.stack"] = record.exc_text or self.formatException(record.exc_info)
         if record.stack_info:
             line["stack"] = record.stack_info
-        text = json.dumps(line, ensure_ascii=False, default=str)
-        return text.encode(errors="backslashreplace").decode()  # what has no UTF-8 form, as JSON writes it
+        return escape_controls(json.dumps(_masked(line), ensure_ascii=False, default=lambda value: _masked(str(value))))
+
+
+def _masked(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _masked(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_masked(item) for item in value]
+    return mask_secrets(value) if isinstance(value, str) else value
 
 
 def _text(error: BaseException | None) -> str:
@@ -84,4 +140,4 @@ def _text(error: BaseException | None) -> str:
         return ""
 
 
-__all__ = ["JsonFormatter", "mark_records"]
+__all__ = ["JsonFormatter", "TextFormatter", "mark_records"]

@@ -9,6 +9,7 @@ from typing import Any
 from uuid import UUID
 
 from taskmq.errors import InvalidArgument
+from taskmq.urls import mask_secrets
 
 _NAME = re.compile(r"[A-Za-z0-9_.:/{}-]{1,128}\Z")
 _ID = re.compile(r"[0-9a-f]{32}\Z")
@@ -94,7 +95,7 @@ def has_control(text: str) -> bool:
 def short(value: Any) -> str:
     """A wrong value for a message: at most 60 characters of its repr, which may be huge or fail itself."""
     try:
-        text = repr(value)
+        text = mask_secrets(repr(value)[:1000])
     except Exception:  # an int of more digits than Python turns into text; a class whose repr raises
         text = f"<{type(value).__name__}>"
     return text if len(text) <= 60 else text[:57] + "..."

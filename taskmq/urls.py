@@ -1,4 +1,9 @@
-"""URLs in logs and messages: never with their secrets, and files with their full path."""
+"""Check URLs, and mask the secrets in them.
+
+A password that is not percent-encoded can contain any delimiter, so masking does not rely on a URL parser.
+``check_url`` rejects the URLs in which a parser would take part of a password for a host, a port, a path or an option,
+because drivers quote those parts in their errors.
+"""
 
 from __future__ import annotations
 
@@ -11,23 +16,131 @@ from urllib.parse import unquote, urlsplit
 
 from taskmq.errors import ConfigError
 
-_PASSWORD = re.compile(r"(//[^/@:\[]*:)(?:[^?]*|(?!\d+(?:[/,][^?]*)?\?[^@]*=).*)@")
-"""Greedy, because a password may have an unquoted @, / or ? in it; but an @ in an option after a port is none of it."""
-_SECRET = re.compile(r"([?&][^=&]*(?:password|passwd|secret|token)[^=&]*=)[^&#]*", re.IGNORECASE)
+MASK = "***"
+MAX_NESTING = 3
+"""Levels of URLs inside options that are examined. Anything deeper is masked as a whole."""
+
+_MASKED_NAME = (
+    r"(?:[\w.-]{0,40}(?:passw|passphrase|pwd|secret|token|signature|credential|api.?key)\w{0,40}|pass|key|sig|auth)"
+)
+_SECRET_OPTION = re.compile(rf"(?is)((?:^|[?&;\s]){_MASKED_NAME}=)(.*?)(?=&(?-i:[a-z][a-z_]{{0,40}})=|&?\Z)")
+"""The value extends to the next option, so it includes an unencoded ``&`` or ``#``."""
+_TEXT_OPTION = re.compile(
+    rf"[?&](?:{_MASKED_NAME}|\w{{0,40}}(?:user|name|host|socket|file|dir|ssl|prefix|options|service|verify|peer|oauth)"
+    r"\w{0,40}|state|management)=",
+    re.IGNORECASE,
+)
+"""An option whose value may contain an ``@``. Any ``@`` before the first such option may end a password."""
+_NESTED_URL = re.compile(
+    rf"(?i)([?&](?:state|management)=|[?&](?!{_MASKED_NAME}=)[a-z_]{{1,40}}="
+    r"(?=[a-z][\w+]{0,31}(?::|%3A)(?:/|%2F){2}))"
+)
+_SCHEME = re.compile(r"[^/@]{0,64}?(?::|^)/+")
+_NO_USERINFO = re.compile(
+    r"(?i)(?:sqlite|unix):///|https?://(?:localhost|[\w-]+(?:\.[\w-]+)+|\[[\w:]+\])(?::\d+)?/|(?:[^:]*\s)?password="
+)
+"""A file, a web address whose host is complete, or a libpq ``key=value`` string."""
+_HOSTS = re.compile(r"(?:[^:/\[]|\[[^\]]*\]|:\d*(?=[,/]|\Z))*+(?:/|\Z)")
+_SECRET_USER = re.compile(r"(?i)^((?:rediss?|valkey|https?)://)[^:/?@]+@")
+"""With these schemes, a user without a password is usually a password or token in the wrong position."""
+_TOKEN = re.compile(r"(tmq_[0-9a-f]{16}_|whsec_)[\w+/=-]{20,}", re.ASCII)
+_URL_IN_TEXT = re.compile(
+    r"(?<![\w+])[\w+]{1,32}://(?:[^\s:/\[]{0,128}:(?!\*\*\*@|\d{1,5}(?![^/?,;:.)'\"\s]))(?:(?!://)[^\t\n]){0,256}@)?\S*"
+)
+"""A URL ends at whitespace, except within its password."""
 
 
 def without_secrets(url: str) -> str:
-    """The URL with ``***`` for its password and for query values that are named like one."""
-    return _SECRET.sub(r"\1***", _PASSWORD.sub(r"\1***@", url))
+    """Return a URL, valid or not, with ``***`` for its password, its secret options and those of nested URLs."""
+    return _mask_url(url, MAX_NESTING)
 
 
-def check_password(url: str) -> None:
-    """Raise ConfigError if the password has a character that ends the host: all that follows would be misread."""
-    host = urlsplit(url).netloc
-    if host and "@" not in host and _PASSWORD.search(url):
-        raise ConfigError(
-            f"{without_secrets(url)!r}: the password has a /, ? or # that must be written as %2F, %3F or %23"
-        )
+def mask_secrets(text: str) -> str:
+    """Apply ``without_secrets`` to every URL in a text, and mask server tokens and webhook secrets."""
+    if "://" in text:
+        text = _URL_IN_TEXT.sub(_mask_match, text)
+    return _TOKEN.sub(rf"\1{MASK}", text)
+
+
+def origin_of(url: str) -> str:
+    """Return the scheme and host of a webhook URL, with ``***`` for the rest: its path is often a secret."""
+    return re.sub(r"(?s)^((?:[^/]*//)?[^/?#]*)[/?#].+", rf"\1/{MASK}", without_secrets(url))
+
+
+def _mask_match(match: re.Match[str]) -> str:
+    url = match[0].rstrip("'\".,:;)>]}")
+    return without_secrets(url) + match[0][len(url) :]
+
+
+def _mask_url(url: str, depth: int) -> str:
+    start, end = _password_span(url)
+    head, rest = (f"{url[:start]}{MASK}", url[end:]) if start < end else ("", _SECRET_USER.sub(rf"\1{MASK}@", url))
+    own, *nested = _NESTED_URL.split(rest)
+    masked = head + _SECRET_OPTION.sub(rf"\1{MASK}", own)
+    for option, value in zip(nested[::2], nested[1::2], strict=True):
+        masked += option + _mask_nested(value, depth)
+    return _TOKEN.sub(rf"\1{MASK}", masked)
+
+
+def _mask_nested(value: str, depth: int) -> str:
+    if not depth:
+        return MASK
+    decoded = unquote(value)
+    masked = _mask_url(decoded, depth - 1)
+    return value if masked == decoded else masked
+
+
+def _password_span(url: str) -> tuple[int, int]:
+    """Return the longest range that could be the password in ``user:password@``. It is empty if there is none."""
+    if "@" not in url or _NO_USERINFO.match(url):
+        return 0, 0
+    scheme = _SCHEME.match(url)
+    user = scheme.end() if scheme else 0
+    option = _TEXT_OPTION.search(url, user)
+    limit = option.start() if option else len(url)
+    end = url.rfind("@", user, limit)
+    if end < 0 and not _HOSTS.match(url[user:limit].partition("?")[0]):  # the option is part of the password
+        end = url.rfind("@")
+    colon = url.find(":", user, max(end, 0))
+    return (colon + 1, end) if colon >= 0 else (0, 0)
+
+
+def check_url(url: str) -> None:
+    """Raise ConfigError if a store URL cannot be parsed, or if a parser would misread a password in it."""
+    problem = _problem(url)
+    if problem is None:
+        nested = _NESTED_URL.split(url)[2::2]
+        problem = next(filter(None, map(_nested_problem, nested)), None)
+    if problem is not None:
+        raise ConfigError(f"url {without_secrets(url)!r} cannot be read: {problem}")
+
+
+def is_parsable(url: str) -> bool:
+    """Return whether ``urlsplit`` accepts a URL. Its error is dropped, because the message can quote the password."""
+    try:
+        urlsplit(url)
+    except ValueError:
+        return False
+    return True
+
+
+def _problem(url: str) -> str | None:
+    start, end = _password_span(url)
+    if start < end and (re.search("[/?#]", url[:end].partition("://")[2]) or "://" not in url[:start]):
+        return "write a /, ? or # in the user or password as %2F, %3F or %23, and an @ after the host as %40"
+    if any(re.search("[&#]", match[2]) for match in _SECRET_OPTION.finditer(url[end:])):
+        return "write an & or # in a password option as %26 or %23"
+    if not is_parsable(url):
+        return "Invalid IPv6 URL or password. Percent-encode any [, ] and non-ASCII characters in the password"
+    return None
+
+
+def _nested_problem(value: str) -> str | None:
+    start, end = _password_span(value)
+    if re.search("[&#]", value[start:end]):
+        return "percent-encode the whole nested URL, because its password contains an & or #"
+    problem = _problem(unquote(value.partition("&")[0]))
+    return problem and f"in the nested URL, {problem}; then percent-encode the whole nested URL"
 
 
 def check_files(shown: str, options: Mapping[str, str], names: Iterable[str]) -> None:
@@ -39,8 +152,16 @@ def check_files(shown: str, options: Mapping[str, str], names: Iterable[str]) ->
 
 def sqlite_file(url: str) -> Path | None:
     """The file that a URL of SQLite means here; None for other stores."""
+    if scheme_of(url) != "sqlite":
+        return None
+    check_url(url)
     parts = urlsplit(url)
-    return Path(unquote(parts.path)[1:]).absolute() if parts.scheme == "sqlite" and not parts.netloc else None
+    return None if parts.netloc else Path(unquote(parts.path)[1:]).absolute()
+
+
+def scheme_of(url: str) -> str:
+    """Return the scheme of a URL, even if the rest of the URL is invalid."""
+    return urlsplit(url.partition("/")[0]).scheme
 
 
 def address_of(text: str) -> tuple[str, int]:

@@ -9,6 +9,7 @@ from taskmq.cli.credentials import a_name
 from taskmq.cli.database import CONFLICT, MISSING, check_migrated, database_option, opened
 from taskmq.cli.exits import CliError
 from taskmq.cli.output import echo_json, echo_table, iso, json_option
+from taskmq.cli.terminal import echo
 
 
 def _listing(database: str | None, as_json: bool, table: str, columns: tuple[str, ...]) -> None:
@@ -56,7 +57,7 @@ def create_application(database: str | None, name: str) -> None:
                 raise CliError(f"there is an application {name} already", CONFLICT)
             application_id = directory.make_application(connection, name)
             directory.note(connection, None, "cli", "application.create", application_id, {"name": name})
-    click.echo(f"application={name} application_id={application_id}")
+    echo(f"application={name} application_id={application_id}")
 
 
 application.add_command(limits)
@@ -94,7 +95,7 @@ def create_namespace(database: str | None, owner: str, name: str) -> None:
             namespace_id = directory.make_namespace(connection, name, application_id)
             detail = {"name": name, "application": owner}
             directory.note(connection, None, "cli", "namespace.create", namespace_id, detail)
-    click.echo(f"namespace={name} namespace_id={namespace_id} application={owner}")
+    echo(f"namespace={name} namespace_id={namespace_id} application={owner}")
 
 
 @namespace.command("delete")
@@ -113,7 +114,7 @@ def delete_namespace(database: str | None, name: str) -> None:
             if not directory.delete_namespace(connection, namespace_id):
                 raise CliError(f"the namespace {name} has environments: delete them first", CONFLICT)
             directory.note(connection, None, "cli", "namespace.delete", namespace_id, {"name": name})
-    click.echo(f"deleted={name} namespace_id={namespace_id}")
+    echo(f"deleted={name} namespace_id={namespace_id}")
 
 
 @click.group()
@@ -148,7 +149,7 @@ def create_environment(database: str | None, owner: str, within: str, name: str)
             made = directory.make_scope(connection, owner, within, name).environment_id
             detail = {"namespace": within, "environment": name}
             directory.note(connection, made, "cli", "environment.create", made, detail)
-    click.echo(f"environment={name} environment_id={made} namespace={within} application={owner}")
+    echo(f"environment={name} environment_id={made} namespace={within} application={owner}")
 
 
 @environment.command("delete")
@@ -177,7 +178,7 @@ def delete_environment(database: str | None, within: str, name: str) -> None:
             stores.close()
         if not gone:
             raise CliError(f"there is no environment {name} in a namespace {within}", MISSING)
-    click.echo(f"deleted={name} environment_id={found} namespace={within}")
+    echo(f"deleted={name} environment_id={found} namespace={within}")
 
 
 @click.group()

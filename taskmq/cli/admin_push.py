@@ -10,7 +10,9 @@ from taskmq.cli.credentials import days
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
 from taskmq.cli.exits import USAGE, CliError
 from taskmq.cli.output import echo_fields, json_option
+from taskmq.cli.terminal import echo
 from taskmq.durations import microseconds
+from taskmq.urls import origin_of, without_secrets
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -62,9 +64,9 @@ def set_target(
         with db.write() as connection:
             queue = _queue(connection, queue_id)
             secret = push_targets.put(connection, queue, settings)
-            detail = {"name": queue.name, "url": url}
+            detail = {"name": queue.name, "url": origin_of(url)}
             directory.note(connection, queue.environment_id, "cli", "push.set", queue_id, detail)
-    echo_fields(as_json, queue_id=queue_id, url=url, **({} if secret is None else {"secret": secret}))
+    echo_fields(as_json, queue_id=queue_id, url=without_secrets(url), **({} if secret is None else {"secret": secret}))
 
 
 def _queue(connection: Connection, queue_id: str) -> QueueRecord:
@@ -96,7 +98,7 @@ def show(database: str | None, queue_id: str, as_json: bool) -> None:
     settings = target.settings
     shown = {"concurrency": str(settings.concurrency), "timeout_ms": str(settings.timeout_ms)}
     trouble = {} if target.trouble is None else {"trouble": target.trouble.error}
-    echo_fields(as_json, queue_id=queue_id, url=settings.url, **shown, **trouble)
+    echo_fields(as_json, queue_id=queue_id, url=without_secrets(settings.url), **shown, **trouble)
 
 
 @push.command()
@@ -130,4 +132,4 @@ def delete(database: str | None, queue_id: str) -> None:
             queue, _ = _target(connection, queue_id)
             push_targets.remove(connection, queue_id)
             directory.note(connection, queue.environment_id, "cli", "push.delete", queue_id, {"name": queue.name})
-    click.echo(f"queue_id={queue_id} deleted=true")
+    echo(f"queue_id={queue_id} deleted=true")

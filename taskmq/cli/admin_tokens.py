@@ -18,6 +18,7 @@ from taskmq.cli.credentials import (
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
 from taskmq.cli.exits import USAGE, CliError
 from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option
+from taskmq.cli.terminal import echo
 from taskmq.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ def revoke(database: str | None, token_id: str) -> None:
             found = _find(connection, token_id)
             directory.revoke_token(connection, token_id)
             directory.note(connection, found.environment_id, "cli", "token.revoke", token_id, {"name": found.name})
-    click.echo(f"token_id={token_id} revoked=true")
+    echo(f"token_id={token_id} revoked=true")
 
 
 def _find(connection: Connection, token_id: str) -> Token:
@@ -156,7 +157,7 @@ def narrow(database: str | None, token_id: str, scopes: tuple[str, ...]) -> None
             directory.narrow_token(connection, found, grants)
             detail = {"name": found.name, "scopes": grants}
             directory.note(connection, found.environment_id, "cli", "token.narrow", token_id, detail)
-    click.echo(f"token_id={token_id} narrowed=true")
+    echo(f"token_id={token_id} narrowed=true")
 
 
 @token.command()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from taskmq.cli.target import Target, find_target, open_app, refuse_nothing
+from taskmq.cli.terminal import echo
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -34,7 +35,7 @@ def command(shell: str) -> None:
     kind = get_completion_class(shell)
     assert kind is not None
     complete = kind(cli, {}, "taskmq", "_TASKMQ_COMPLETE")
-    click.echo(complete.source_template % complete.source_vars())
+    echo(complete.source_template % complete.source_vars(), multiline=True)
 
 
 def complete_queues(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:

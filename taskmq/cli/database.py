@@ -7,14 +7,15 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
-from urllib.parse import urlsplit
 
 import click
 
 from taskmq.cli.exits import FAILED, USAGE, CliError
+from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
 from taskmq.extras import how_to_install
 from taskmq.settings import named
+from taskmq.urls import without_secrets
 
 if TYPE_CHECKING:
     from taskmq.server.database.engine import Database
@@ -41,8 +42,8 @@ def database_or_url_option(command: _Command) -> _Command:
 def database_url(given: str | None) -> str:
     """The database's URL; warns of a password that everybody can see in the list of processes."""
     if given is not None:
-        if urlsplit(given).password and any(given in argument for argument in sys.argv):
-            click.echo("taskmq: the password is in the command line, for all to see: use TASKMQ_DATABASE_URL", err=True)
+        if without_secrets(given) != given and any(given in argument for argument in sys.argv):
+            echo("taskmq: the password is in the command line, for all to see: use TASKMQ_DATABASE_URL", err=True)
         return given
     url = os.environ.get("TASKMQ_DATABASE_URL")
     if url:

@@ -12,6 +12,7 @@ from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.exits import FAILED, OK, CliError
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.cli.views import (
     check_ids,
     echo_dead,
@@ -145,4 +146,4 @@ def _echo_count(words: str, name: str, count: int, as_json: bool) -> None:
     if as_json:
         echo_json({name: count})
     else:
-        click.echo(f"{words}: {count:,}")
+        echo(f"{words}: {count:,}")

@@ -10,6 +10,7 @@ import click
 from taskmq.cli.exits import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding
 
@@ -37,7 +38,7 @@ def command(target: Target, as_json: bool) -> int:
     elif findings:
         echo_table(_COLUMNS, [(one.level, one.check, one.text, one.fix) for one in findings])
     else:
-        click.echo("nothing is wrong, as far as can be seen from here")
+        echo("nothing is wrong, as far as can be seen from here")
     return FAILED if any(finding.level == "error" for finding in findings) else OK
 
 

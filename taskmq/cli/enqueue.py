@@ -20,6 +20,7 @@ from taskmq.cli.rows import Format, Reading
 from taskmq.cli.spellings import Decimal, Order
 from taskmq.cli.tables import SEPARATORS, Totals
 from taskmq.cli.target import Target, open_app, target_options
+from taskmq.cli.terminal import echo
 from taskmq.errors import UnknownHandler
 from taskmq.names import short
 
@@ -177,9 +178,9 @@ def _enqueue_one(task: BoundTask[..., Any], options: dict[str, Any], as_json: bo
     if as_json:
         echo_json({"id": handle.id, "queue": handle.queue, "duplicate": handle.duplicate})
         return
-    click.echo(handle.id)
+    echo(handle.id)
     if handle.duplicate:
-        click.echo("taskmq: the key was published before: this is the id of that task", err=True)
+        echo("taskmq: the key was published before: this is the id of that task", err=True)
 
 
 def _parse(text: str | None, name: str, kind: type, what: str) -> Any:
@@ -226,7 +227,7 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
         if as_json:
             echo_json(counts._asdict())
         else:
-            click.echo(f"published {counts.published:,}, duplicates {counts.duplicates:,}")
+            echo(f"published {counts.published:,}, duplicates {counts.duplicates:,}")
 
 
 def _source(path: str, options: dict[str, Any]) -> Source:

@@ -13,6 +13,7 @@ from typing import IO, Any
 
 import click
 
+from taskmq.cli.terminal import echo
 from taskmq.errors import (
     ConfigError,
     InvalidArgument,
@@ -24,6 +25,7 @@ from taskmq.errors import (
     TransportUnavailable,
     UnknownHandler,
 )
+from taskmq.escaping import sanitize
 
 OK = 0
 FAILED = 1
@@ -79,11 +81,9 @@ class CliError(click.ClickException):
 
 
 def _line(text: str) -> str:
-    """One line that a terminal can take, and not longer than somebody reads: no control characters, no stray bytes."""
-    text = " ".join(text.split())
-    if len(text) > _LONGEST:
-        text = f"{text[: _LONGEST - 200]} … {text[-190:]}"
-    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
+    """Return a message as one short line, with secrets masked and control characters escaped."""
+    text = sanitize(" ".join(text.split()))
+    return text if len(text) <= _LONGEST else f"{text[: _LONGEST - 200]} … {text[-190:]}"
 
 
 def explain(error: TaskMQError) -> CliError:
@@ -130,4 +130,4 @@ def one_line(ctx: click.Context | None = None) -> Iterator[None]:
 
 def _trace(ctx: click.Context | None) -> None:
     if ctx is not None and ctx.meta.get(_DEBUG):
-        click.echo(traceback.format_exc(), err=True, nl=False)
+        echo(traceback.format_exc().rstrip(), err=True, multiline=True)

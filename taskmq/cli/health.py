@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from taskmq.cli.exits import STORE, CliError
+from taskmq.cli.terminal import echo
 
 
 @click.command("health")
@@ -34,7 +35,7 @@ def command(ready: bool, app: str | None, name: str | None, pid: int | None) -> 
             raise CliError(f"the worker process {worker} does not answer")
         if ready and (fault := ask(worker, READY)) != READY:
             raise CliError(f"the store of the worker process {worker} fails: {fault or 'no answer'}", STORE)
-    click.echo(f"{READY if ready else ALIVE}: {', '.join(map(str, workers))}")
+    echo(f"{READY if ready else ALIVE}: {', '.join(map(str, workers))}")
 
 
 def _select(app: str | None, name: str | None, pid: int | None) -> list[int]:

@@ -9,6 +9,7 @@ import click
 
 from taskmq import __version__
 from taskmq.cli.exits import EPILOG, OWN_PROCESS, one_line, set_debug
+from taskmq.cli.terminal import echo
 
 _COMMANDS = {
     "worker": "Run an app's tasks until told to stop.",
@@ -87,7 +88,7 @@ def cli(ctx: click.Context) -> None:
     Listings are tables, or with --json one JSON object a line; times in them are UTC.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     if ctx.invoked_subcommand is None:
-        click.echo(ctx.get_help())
+        echo(ctx.get_help(), multiline=True)
 
 
 def main() -> None:

@@ -12,6 +12,7 @@ import click
 
 from taskmq.cli.database import database_or_url_option, database_url, protocol_exits
 from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.terminal import echo
 from taskmq.settings import find, named
 from taskmq.transport.registry import open_broker_migrator
 
@@ -95,7 +96,7 @@ def sql(database: str | None, to: int | None) -> None:
         from taskmq.server.database import migrations
 
         for statement in migrations.statements(database or "sqlite:///new.db", to):
-            click.echo(f"{statement};")
+            echo(f"{statement};", multiline=True)
 
 
 def _broker(url: str | None, namespace: str | None) -> Any:
@@ -108,4 +109,4 @@ def _say(as_json: bool, **values: int | str) -> None:
     if as_json:
         echo_json(values)
     else:
-        click.echo(" ".join(f"{name}={value}" for name, value in values.items()))
+        echo(" ".join(f"{name}={value}" for name, value in values.items()))

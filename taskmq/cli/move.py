@@ -12,6 +12,7 @@ from taskmq.cli.exits import FAILED, INTERRUPTED, OK, CliError, explain
 from taskmq.cli.move_order import PartitionKey
 from taskmq.cli.moving import Left, Move, waiting
 from taskmq.cli.output import echo_json, echo_table, json_option, progress
+from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, TaskMQError
 from taskmq.plural import counted
 from taskmq.transport.base import QueueStats
@@ -111,9 +112,9 @@ def _tell(move: Move, left: Left, as_json: bool) -> int:
         }
         echo_json({"moved": move.moved, "schedules": move.schedules, **left._asdict(), **details})
     else:
-        click.echo(f"moved {move.moved:,}, schedules {move.schedules:,}")
+        echo(f"moved {move.moved:,}, schedules {move.schedules:,}")
         for line in _remarks(move, left):
-            click.echo(f"taskmq: {line}", err=True)
+            echo(f"taskmq: {line}", err=True)
     return FAILED if any(left._replace(dead=0)) or move.paused or move.unsorted else OK
 
 

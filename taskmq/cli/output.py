@@ -11,6 +11,8 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
+from taskmq.cli.terminal import echo, echo_unmasked
+from taskmq.escaping import sanitize
 from taskmq.state import UNKNOWN
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
@@ -23,7 +25,7 @@ def json_option(command: _Command) -> _Command:
 
 def echo_json(value: Any) -> None:
     """Print one object on one line."""
-    click.echo(msgspec.json.encode(value).decode())
+    echo_unmasked(msgspec.json.encode(value).decode())
 
 
 def echo_fields(as_json: bool, **fields: str) -> None:
@@ -31,7 +33,7 @@ def echo_fields(as_json: bool, **fields: str) -> None:
     if as_json:
         echo_json(fields)
     else:
-        click.echo(" ".join(f"{name}={value}" for name, value in fields.items()))
+        echo_unmasked(" ".join(f"{name}={value}" for name, value in fields.items()))
 
 
 def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: Container[str] = ()) -> None:
@@ -41,7 +43,7 @@ def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: C
     """
     if not sys.stdout.isatty():
         for row in (columns, *rows):
-            click.echo("\t".join(" ".join(cell.split()) for cell in row))
+            echo("\t".join(sanitize(" ".join(cell.split())) for cell in row), multiline=True)
         return
     from rich.console import Console
     from rich.table import Table
@@ -51,7 +53,7 @@ def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: C
     for column in columns:
         table.add_column(column, justify="right" if column in numbers else "left", overflow="fold")
     for row in rows:
-        table.add_row(*(Text(cell) for cell in row))
+        table.add_row(*(Text(sanitize(cell, multiline=True)) for cell in row))
     Console().print(table)
 
 
@@ -64,9 +66,9 @@ def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-    columns = (TextColumn(what), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True) as shown:
-        bar = shown.add_task(what, total=total)
+        bar = shown.add_task(sanitize(what), total=total)
         yield lambda count: shown.advance(bar, count)
 
 

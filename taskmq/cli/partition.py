@@ -13,6 +13,7 @@ from taskmq.cli.completion import complete_queues
 from taskmq.cli.exits import FAILED, NOT_FOUND, CliError
 from taskmq.cli.output import echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.control import PartitionControl
 from taskmq.names import check_code, check_name
 from taskmq.plural import counted
@@ -70,7 +71,7 @@ def pause(target: Target, queue: str, code: str) -> None:
     """Let nothing more of a partition be claimed, now or later; running tasks go on."""
     with _opened(target, queue, code) as partition:
         partition.pause()
-    click.echo(f"partition {code} of queue {queue} is paused")
+    echo(f"partition {code} of queue {queue} is paused")
 
 
 @command.command("resume")
@@ -81,7 +82,7 @@ def resume(target: Target, queue: str, code: str) -> None:
     """Let a paused partition be claimed from again."""
     with _opened(target, queue, code) as partition:
         partition.resume()
-    click.echo(f"partition {code} of queue {queue} is open")
+    echo(f"partition {code} of queue {queue} is open")
 
 
 @command.command("release")
@@ -93,7 +94,7 @@ def release(target: Target, queue: str, code: str) -> None:
     with _opened(target, queue, code) as partition:
         if not partition.release():
             raise CliError(f"partition {code} of queue {queue} is not held", FAILED)
-    click.echo(f"partition {code} of queue {queue} is released")
+    echo(f"partition {code} of queue {queue} is released")
 
 
 @command.command("skip")
@@ -105,7 +106,7 @@ def skip(target: Target, queue: str, code: str) -> None:
     with _opened(target, queue, code) as partition:
         if not partition.skip_head():
             raise CliError(f"partition {code} of queue {queue} has no head that could be skipped", FAILED)
-    click.echo(f"partition {code} of queue {queue} goes on without its head")
+    echo(f"partition {code} of queue {queue} goes on without its head")
 
 
 @command.command("purge")
@@ -117,7 +118,7 @@ def purge(target: Target, queue: str, code: str) -> None:
     """Cancel everything that waits in a partition, and lift a hold; running tasks go on."""
     with _opened(target, queue, code) as partition:
         count = partition.purge()
-    click.echo(f"cancelled {counted(count, 'task')} of partition {code}")
+    echo(f"cancelled {counted(count, 'task')} of partition {code}")
 
 
 def _echo(partitions: list[PartitionInfo], as_json: bool) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-import click
 import msgspec
 
 from taskmq import codec
 from taskmq.cli.output import echo_json, echo_table
+from taskmq.cli.terminal import echo
 from taskmq.plural import counted
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool
         ("argument", "type", *lines),
         [(name, kind, *(_shown(row, name) for _, row in rows)) for name, kind in types.items()],
     )
-    click.echo(f"taskmq: {name} has {counted(count, 'row')} for {recipe.task.name}; nothing was published", err=True)
+    echo(f"taskmq: {name} has {counted(count, 'row')} for {recipe.task.name}; nothing was published", err=True)
 
 
 def _row(message: Any, recipe: Recipe) -> dict[str, Any]:

@@ -11,6 +11,7 @@ import click
 
 from taskmq.cli.completion import complete_queues
 from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.control import QueueControl
 from taskmq.names import check_name
 from taskmq.plural import counted
@@ -34,7 +35,7 @@ def _opened(target: Target, name: str) -> Iterator[QueueControl]:
     if name not in known:
         near = difflib.get_close_matches(name, known, n=1)
         hint = f": did you mean {near[0]}?" if near else ""
-        click.echo(f"taskmq: there was no queue {name} before{hint}", err=True)
+        echo(f"taskmq: there was no queue {name} before{hint}", err=True)
 
 
 @command.command("pause")
@@ -44,7 +45,7 @@ def pause(target: Target, name: str) -> None:
     """Let nothing more be claimed from a queue; running tasks go on."""
     with _opened(target, name) as queue:
         queue.pause()
-    click.echo(f"queue {name} is paused")
+    echo(f"queue {name} is paused")
 
 
 @command.command("resume")
@@ -54,7 +55,7 @@ def resume(target: Target, name: str) -> None:
     """Let a queue be claimed from again."""
     with _opened(target, name) as queue:
         queue.resume()
-    click.echo(f"queue {name} is open")
+    echo(f"queue {name} is open")
 
 
 @command.command("configure")
@@ -78,7 +79,7 @@ def configure(target: Target, name: str, **options: Any) -> None:
         raise click.UsageError("nothing to change: give at least one setting")
     with _opened(target, name) as queue:
         config = queue.configure(**changes)
-    click.echo(f"queue {name}: " + ", ".join(f"{setting}={getattr(config, setting)}" for setting in changes))
+    echo(f"queue {name}: " + ", ".join(f"{setting}={getattr(config, setting)}" for setting in changes))
 
 
 @command.command("purge")
@@ -89,7 +90,7 @@ def purge(target: Target, name: str) -> None:
     """Cancel everything that waits in a queue; running tasks go on."""
     with _opened(target, name) as queue:
         count = queue.purge()
-    click.echo(f"cancelled {counted(count, 'task')} of queue {name}")
+    echo(f"cancelled {counted(count, 'task')} of queue {name}")
 
 
 @command.command("delete")
@@ -100,4 +101,4 @@ def delete(target: Target, name: str) -> None:
     """Forget a queue that has no unfinished tasks."""
     with _opened(target, name) as queue:
         queue.delete()
-    click.echo(f"queue {name} is deleted")
+    echo(f"queue {name} is deleted")

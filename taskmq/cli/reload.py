@@ -15,8 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from threading import Event
 from types import FrameType
 
-import click
-
+from taskmq.cli.terminal import echo
 from taskmq.worker.os_signals import meant_for_us
 
 STUBBORN = 15.0
@@ -97,7 +96,7 @@ class Reloader:
 
 
 def _say(text: str) -> None:
-    click.echo(f"taskmq dev: {text}", err=True)
+    echo(f"taskmq dev: {text}", err=True)
 
 
 __all__ = ["Changes", "Reloader"]

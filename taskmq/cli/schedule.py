@@ -12,6 +12,7 @@ import click
 from taskmq.cli.completion import complete_schedules
 from taskmq.cli.output import duration, echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.terminal import echo
 from taskmq.errors import InvalidArgument
 from taskmq.names import short
 
@@ -89,9 +90,9 @@ def show(target: Target, name: str, as_json: bool) -> None:
     }
     for field, text in fields.items():
         if text is not None:
-            click.echo(f"{field:<9} {text}")
+            echo(f"{field:<9} {text}")
     if info.decisions:
-        click.echo()
+        echo()
         echo_table(("tick", "outcome", "decided", "version", "task"), map(_decision, info.decisions[: -SHOWN - 1 : -1]))
 
 
@@ -103,7 +104,7 @@ def next_command(target: Target, name: str, count: int) -> None:
     """Say when the next tasks may start, in the schedule's time zone."""
     with _schedule(target, name) as schedule:
         for start in schedule.next(count):
-            click.echo(start.isoformat(timespec="seconds"))
+            echo(start.isoformat(timespec="seconds"))
 
 
 @command.command("pause")
@@ -113,7 +114,7 @@ def pause(target: Target, name: str) -> None:
     """Let a schedule make no tasks; what it would have made is never made up."""
     with _schedule(target, name) as schedule:
         schedule.pause()
-    click.echo(f"schedule {name} is paused")
+    echo(f"schedule {name} is paused")
 
 
 @command.command("resume")
@@ -123,7 +124,7 @@ def resume(target: Target, name: str) -> None:
     """Let a paused schedule go on from now."""
     with _schedule(target, name) as schedule:
         schedule.resume()
-    click.echo(f"schedule {name} goes on")
+    echo(f"schedule {name} goes on")
 
 
 @command.command("run")
@@ -133,7 +134,7 @@ def resume(target: Target, name: str) -> None:
 def run(target: Target, name: str, at: str | None) -> None:
     """Publish a schedule's task now, whatever pause and overlap say; print its id."""
     with _schedule(target, name) as schedule:
-        click.echo(schedule.run(None if at is None else _time(at)).id)
+        echo(schedule.run(None if at is None else _time(at)).id)
 
 
 @command.command("delete")
@@ -143,7 +144,7 @@ def delete(target: Target, name: str) -> None:
     """Forget a schedule. One that code declares comes back with the next worker that starts."""
     with _schedule(target, name) as schedule:
         schedule.delete()
-    click.echo(f"schedule {name} is deleted")
+    echo(f"schedule {name} is deleted")
 
 
 def _time(text: str) -> datetime:

@@ -14,7 +14,7 @@ from taskmq.cli.database import check_migrated, database_option, opened
 from taskmq.cli.exits import FAILED, CliError
 from taskmq.cli.scraping import metrics_token
 from taskmq.errors import ConfigError
-from taskmq.logs import JsonFormatter
+from taskmq.logs import JsonFormatter, TextFormatter
 from taskmq.wire.codes import MAX_CONTENT
 
 
@@ -134,7 +134,8 @@ def limits() -> dict[str, Any]:
 
 def _log_to_stderr(log_format: str) -> None:
     handler = logging.StreamHandler(sys.stderr)
-    text = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
+    text = TextFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
     handler.setFormatter(JsonFormatter() if log_format == "json" else text)
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
-    logging.getLogger("uvicorn").setLevel(logging.WARNING)
+    for name in ("uvicorn", "httpx2"):  # httpx2 logs each internal request of the dashboard
+        logging.getLogger(name).setLevel(logging.WARNING)

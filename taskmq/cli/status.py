@@ -9,6 +9,7 @@ import click
 
 from taskmq.cli.output import duration, echo_json, echo_table, json_option
 from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.cli.views import queue_json, queue_rows, worker_json
 from taskmq.names import MAX_PRIORITY
 
@@ -59,7 +60,7 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
     else:
         columns = ("queue", *_COUNTS, "oldest", "weight", "order", "state")
         echo_table(columns, queue_rows(queues), numbers=(*_COUNTS, "oldest", "weight"))
-    click.echo()
+    echo()
     echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
 
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 import click
 
 from taskmq.cli.exits import set_debug
+from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError
 from taskmq.settings import DEFAULT_URL, find, named
 from taskmq.urls import sqlite_file
@@ -138,7 +139,7 @@ def opened_store(target: Target) -> Iterator[Store]:
         new = file is not None and not file.exists()
         yield app.store
         if new:
-            click.echo(f"taskmq: {file} is new: there was no such file", err=True)
+            echo(f"taskmq: {file} is new: there was no such file", err=True)
 
 
 def refuse_nothing(target: Target) -> None:

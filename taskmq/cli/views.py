@@ -10,6 +10,7 @@ import msgspec
 
 from taskmq.cli.exits import FAILED, NOT_FOUND, OK
 from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time
+from taskmq.cli.terminal import echo
 from taskmq.codec import Place
 from taskmq.names import check_id, check_name
 from taskmq.queue import Limit, Rate
@@ -150,11 +151,11 @@ def echo_task(task: TaskInfo) -> None:
         if value is None or value is False or value in ("", [], {}):
             continue
         text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-        click.echo(f"{name:<{width}}  {text}")
+        echo(f"{name:<{width}}  {text}")
     for number, attempt in enumerate(attempts):
         _echo_attempt(task.attempts[number], attempt["ended_at"])
     if traceback and (not task.attempts or task.attempts[-1].traceback != traceback):
-        click.echo(f"\n{traceback.rstrip()}")
+        echo(f"\n{traceback.rstrip()}", multiline=True)
 
 
 def progress_text(progress: Progress) -> str:
@@ -169,9 +170,10 @@ def progress_text(progress: Progress) -> str:
 
 def _echo_attempt(attempt: Attempt, ended_at: str) -> None:
     worker = f" on {attempt.worker}" if attempt.worker else ""
-    click.echo(f"\nattempt {attempt.attempt} ended {ended_at}{worker}: {attempt.outcome}")
+    echo()
+    echo(f"attempt {attempt.attempt} ended {ended_at}{worker}: {attempt.outcome}")
     for text in (attempt.traceback or attempt.error or "").rstrip().splitlines():
-        click.echo(f"  {text}")
+        echo(f"  {text}", multiline=True)
 
 
 def queue_rows(queues: Sequence[QueueStats]) -> Iterator[tuple[str, ...]]:
@@ -199,7 +201,7 @@ def echo_outcomes(outcomes: Iterable[tuple[str, int, str]], as_json: bool) -> in
         if as_json:
             echo_json({"id": task_id, "ok": code == OK, "outcome": words})
         else:
-            click.echo(f"{task_id} {words}", err=code != OK)
+            echo(f"{task_id} {words}", err=code != OK)
     return worst
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +13,7 @@ import click
 from taskmq.cli.exits import FAILED, CliError
 from taskmq.cli.scraping import metrics_token
 from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.terminal import echo, echo_unmasked
 from taskmq.errors import ConfigError
 from taskmq.urls import address_of, is_loopback
 
@@ -69,18 +71,24 @@ def command(
         from taskmq.web.dashboard import Dashboard
         from taskmq.web.door import Door
         from taskmq.web.serving import serve
+        from taskmq.worker.logs import log_to_stderr
 
         def access(request: Request) -> Access | None:
             found = sign_in.access(request)
             return found if found is None or not read_only else found._replace(act=False)
 
+        log_to_stderr(None, None)
+        actions = logging.getLogger("taskmq.web")
+        if actions.level == logging.NOTSET:  # the app's own logging setup may leave the root at WARNING
+            actions.setLevel(logging.INFO)
+        logging.getLogger("uvicorn").setLevel(logging.WARNING)
         app.store  # what is wrong with it is told here, and not to each browser  # noqa: B018
         root = f"/{root_path.strip('/')}" if root_path.strip("/") else ""
         dashboard = Dashboard(app, access=access, title=title, trace_url=trace_url)
         key = getattr(sign_in, "key", None)
         scheme = "https" if tls_cert else "http"
         shown = f"[{host}]" if ":" in host else host
-        click.echo(f"{scheme}://{shown}:{listening.getsockname()[1]}{root}/{f'?key={key}' if key else ''}")
+        echo_unmasked(f"{scheme}://{shown}:{listening.getsockname()[1]}{root}/{f'?key={key}' if key else ''}")
         with closing(dashboard):
             dashboard.begin()
             serve(Door(dashboard, sign_in, token).answer, listening, root, tls_cert, tls_key)
@@ -123,4 +131,4 @@ def _add(file: Path | None, user: str, read_only: bool) -> None:
         raise click.UsageError("--add-user goes with --password-file")
     password = click.prompt(f"Password for {user}", hide_input=True, confirmation_prompt=True)
     add_user(file, user, password, read_only)
-    click.echo(f"{user} may {'look' if read_only else 'look and change things'}: {file}")
+    echo(f"{user} may {'look' if read_only else 'look and change things'}: {file}")

@@ -6,6 +6,7 @@ import click
 
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.handle import find_task
 from taskmq.why import why
 
@@ -22,4 +23,4 @@ def command(target: Target, task_id: str, as_json: bool) -> None:
     if as_json:
         echo_json({"id": task.id, "state": task.state, "why": text})
     else:
-        click.echo(text)
+        echo(text, multiline=True)

@@ -11,6 +11,7 @@ import click
 from taskmq.blockers import WorkflowView
 from taskmq.cli.output import duration, echo_json, echo_table, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.cli.views import cancel_outcome, check_ids, echo_outcomes, echo_tasks, replay_outcomes, task_json
 from taskmq.control import task_query
 from taskmq.handle import find_task
@@ -64,7 +65,7 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
                     echo_json(task_json(step))
             return
         ended = root.finished_at or store.now()
-        click.echo(
+        echo(
             f"{root.id}  {root.key or root.handler}  {root.state} after {duration(ended - root.created_at) or '0s'}"
             + (f": {root.error}" if root.error and root.state is TaskState.FAILED else "")
         )

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from taskmq.errors import ConfigError
-from taskmq.urls import is_loopback, without_secrets
+from taskmq.urls import check_url, is_loopback, without_secrets
 from taskmq.wire.credentials import Credentials
 
 
@@ -23,6 +23,7 @@ def resolve(url: str | None, credentials: Credentials | str | None, *, insecure:
     found = url or os.environ.get("TASKMQ_URL") or credentials.url
     if not found:
         raise ConfigError("where is the server? Give url=, set TASKMQ_URL, or write it into the credentials file")
+    check_url(found)
     parts = urlsplit(found)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ConfigError(f"{without_secrets(found)!r} is no server's URL: it must start with http:// or https://")

@@ -31,9 +31,11 @@ from taskmq.client.held_tasks import HeldTasks
 from taskmq.client.link import Final, Link
 from taskmq.clock import monotonic
 from taskmq.errors import ConfigError
+from taskmq.logs import sanitize_own_records
 from taskmq.worker.os_signals import signals_of_this_process
 
 log = logging.getLogger("taskmq.client")
+sanitize_own_records()
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """They end ``run``."""

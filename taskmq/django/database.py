@@ -31,7 +31,7 @@ def store_url(alias: str) -> str:
     if connection.vendor == "sqlite":
         return IN_MEMORY if connection.is_in_memory_db() else "sqlite:///" + quote(os.path.abspath(settings["NAME"]))
     if connection.vendor == "postgresql":
-        return "postgresql:///?" + urlencode(_libpq(alias, connection))
+        return "postgresql:///?" + urlencode(_libpq(alias, connection), quote_via=quote)
     if connection.vendor == "mysql":
         return _mysql(alias, connection.get_connection_params())
     raise _unusable(alias, f"taskmq has no store for {connection.display_name}")

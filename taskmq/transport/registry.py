@@ -5,13 +5,12 @@ from __future__ import annotations
 import importlib
 from collections.abc import Callable
 from typing import Any, cast
-from urllib.parse import urlsplit
 
 from taskmq.clock import Clock
 from taskmq.errors import ConfigError
 from taskmq.extras import how_to_install
 from taskmq.transport.base import Schema, Store
-from taskmq.urls import check_password, without_secrets
+from taskmq.urls import check_url, scheme_of, without_secrets
 
 _MYSQL = ("mysql", "mariadb", "mysql+mysqldb", "mariadb+mysqldb")
 _REDIS = ("redis", "rediss", "unix", "valkey", "redis+sentinel", "rediss+sentinel")
@@ -48,12 +47,13 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
 
     Raises ConfigError for an unknown scheme, a malformed URL or a missing extra, TransportError when it cannot open.
     """
-    scheme = urlsplit(url).scheme if isinstance(url, str) else ""
+    scheme = scheme_of(url) if isinstance(url, str) else ""
     factory = _STORES.get(scheme) or _entry_point(scheme)
     if factory is None:
         known = ", ".join(f"{name}://" for name in sorted(_STORES) if "+mysqldb" not in name)
         raise ConfigError(f"no store for the URL {without_secrets(str(url))!r}: the scheme must be one of {known}")
-    check_password(url)
+    if scheme in _STORES:  # a third-party store defines its own URL syntax
+        check_url(url)
     more = {"credentials": credentials} if scheme in SERVERS else {}
     return cast(Store, _imported(scheme, factory)(url, namespace=namespace, clock=clock, **more))
 
@@ -63,7 +63,7 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
 
     Raises ConfigError for a store that has none, a malformed URL or a missing extra.
     """
-    scheme = urlsplit(url).scheme
+    scheme = scheme_of(url)
     factory = _SCHEMAS.get(scheme)
     if factory is None:
         known = ", ".join(f"{name}://" for name in sorted(_SCHEMAS) if "+" not in name)
@@ -71,23 +71,22 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
             f"{without_secrets(url)!r} needs no migration: the store makes what it needs when it is opened; "
             f"only {known} is migrated"
         )
-    check_password(url)
+    check_url(url)
     return cast(Schema, _imported(scheme, factory)(url, *plan))
 
 
 def open_broker_migrator(url: str, namespace: str) -> Any:
     """Return the ``AmqpMigrator`` of a namespace on RabbitMQ, or None if the URL names another store."""
-    scheme = urlsplit(url).scheme
+    scheme = scheme_of(url)
     if scheme not in BROKERS:
         return None
-    check_password(url)
+    check_url(url)
     return _imported(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(url, namespace)
 
 
 def open_database(url: str) -> Any:
     """The database of this URL for tables of others: a ``taskmq.transport.sql.database.Database``."""
-    check_password(url)
-    return _imported(urlsplit(url).scheme, "taskmq.transport.sql.database:Database")(url)
+    return _imported(scheme_of(url), "taskmq.transport.sql.database:Database")(url)
 
 
 def _imported(scheme: str, name: str) -> Callable[..., Any]:

@@ -5,18 +5,16 @@ from __future__ import annotations
 import re
 from datetime import datetime, tzinfo
 
+from taskmq.escaping import escape_controls
 from taskmq.plural import counted
 from taskmq.state import UNKNOWN
+from taskmq.urls import mask_secrets
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
 SHOWN = 4096
 """Characters of a text that a page shows."""
 _MOMENT = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
 _UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
-_SIGNS = re.compile(
-    r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\ud800-\udfff]"
-)
-"""Control and direction characters, which could make a line say something else."""
 
 
 def number(value: float | None) -> str:
@@ -75,14 +73,10 @@ def zoned(text: str, zone: tzinfo, now: int) -> str:
 
 
 def plain(text: object, most: int = SHOWN) -> str:
-    """Users' text with its control and direction characters written out, cut at its end."""
-    whole = str(text)
-    cut = _SIGNS.sub(_written, whole[:most])
-    return cut if len(whole) <= most else f"{cut}…"
-
-
-def _written(sign: re.Match[str]) -> str:
-    return f"\\u{ord(sign[0]):04x}"
+    """Return a user's text with secrets masked and control characters escaped, cut to ``most`` characters."""
+    masked = mask_secrets(str(text)[: most + SHOWN])  # before the cut, which could separate a password from its @
+    cut = escape_controls(masked[:most], multiline=True)
+    return cut if len(masked) <= most else f"{cut}…"
 
 
 def sentence(text: str) -> str:

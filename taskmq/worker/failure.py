@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from itertools import groupby
 from types import TracebackType
 
+from taskmq.logs import safe_traceback
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer, Outcome, Retry, storable
 from taskmq.policy.lease import MAX_ATTEMPTS, shutdown_is_free
@@ -64,7 +65,7 @@ def describe(error: BaseException) -> str:
 def write_trace(record: logging.LogRecord) -> bool:
     """A filter of loggers: the exception of a record is written as ``trace`` has it, whoever formats the record."""
     if record.exc_info and record.exc_info[1] is not None:
-        record.exc_text = trace(record.exc_info[1])
+        record.exc_text = safe_traceback(trace(record.exc_info[1]))
     return True
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import time
 
-from taskmq.logs import JsonFormatter
+from taskmq.logs import JsonFormatter, TextFormatter
 
 log = logging.getLogger("taskmq.worker")
 
@@ -51,7 +51,7 @@ def format_in_use() -> str | None:
 
 
 def _text() -> logging.Formatter:
-    formatter = logging.Formatter("%(asctime)s.%(msecs)03dZ %(levelname)-7s %(name)s: %(message)s", "%Y-%m-%dT%H:%M:%S")
+    formatter = TextFormatter("%(asctime)s.%(msecs)03dZ %(levelname)-7s %(name)s: %(message)s", "%Y-%m-%dT%H:%M:%S")
     formatter.converter = time.gmtime
     return formatter
 

@@ -19,6 +19,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from taskmq.errors import ConfigError
 from taskmq.names import covers, short
+from taskmq.urls import origin_of
 
 PORTS = {"https": 443, "http": 80}
 SETTING = "TASKMQ_PUSH_HOSTS"
@@ -128,7 +129,7 @@ class Hosts:
             place = _place(urlsplit(url))
         except ValueError:
             told = "https://hooks.example.com/path, in ASCII, without a user or a fragment"
-            raise Refused(f"{short(url)} is no URL like {told}") from None
+            raise Refused(f"{short(origin_of(url))} is no URL like {told}") from None
         if not self._listed(place):
             raise Refused(f"{place} is not listed: the server's operator does that in {SETTING}")
         return place

@@ -42,6 +42,7 @@ from taskmq.server.workers.claiming import dispatched
 from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.polling import Question
 from taskmq.server.workers.session import HeldTask, Session
+from taskmq.urls import origin_of
 from taskmq.wire import strict
 from taskmq.wire.times import format_time
 from taskmq.wire.webhooks import signed
@@ -101,6 +102,11 @@ class Pusher:
         self._working = asyncio.create_task(self._work())
         self._keeping = asyncio.create_task(self._keep())
 
+    @property
+    def _name(self) -> str:
+        """Name the target for the log, without the path and query of its URL."""
+        return f"{origin_of(self.target.settings.url)} (queue {self.target.queue_id})"
+
     def change(self, target: Target) -> None:
         """The target as it is now; requests that are under way go on."""
         if target.settings.url != self.target.settings.url:
@@ -148,7 +154,7 @@ class Pusher:
             except Draining:
                 await asyncio.Event().wait()  # for the end
             except (ApiError, ClaimRefused, TaskMQError, TimeoutError, RuntimeError) as error:
-                log.debug("push to %s: %s", self.target.settings.url, error)
+                log.debug("push to %s: %s", self._name, error)
             await asyncio.sleep(AGAIN)
 
     def _places(self) -> int:
@@ -292,12 +298,12 @@ class Pusher:
 
     async def _note(self, error: str | None) -> None:
         """Let those who ask know why nothing is sent, or that it goes on."""
-        left, url = self._rest.left(), self.target.settings.url
+        left = self._rest.left()
         self._troubled = error is not None
         if error is None:
-            log.info("push to %s goes on", url)
+            log.info("push to %s goes on", self._name)
         else:
-            log.warning("push to %s rests for %.0f s: %s", url, left, error)
+            log.warning("push to %s rests for %.0f s: %s", self._name, left, error)
         trouble = None if error is None else Trouble(error, time.time_ns() // 1000 + round(left * 1e6))
 
         def work() -> None:

@@ -18,6 +18,7 @@ from taskmq.server.http.bodies import DAY_MS, Id
 from taskmq.server.http.endpoint import Call, Reply, Route
 from taskmq.server.http.routes.queues import MANAGE, find
 from taskmq.server.push.hosts import Hosts, Refused
+from taskmq.urls import origin_of
 from taskmq.wire.times import format_time
 
 
@@ -71,7 +72,7 @@ async def put(call: Call) -> Reply:
     def work() -> Reply:
         with call.node.database.write() as connection:
             secret = push_targets.put(connection, queue, settings)
-            call.note(connection, "push.set", queue.queue_id, {"name": queue.name, "url": settings.url})
+            call.note(connection, "push.set", queue.queue_id, {"name": queue.name, "url": origin_of(settings.url)})
             return _shown(push_targets.find(connection, queue.queue_id), secret)
 
     return await _done(call, work)

@@ -48,6 +48,7 @@ from taskmq.transport.memory.records import BATCH, FlowRecord, QueueRecord, Task
 from taskmq.transport.memory.settle import MemorySettle
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 from taskmq.transport.settings import Difference, check_room, config_drift, follow
+from taskmq.urls import without_secrets
 
 
 class MemoryTransport(MemorySettle, MemoryMoving):
@@ -475,5 +476,5 @@ def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None
     """``memory://``: a new, empty store for every call."""
     parts = urlsplit(url)
     if parts.netloc or parts.path.strip("/") or parse_qsl(parts.query):
-        raise ConfigError(f"{url!r}: a memory store has no name and no options; write memory://")
+        raise ConfigError(f"{without_secrets(url)!r}: a memory store has no name and no options; write memory://")
     return MemoryTransport(clock)

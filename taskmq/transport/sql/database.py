@@ -12,7 +12,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, Operationa
 from sqlalchemy.pool import QueuePool
 
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
-from taskmq.urls import without_secrets
+from taskmq.urls import check_url, without_secrets
 
 # SQLAlchemy's "mysql" finds out which of the two it talks to; its "mariadb" refuses a MySQL.
 _DIALECTS = {
@@ -26,6 +26,7 @@ _DIALECTS = {
 
 def _open(url: str) -> Engine:
     """An engine; raises ConfigError for a URL that names no SQL database."""
+    check_url(url)
     parts = urlsplit(url)
     if parts.scheme not in ("sqlite", *_DIALECTS):
         known = ", ".join(f"{scheme}://" for scheme in ("sqlite", *_DIALECTS) if "+" not in scheme)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from urllib.parse import parse_qsl, urlencode, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict
@@ -44,6 +44,7 @@ SOON = 5.0
 TAKEN_OVER = {"target_session_attrs": "read-write", "connect_timeout": 2}
 """What libpq is told then: wanted is the one that takes writes, and one that is gone is asked each time."""
 _OURS = ("prepared", "pool", "timeout", "read_timeout", "listen")
+_CREDENTIALS = ("user", "password", "sslpassword", "oauth_client_secret")
 
 
 class Settings:
@@ -56,13 +57,20 @@ class Settings:
     def __init__(self, url: str) -> None:
         shown = without_secrets(url)
         parts = urlsplit(url)
-        options = parse_qsl(parts.query, keep_blank_values=True)
+        options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
         ours = {name: value for name, value in options if name in _OURS}
-        rest = [(name, value) for name, value in options if name not in ours]
-        self.conninfo = f"postgresql://{parts.netloc}{parts.path}?{urlencode(rest)}"
+        # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
+        userinfo = {"user": parts.username, "password": parts.password}
+        credentials = {name: unquote(value) for name, value in userinfo.items() if value}
+        credentials |= {name: value for name, value in options if name in _CREDENTIALS}
+        if any("\0" in value for value in credentials.values()):
+            raise ConfigError(f"{shown!r}: the user or password contains %00; write a literal % as %25")
+        rest = [(name, value) for name, value in options if name not in (*_OURS, *_CREDENTIALS)]
+        hosts = parts.netloc.rpartition("@")[2]
+        conninfo = f"postgresql://{hosts}{parts.path}?{urlencode(rest, quote_via=quote)}"
         self.prepared = _switch(shown, "prepared", ours.get("prepared", "on"))
         self.listen = _switch(shown, "listen", ours.get("listen", "on")) and self.prepared
-        self.several = "," in parts.netloc or "," in dict(rest).get("host", "")
+        self.several = "," in hosts or "," in dict(rest).get("host", "")
         try:
             self.pool = int(ours.get("pool", POOL))
             self.patience = float(ours.get("timeout", PATIENCE))
@@ -72,7 +80,7 @@ class Settings:
         if not 1 <= self.pool <= 1000 or not 0 < self.patience < 1e6 or not 0 < self.answer < 1e6:
             raise ConfigError(f"{shown!r}: {OPTIONS}")
         try:
-            self.parameters = {**(TAKEN_OVER if self.several else {}), **conninfo_to_dict(self.conninfo)}
+            self.parameters = {**(TAKEN_OVER if self.several else {}), **conninfo_to_dict(conninfo), **credentials}
         except ProgrammingError as error:
             said = " ".join(str(error).split())
             raise ConfigError(f"{shown!r}: {said}; ours are {', '.join(_OURS)}") from error
