@@ -18,7 +18,7 @@ from taskmq.plural import counted
 from taskmq.transport.base import QueueStats
 from taskmq.transport.moving import MovingStore, moving
 from taskmq.transport.registry import open_store
-from taskmq.urls import sqlite_file
+from taskmq.urls import scheme_of, sqlite_file
 
 _STAYS = {
     "running": "that run: they end there; repeat this then, for those that are retried",
@@ -57,6 +57,7 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     _refuse_new_file(source)
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
+        _refuse_memory(target)
         move = Move(old, new, queues)
         found = move.look()
         if dry_run:
@@ -77,6 +78,14 @@ def _refuse_new_file(url: str) -> None:
     file = sqlite_file(url)
     if file is not None and not file.exists():
         raise ConfigError(f"there is no store to move from: no file {file}")
+
+
+def _refuse_memory(url: str) -> None:
+    if scheme_of(url) == "memory":
+        raise ConfigError(
+            "cannot move to memory://: the tasks would be lost when this command exits. "
+            "Pass the URL of a SQLite file, Redis or a database server as --to"
+        )
 
 
 def _opened(url: str, namespace: str) -> MovingStore:

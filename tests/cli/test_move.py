@@ -57,6 +57,13 @@ def test_tasks_and_schedules_are_at_one_store_only(taskmq: Taskmq, old: App, new
     assert taskmq(*MOVE).out == "moved 0, schedules 0\n"
 
 
+def test_move_to_memory_is_rejected(taskmq: Taskmq, old: App) -> None:
+    task_id = send(old)
+    ran = taskmq("move", "--from", OLD, "--to", "memory://")
+    assert (ran.code, "cannot move to memory://" in ran.err) == (2, True)
+    assert [held.delivery.id for held in claim(old)] == [task_id]
+
+
 def test_partition_stays_while_a_task_of_it_runs(taskmq: Taskmq, old: App, new: App) -> None:
     """What stands behind a running task waits for its end, and for the next move."""
     ids = [send(old, n, partition="!a") for n in range(3)]
