@@ -374,6 +374,14 @@ def test_every_way_to_enqueue_joins_the_transaction(
     connection.close()
 
 
+def test_store_works_with_pymysql_installed_as_mysqldb(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Many Django projects call ``pymysql.install_as_MySQLdb()``, and their store's URL names ``+mysqldb``."""
+    from taskmq.transport.sql.mysql.drivers import driver_of, pymysql_driver
+
+    monkeypatch.setitem(sys.modules, "MySQLdb", import_module("pymysql"))
+    assert driver_of("mysql+mysqldb") is pymysql_driver()
+
+
 def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Settings, tmp_path: Path) -> None:
     """Store operations inside them do not deadlock. The system check warns about an explicit DEFERRED."""
     from django.core.checks import run_checks

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import math
 import socket
+import sys
 from collections.abc import Mapping, Sequence
 from functools import cache
 from importlib import import_module
@@ -373,5 +374,6 @@ def mysqldb_driver() -> Driver:
 
 
 def driver_of(scheme: str) -> Driver:
-    """The driver that a URL's scheme names."""
-    return mysqldb_driver() if scheme.endswith("+mysqldb") else pymysql_driver()
+    """Return the driver for a URL's scheme. After ``pymysql.install_as_MySQLdb()``, ``+mysqldb`` means PyMySQL."""
+    replaced = getattr(sys.modules.get("MySQLdb"), "__name__", None) == "pymysql"
+    return mysqldb_driver() if scheme.endswith("+mysqldb") and not replaced else pymysql_driver()
