@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -19,8 +21,9 @@ from taskmq.transport.amqp.names import Line, shard_of
 from taskmq.transport.amqp.questions import Steps
 from taskmq.transport.amqp.remembering import RememberingTransport
 from taskmq.transport.amqp.transport import AmqpTransport
-from taskmq.transport.base import Find, Reserve, Settle, Settlement, Wait
+from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
 from tests.amqp.real_time import RealTime
+from tests.sql.help import message as task_message
 from tests.stores import remembering
 from tests.waiting import until
 
@@ -56,6 +59,17 @@ def test_a_claim_that_fails_hides_no_settle(kit: RealTime, monkeypatch: pytest.M
         kit.store.settle_and_reserve(Settle(items=[]), more)
 
 
+def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The connection for unpartitioned tasks can fail while those of the ordered partitions stay up."""
+    kit.publish("A", partition="!a")
+    until(lambda: kit.store.wait(Wait(queues=["q"], timeout=1)))
+    with monkeypatch.context() as patch:
+        patch.setattr(kit.store._claims, "take", _lost)
+        with pytest.raises(OutcomeUnknown):
+            kit.reserve(4)
+    assert kit.soon(1) == ["A"]
+
+
 @pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
 def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """It gives back what it would have handed over, and neither a twin that it has dropped nor what runs."""
@@ -73,6 +87,32 @@ def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pyte
             kit.reserve(2)
     assert kit.soon(1) == ["B"]
     kit.ack("A", "B")
+
+
+@pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
+def test_repeating_a_failed_publish_keeps_the_partition_order(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = (replace(task_message(partition="!a"), key=key) for key in "12")
+    with monkeypatch.context() as patch:
+        patch.setattr(kit.store, "_send", _lost)
+        with pytest.raises(OutcomeUnknown):
+            kit.store.publish(Publish(messages=[first]))
+    for one in (first, second):
+        kit.store.publish(Publish(messages=[one]))
+    until(lambda: kit.store.wait(Wait(queues=["q"], timeout=1)))
+    assert [one.id for one in kit.store.reserve(Reserve(queues=["q"], limit=1, worker="w")).deliveries] == [first.id]
+
+
+def test_ordered_partitions_of_different_queues_take_turns(kit: RealTime) -> None:
+    for queue in "ab":
+        kit.publish(*(f"{queue}{number}" for number in range(4)), queue=queue, partition="!p")
+    kit.store.wait(Wait(queues=["a", "b"], timeout=0))
+    shards = kit.store._shards
+    order = []
+    for _ in range(4):
+        until(lambda: sum(len(list(shard.heads(time.monotonic()))) for shard in shards._all()) == 2)
+        order += kit.claim(1, "a", "b")
+        kit.ack(order[-1])
+    assert sorted(order) == ["a0", "a1", "b0", "b1"]
 
 
 def test_what_nobody_was_told_of_is_not_acknowledged_with_others(kit: RealTime) -> None:

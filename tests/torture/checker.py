@@ -19,6 +19,8 @@ from tests.torture.history import Event
 from tests.torture.workloads import TICK_SECONDS
 
 SECOND = 1_000_000_000
+MAX_RESUME = 10.0
+"""Seconds within which work must resume after a cluster has lost a node."""
 INNOCENT = ("alarm", "jump")
 """Faults that are no reason to run a task again."""
 
@@ -30,6 +32,7 @@ class Fault:
     ``kill``    the process was ended with SIGKILL
     ``freeze``  it was stopped with SIGSTOP and went on at ``end``
     ``outage``  the store did not answer from ``begin`` to ``end``
+    ``node``    one node of a cluster stopped at ``begin``, and all work had resumed without it at ``end``
     ``alarm``   the store took no publishes from ``begin`` to ``end``, and gave out work; excuses nothing
     ``jump``    the process's time of day was set anew; excuses nothing
     """
@@ -203,6 +206,10 @@ class History:
         )
         return None if unanswered else "nobody noticed that the store was away"
 
+    def _effect_of_node(self, fault: Fault) -> str | None:
+        seconds = (fault.end - fault.begin) / SECOND
+        return None if seconds <= MAX_RESUME else f"work resumed only {seconds:.1f} s after a node stopped"
+
     def _effect_of_alarm(self, fault: Fault) -> str | None:
         works = any(fault.begin < run.start < fault.end for run in self.runs)
         return self._effect_of_outage(fault) if works else "nobody worked while the store took no publishes"
@@ -239,7 +246,9 @@ def _rests(history: History) -> Iterator[float]:
     """How long nobody worked after the store was back."""
     for fault in history.faults:
         first = next((run.start for run in history.runs if run.start > fault.end), None)
-        if fault.victim is None and first is not None:
+        if fault.kind == "node":
+            yield (fault.end - fault.begin) / SECOND
+        elif fault.victim is None and first is not None:
             yield (first - fault.end) / SECOND
 
 

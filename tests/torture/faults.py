@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from taskmq.testing.rabbitmq_server import Alarm
+from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from tests.torture import clocks
 from tests.torture.rig import PATIENCE, DidNotHappen, Rig, wait_for
 
@@ -67,6 +67,28 @@ def failover(rig: Rig) -> None:
         rig.place.promote()
 
 
+def kill_node(rig: Rig) -> None:
+    """Kill the first node of the cluster with SIGKILL, and start it again once work has resumed without it."""
+    nodes = rig.place.nodes
+    _without_node(rig, nodes[0], nodes[0].kill)
+    nodes.append(nodes.pop(0))  # clients have moved to the next node
+
+
+def rolling_restart(rig: Rig) -> None:
+    """Shut down and start each node of the cluster in turn."""
+    for node in rig.place.nodes:
+        _without_node(rig, node, node.shut_down)
+
+
+def _without_node(rig: Rig, node: RabbitServer, stop: Callable[[], None]) -> None:
+    with rig.fault("node"):
+        stop()
+        rig.resumes()
+    rig.goes_on()
+    node.start()
+    rig.goes_on()
+
+
 def answers(rig: Rig) -> None:
     """The server gets every request and acts, but its answers are dropped; then all connections end."""
     with rig.fault("outage"):
@@ -102,11 +124,13 @@ FAULTS: dict[str, Callable[[Rig], None]] = {
     "restart": restart,
     "stall": stall,
     "failover": failover,
+    "kill-node": kill_node,
+    "rolling-restart": rolling_restart,
     "answers": answers,
     "memory": partial(alarm, "memory"),
     "disk": partial(alarm, "disk"),
     "clock": clock,
 }
 
-ONCE = ("failover", "clock")
-"""What can happen only once in a run: there is one follower, and a clock that is wrong stays so."""
+ONCE = ("failover", "clock", "rolling-restart")
+"""Faults that happen once in a run: there is one follower, a wrong clock stays wrong, and each node restarts once."""

@@ -79,6 +79,10 @@ class Scene:
         self.done: Counter[int] = Counter()
         self.starts: Counter[str] = Counter()
         self.waiting = 0
+        self.unfinished: set[str] = set()
+        """The acknowledged tasks whose handlers have not returned yet."""
+        self._finished: set[str] = set()
+        self._refs: dict[str, str] = {}
         self.roots: set[str] = set()
         self.ticks: Counter[str] = Counter()
         self._reader = Reader(folder)
@@ -90,16 +94,20 @@ class Scene:
             if what == "start":
                 self.running[pid].add(event["task"])
                 self.starts[event["task"]] += 1
+                self._refs[event["task"]] = event["ref"]
             elif what == "end":
                 self.running[pid].discard(event["task"])
                 self.done[pid] += 1
                 self.waiting -= 1
+                self._finished.add(self._refs[event["task"]])
+                self.unfinished.discard(self._refs[event["task"]])
             elif what == "publish":
                 self.publishing.add(pid)
             elif what == "published":
                 self.publishing.discard(pid)
                 self.done[pid] += len(event["refs"])
                 self.waiting += len(event["refs"])
+                self.unfinished |= set(event["refs"]) - self._finished
                 if "workflow" in event:
                     self.roots.add(event["workflow"])
             elif what == "tick":

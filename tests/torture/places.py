@@ -26,6 +26,7 @@ from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from taskmq.testing.redis_cluster import Node, RedisCluster
 from taskmq.testing.servers import RedisServer, free_port
 from taskmq.testing.sql_servers import PostgresServer, postgres_server
+from taskmq.transport.amqp.inspect import OLD
 from tests.torture import followers
 from tests.torture.proxy import Proxy
 
@@ -33,6 +34,7 @@ LEASE = 5.0
 """Seconds. The shortest that ``taskmq doctor`` does not warn of: a busy machine must not end it."""
 OUTAGE = 0.5
 """Seconds for which a killed server is away."""
+COMMON_POLICY = {"max-length": 100_000, "delivery-limit": 20, "message-ttl": 86_400_000, "expires": 86_400_000}
 KEEPING = ("--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0")
 
 
@@ -44,7 +46,7 @@ class Place:
     ``promote``  lets another server take over          ``stall``    stops the server (True), and lets it go on
     ``alarm``    lets the server be short of something (True), and have enough again
     ``worker``   the module that works off its tasks    ``version``  of the handlers that it names
-    ``credentials``  the file with a server's token
+    ``credentials``  the file with a server's token     ``nodes``    the nodes of a RabbitMQ cluster
     """
 
     url: str
@@ -56,6 +58,9 @@ class Place:
     version: str = ""
     credentials: str | None = None
     proxies: list[Proxy] = field(default_factory=list)
+    nodes: list[RabbitServer] = field(default_factory=list)
+    delays: bool = True
+    """Whether to enqueue delayed tasks. RabbitMQ before 3.12 can hold them back while a node is down."""
 
     def lead_through(self, proxy: Proxy, url: str) -> None:
         """Everybody comes through this proxy, by this URL."""
@@ -199,6 +204,19 @@ def rabbitmq(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         server.stop()
 
 
+@contextmanager
+def rabbitmq_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
+    """Start three nodes with common policies, and connect as a user who has only the documented permissions."""
+    nodes: list[RabbitServer] = []
+    with ExitStack() as stack:
+        for _ in range(3):
+            nodes.append(RabbitServer(nodes, {".*": COMMON_POLICY}))
+            stack.callback(nodes[-1].stop)
+        url = nodes[-1].url(heartbeat="5", state=f"sqlite:///{folder}/state.db")
+        version = tuple(map(int, nodes[0].control("version").split(".")[:2]))
+        yield Place(url, nodes=nodes, delays=version >= OLD)
+
+
 def _announced(node: Node) -> Proxy:
     """A proxy that the cluster names to clients as this node's address."""
     proxy = Proxy(("127.0.0.1", node.port))
@@ -226,6 +244,7 @@ PLACES: dict[str, Any] = {
     "server": behind_server,
     "websocket": partial(behind_server, worker="socket_worker", version="v1"),
     "rabbitmq": rabbitmq,
+    "rabbitmq-cluster": rabbitmq_cluster,
 }
 """By name: ``(folder, faults)`` → a context manager with the Place."""
 
@@ -234,10 +253,17 @@ IMPOSSIBLE: dict[str, tuple[str, ...]] = {
     "server": ("failover",),
     "websocket": ("failover",),
     "rabbitmq": ("failover",),
+    "rabbitmq-cluster": ("restart", "failover", "answers", "clock"),
 }
 """What a store cannot suffer: a file has no server, and its clock is the machine's (docs/reliability.md). Behind a
 server several others may stand; which of them is asked is not the store's doing (docs/server-operation.md)."""
-ONLY = {"stall": ("server", "websocket", "rabbitmq"), "memory": ("rabbitmq",), "disk": ("rabbitmq",)}
+ONLY = {
+    "stall": ("server", "websocket", "rabbitmq"),
+    "memory": ("rabbitmq",),
+    "disk": ("rabbitmq",),
+    "kill-node": ("rabbitmq-cluster",),
+    "rolling-restart": ("rabbitmq-cluster",),
+}
 """Faults that some stores alone are made to suffer."""
 
 

@@ -27,6 +27,7 @@ PATIENCE = 60.0
 """Seconds after which what has not happened is taken for never happening."""
 LOOK = 0.01
 REST = 3.0
+WARM_UP = 600
 WORKERS = PRODUCERS = 2
 
 
@@ -102,6 +103,8 @@ class Rig:
         for _ in range(PRODUCERS):
             self.start_producer()
         self.goes_on()
+        if self.place.nodes:  # every broker queue must exist: one that is being created when a node dies may hang
+            self.goes_on(WARM_UP)
 
     def app(self) -> App:
         """The place as anybody finds it."""
@@ -119,7 +122,7 @@ class Rig:
         self._count += 1
         credentials = self.place.credentials
         environment = {**os.environ, **({} if credentials is None else {"TASKMQ_CREDENTIALS_FILE": credentials})}
-        environment[workloads.VARIABLE] = " ".join(self.extra)
+        environment[workloads.VARIABLE] = " ".join([*self.extra, *([] if self.place.delays else [workloads.NO_DELAYS])])
         return Member(module, self.folder, self._count, environment, *words)
 
     # ── looking ──
@@ -134,6 +137,12 @@ class Rig:
             return new.total() >= count and all(new[member.pid] for member in self.workers + self.producers)
 
         wait_for(enough, "the work does not go on")
+
+    def resumes(self) -> None:
+        """Wait until every process works again, and every task that was waiting has finished, in every partition."""
+        waiting = self.scene.look().unfinished.copy()
+        self.goes_on(count=1)
+        wait_for(lambda: waiting.isdisjoint(self.scene.look().unfinished), "tasks from before the fault are stuck")
 
     def check(self) -> None:
         """Raises DidNotHappen if somebody has ended by himself."""

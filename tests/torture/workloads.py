@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from taskmq import App
 
+NO_DELAYS = "no-delays"
+"""Passed along with the workloads when a store cannot keep its promises for delayed tasks."""
 VARIABLE = "TORTURE_WORKLOADS"
 WORKLOADS = ("queues", "workflows", "schedules")
 QUEUES = tuple(f"spread{number}" for number in range(6))

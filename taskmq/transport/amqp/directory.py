@@ -32,7 +32,7 @@ from taskmq.forks import renew_in_forks
 from taskmq.queue import QueueConfig, Rate
 from taskmq.transport.amqp.link import Link
 from taskmq.transport.amqp.names import BOUNDED, LAYOUT, MAX_RETURNS, QUORUM, SHARDS, Line, Names, Pair
-from taskmq.transport.amqp.questions import Question, Steps, getting, publishing
+from taskmq.transport.amqp.questions import Errand, Question, Steps, getting, publishing
 from taskmq.transport.settings import StoredConfig
 
 SHORT_LIVED = {**QUORUM, "x-expires": 60_000}
@@ -201,9 +201,10 @@ class Directory:
             yield publish(("", names.directory, _encode(contents), _PERSISTENT))
             channel.basic_ack(method.delivery_tag)
             yield publish((names.news, "", _encode(contents)))
-        elif returns >= MAX_RETURNS and self.layout == LAYOUT:
+        elif returns >= MAX_RETURNS and self.layout == LAYOUT and (yield get(names.relay)) is None:
             # The message comes back through the relay queue with a new count. Publishing would block during an alarm,
-            # and RabbitMQ 3.10 cannot dead-letter reliably into the same queue.
+            # and RabbitMQ 3.10 cannot dead-letter reliably into the same queue. The get above fails while the relay
+            # has no leader; the message would then be stuck on versions before 3.12.
             channel.basic_reject(method.delivery_tag, requeue=False)
         else:
             channel.basic_nack(method.delivery_tag, requeue=True)
@@ -350,7 +351,8 @@ def registered(channel: Channel, names: Names) -> Steps[None]:
     """
     name = f"{names.prefix}.next.{secrets.token_hex(8)}"
     yield partial(channel.queue_declare, name, durable=True, arguments=SHORT_LIVED)
-    channel.queue_delete(name)
+    # Deleting takes 5 s while a node is down, so it gets a channel that nothing waits for.
+    Errand(partial(_delete, name), then=lambda _: None).begin(channel.connection, channel)
 
 
 def _are_there(declare: Callable[..., object], names: Iterable[str], channel: Channel) -> Steps[bool]:

@@ -36,7 +36,8 @@ from taskmq.transport.settings import Difference, StoredConfig, change, config_d
 NEWS = 0.2
 """Seconds in which workers have heard that a queue is gone."""
 OLD = (3, 12)
-"""Before this version a queue has no consumer timeout of its own."""
+"""Before this version a queue has no consumer timeout of its own, and dead-lettering can stall after a failover: the
+broker keeps sending to the failed node, if the target queue has not elected a new leader by the first message."""
 
 
 class AmqpInspect:
@@ -390,6 +391,10 @@ class AmqpInspect:
                         fix="for longer tasks set consumer_timeout in rabbitmq.conf, or take RabbitMQ 3.12 or newer",
                     )
                 )
+            if self._working.release < OLD and len(self._settings.nodes) > 1:
+                text = f"RabbitMQ {self._working.version} can hold back delayed tasks and retries while a node is down"
+                fix = "upgrade the cluster to RabbitMQ 3.12 or newer"
+                found.append(Finding(check="failover", level="warning", text=text, fix=fix))
         return found
 
 

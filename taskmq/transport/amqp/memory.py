@@ -124,14 +124,16 @@ class Memory:
                 self._mine, or_(tasks.c.key_hash.in_(set(hashes.values())), tasks.c.id.in_(list(hashes)))
             )
         ).all()
-        known = {row.id for row in found}
+        known = {row.id: row for row in found}
         holders: dict[str, tuple[str, tuple[str, ...], StoredTask | None]] = {
             row.key_hash: (row.id, (row.digest,), None if row.placed else _copy(row)) for row in found if row.key_hash
         }
         taken, accepted, new = [], [], []
         for message, task in batch:
             if message.id in known:
-                accepted.append(Accepted(message.id, True, None))
+                # Send it now if the first call failed. Left to maintenance, it would fall behind later tasks.
+                row = known[message.id]
+                accepted.append(Accepted(message.id, True, None if row.placed else _copy(row)))
                 continue
             key = hashes[message.id]
             if key in holders:

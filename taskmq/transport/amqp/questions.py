@@ -18,8 +18,8 @@ from collections.abc import Callable, Generator
 from typing import Any, Generic, TypeVar
 
 import pika
-from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
+from pika.connection import Connection
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ class Errand(Generic[T]):
         self._steps: Steps[T] | None = None
         self._channel: Channel | None = None
 
-    def begin(self, connection: SelectConnection, channel: Channel) -> None:
+    def begin(self, connection: Connection, channel: Channel) -> None:
         if not self._own:
             self._opened(channel)
             return

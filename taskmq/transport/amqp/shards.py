@@ -24,10 +24,11 @@ All of this belongs to the I/O thread; what others touch, lanes, is under the lo
 
 from __future__ import annotations
 
+import itertools
 import random
 import threading
 import time
-from collections import Counter, OrderedDict, deque
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -62,6 +63,8 @@ MOST_FOREIGN = 10
 AGAIN, AWAY = 0.05, 0.25
 """Seconds until a shard's connection is made again: at once, and while the broker is away."""
 
+_turns = itertools.count()
+
 
 class Notice(NamedTuple):
     """What tells of our death while a task is handed out (``wills.py``): its tag on one of the working connections."""
@@ -86,11 +89,13 @@ class InLane(Held):
 class Lane:
     """A partition: its tasks in order, whether the first one runs, and until when (monotonic) it waits."""
 
-    __slots__ = ("busy", "line", "until")
+    __slots__ = ("busy", "line", "turn", "until")
 
     def __init__(self) -> None:
         self.line: deque[InLane] = deque()
         self.busy = False
+        self.turn = next(_turns)
+        """Among lanes of one priority, the lowest number goes next, whichever queue and shard they are in."""
         self.until = 0.0
 
 
@@ -102,7 +107,7 @@ class Shard:
         self.name = name
         self.life = 0
         """Counts connections, so that what came over an earlier one is known to be lost."""
-        self.lanes: OrderedDict[str, Lane] = OrderedDict()
+        self.lanes: dict[str, Lane] = {}
         self.leaving = False
         self.paused = False
         self.closed = False
@@ -146,6 +151,10 @@ class Shard:
         channel.add_on_cancel_callback(lambda *_: self._renew(channel))
         channel.basic_qos(prefetch_count=WINDOW)
         channel.basic_consume(self.name, partial(self._arrived, self.life), callback=self._consumes)
+
+    def timed_out(self) -> bool:
+        """Return whether the broker has left the request to consume unanswered, as it may during a leader election."""
+        return self._channel is not None and not self._ready and time.monotonic() - self._asked > DEAF
 
     def _consumes(self, _answer: object) -> None:
         self._ready = True
@@ -206,7 +215,7 @@ class Shard:
 
     def acknowledge(self, held: InLane) -> None:
         """The broker may forget it."""
-        if held.life == self.life and self._channel is not None:
+        if held.life == self.life and self._channel is not None and self._channel.is_open:
             self._channel.basic_ack(held.tag)
 
     def end(self, tasks: Sequence[InLane]) -> None:
@@ -214,7 +223,7 @@ class Shard:
         for held in tasks:
             if held.will is None:
                 self.acknowledge(held)
-        if self._channel is not None:
+        if self._channel is not None and self._channel.is_open:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._ended(tasks))
 
     def _ended(self, tasks: Sequence[InLane]) -> None:
@@ -338,7 +347,7 @@ class Shards:
         for shard in self._all():
             with self._news:
                 over = shard.leaving and shard.idle()
-            if over:
+            if over or shard.timed_out():
                 shard.leave()
         for queue, shards in self._queues.items():
             if self._link.channel is not None and any(shard.lanes for shard in shards):
@@ -407,24 +416,23 @@ class Shards:
     def take(self, queues: Collection[str], limit: int, can: Callable[[Pair], bool]) -> list[InLane]:
         """The first tasks of so many partitions, the more urgent ones first."""
         now = time.monotonic()
-        found: list[tuple[Lane, Shard]] = []
+        found: list[Lane] = []
         for queue in queues:
             for shard in self._queues.get(queue, ()):
                 heads = list(shard.heads(now))
                 able = [lane for lane in heads if can((lane.line[0].task.handler, lane.line[0].task.version))]
-                found += [(lane, shard) for lane in able]
+                found += able
                 if able or not heads:
                     shard.foreign_since = None
                     shard.foreign_for = FOREIGN if able else shard.foreign_for
                 elif shard.foreign_since is None:
                     shard.foreign_since = now
-        found.sort(key=lambda pair: -pair[0].line[0].task.priority)
+        found.sort(key=lambda lane: (-lane.line[0].task.priority, lane.turn))
         taken = []
-        for lane, shard in found[:limit]:
-            lane.busy = True
+        for lane in found[:limit]:
+            lane.busy, lane.turn = True, next(_turns)
             held = lane.line[0]
             held.claims += 1
-            shard.lanes.move_to_end(held.task.partition or "")
             taken.append(held)
         return taken
 

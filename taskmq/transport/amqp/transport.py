@@ -236,7 +236,12 @@ class AmqpTransport(AmqpInspect):
             with self._claims.lock:
                 found += self._shards.take(queues, (limit + self._odd) // 2, can)
         if len(found) < limit:
-            plain, more = self._claims.take(queues, limit - len(found), reads, best or 0)
+            try:
+                plain, more = self._claims.take(queues, limit - len(found), reads, best or 0)
+            except BaseException:
+                # Shards have their own connections. If those survive, the partitions would stay busy forever.
+                self._finish([Ending(one, one.task, back=True) for one in found])
+                raise
             found += plain
         return found + self._rest(params, can, limit - len(found)), more
 
