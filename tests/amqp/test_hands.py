@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -91,7 +90,7 @@ def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pyte
 
 @pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
 def test_repeating_a_failed_publish_keeps_the_partition_order(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, second = (replace(task_message(partition="!a"), key=key) for key in "12")
+    first, second = (task_message(partition="!a", key=key) for key in "12")
     with monkeypatch.context() as patch:
         patch.setattr(kit.store, "_send", _lost)
         with pytest.raises(OutcomeUnknown):
