@@ -46,7 +46,7 @@ def set_target(
     push_host: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Deliver a queue's tasks to this URL from now on."""
+    """Deliver a queue's tasks to this URL from now on. Also resumes a target that a 410 response has paused."""
     import asyncio  # not at the top: help needs no event loop
 
     timeout = microseconds("--timeout", longest, 1.0, 3600.0)

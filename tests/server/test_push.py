@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from sqlalchemy import text
+from sqlalchemy import select, text
 
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
-from taskmq.server.database import migrations
+from taskmq.server.database import migrations, tables
 from taskmq.server.push import lines, pusher, pushes
 from taskmq.server.push.answers import retry_after
 from taskmq.server.push.hosts import SETTING, Hosts
@@ -92,13 +92,12 @@ def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
 
 
 def test_what_answers_mean(own: Running) -> None:
-    """2xx ends a task well, whatever the body; 410 at once; all else is tried again, and no redirect is followed."""
+    """2xx ends a task well, whatever the body; all else is tried again, and no redirect is followed."""
     with receiving() as elsewhere:
         answers: dict[str, Answer] = {
             "text": (200, {"Content-Type": "text/plain"}, b"5"),
             "broken": (202, {"Content-Type": "application/json"}, b'{"a":1,"a":2}'),
             "large": say("x" * 2000),
-            "gone": say({"why": "closed"}, 410),
             "moved": (302, {"Location": elsewhere.url}, b""),
             "wrong": say("no luck", 400),
         }
@@ -108,8 +107,7 @@ def test_what_answers_mean(own: Running) -> None:
             done = {name: own.task(task_id, wait_ms=10_000) for name, task_id in tasks.items()}
         for name in ("text", "broken", "large"):
             assert (done[name]["state"], done[name].get("result"), done[name]["attempt"]) == ("SUCCEEDED", None, 1)
-        assert [done[name]["attempt"] for name in ("gone", "moved", "wrong")] == [1, 2, 2]
-        assert done["gone"]["error"] == {"type": "HTTP 410", "message": '{"why": "closed"}'}
+        assert [done[name]["attempt"] for name in ("moved", "wrong")] == [2, 2]
         assert [done[name]["error"]["type"] for name in ("moved", "wrong")] == ["HTTP 302", "HTTP 400"]
         assert elsewhere.heard.empty()
 
@@ -133,10 +131,51 @@ def test_a_target_that_asks_for_a_rest_gets_it(own: Running) -> None:
     assert times[1] - times[0] >= 1.0
 
 
+def test_410_pauses_the_target_until_it_is_set_again(
+    own: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Only the answered task fails. Neither the log nor the audit shows the secrets in the URL."""
+    monkeypatch.setattr(pusher, "PAUSE_DELAY", 1.0)
+    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
+    with receiving(lambda _: say("closed", 410)) as receiver:
+        url = f"{receiver.url}/hunter2?code=hunter2"
+        push(own, url, concurrency=1)
+        assert own.task(tasks[0], wait_ms=10_000)["error"] == {"type": "HTTP 410", "message": '"closed"'}
+        assert own.http.get(path_of(own)).json()["data"]["paused"] is True
+        assert own.task(tasks[1], wait_ms=1500)["state"] == "QUEUED"  # longer than PAUSE_DELAY
+        assert receiver.heard.qsize() == 1
+        receiver.decide = lambda _: OK
+        assert "paused" not in own.http.put(path_of(own), json={"url": url}).json()["data"]
+        assert [own.task(task, wait_ms=10_000)["state"] for task in tasks[1:]] == ["SUCCEEDED"] * 2
+    refusal = own.http.put(path_of(own), json={"url": f"{url}#hunter2"}).text
+    logged = "".join(record.getMessage() for record in caplog.records if record.name.startswith("taskmq"))
+    with own.database.read() as connection:
+        audited = str(connection.execute(select(tables.audit)).all())
+    for output in (logged, audited, refusal):
+        assert f"{receiver.url}/***" in output
+        assert "hunter2" not in output
+
+
+def test_429_without_retry_after_slows_down_and_costs_no_attempt(own: Running) -> None:
+    """The delay doubles while the target answers 429."""
+    times: list[float] = []
+
+    def decide(_: Request) -> Answer:
+        times.append(time.monotonic())
+        return (429, {}, b"") if len(times) <= 2 else OK
+
+    tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
+    with receiving(decide) as receiver:
+        push(own, receiver.url, concurrency=1)
+        assert [own.task(task, wait_ms=15_000)["state"] for task in tasks] == ["SUCCEEDED"] * 3
+    assert times[1] - times[0] >= 1.0
+    assert times[2] - times[1] >= 2.0
+
+
 def test_a_target_that_is_not_there_costs_no_attempt(own: Running) -> None:
     """Its tasks wait in their places until it is; meanwhile the queue says what is wrong."""
     port = free_port()
-    push(own, f"http://127.0.0.1:{port}")
+    push(own, f"http://127.0.0.1:{port}", concurrency=1)  # concurrent requests can arrive in any order
     tasks = [own.submit(key, max_attempts=1)["task_id"] for key in "abc"]
     until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
     assert "Connect call failed" in own.http.get(path_of(own)).json()["data"]["trouble"]["error"]

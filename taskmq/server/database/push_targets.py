@@ -30,11 +30,12 @@ class Secret(msgspec.Struct, frozen=True):
     until: int | None = None
 
 
-class Trouble(msgspec.Struct, frozen=True):
-    """Why nothing is sent, and until when."""
+class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Why nothing is sent, and until when. A ``paused`` target gets no requests until it is set again."""
 
     error: str
     until: int
+    paused: bool = False
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -46,6 +47,11 @@ class Target(msgspec.Struct, frozen=True):
     secrets: Sequence[Secret]
     trouble: Trouble | None
     created_at: int
+
+    @property
+    def paused(self) -> bool:
+        """Whether the target has answered 410 since it was last set."""
+        return self.trouble is not None and self.trouble.paused
 
     def signing(self, now: int) -> list[str]:
         """The secrets that sign now, the newest first."""
@@ -131,7 +137,10 @@ def remove(connection: Connection, queue_id: str) -> bool:
     return bool(connection.execute(delete(push_targets).where(push_targets.c.queue_id == queue_id)).rowcount)
 
 
-def note(connection: Connection, queue_id: str, trouble: Trouble | None) -> None:
-    """Why nothing is sent now, for those who ask."""
+def note(connection: Connection, queue_id: str, url: str, trouble: Trouble | None) -> None:
+    """Record why nothing is sent to ``url``, unless the target is paused or has another URL by now."""
+    target = find(connection, queue_id)
+    if target is None or target.paused or target.settings.url != url:
+        return
     text = None if trouble is None else _text(trouble)
     connection.execute(update(push_targets).where(push_targets.c.queue_id == queue_id).values(trouble=text))

@@ -10,7 +10,8 @@ from taskmq.server.push.lines import Answer
 from taskmq.wire import strict
 
 GONE = 410
-LATER = (429, 503)
+TOO_MANY_REQUESTS = 429
+LATER = (TOO_MANY_REQUESTS, 503)
 """With ``Retry-After`` they ask the server to come back later, and are no failure."""
 DOWN = (502, 503, 504)
 """What stands in front of a target says when the target is not there."""
@@ -20,11 +21,19 @@ MOST_TOLD = 500
 
 
 class Verdict(NamedTuple):
-    """How the task ends: the fields of a ``finish``. ``rest``: seconds for which the target wants nothing."""
+    """The fields of the task's ``finish`` message, and the effect of a response on the target.
+
+    ``down``       the response did not come from the target itself
+    ``rest``       the seconds that the target asked for in ``Retry-After``
+    ``throttled``  the target asked for fewer requests without naming a delay
+    ``gone``       the target asked for no more requests
+    """
 
     finish: dict[str, Any]
     down: bool = False
     rest: float | None = None
+    throttled: bool = False
+    gone: bool = False
 
 
 def judge(answer: Answer) -> Verdict:
@@ -33,10 +42,12 @@ def judge(answer: Answer) -> Verdict:
         return Verdict({"outcome": "success", "result": _result(answer)})
     error = {"type": f"HTTP {answer.status}", "message": (answer.body or b"").decode("utf-8", "replace")[:MOST_TOLD]}
     if answer.status == GONE:
-        return Verdict({"outcome": "dead", "error": error, "reason": "gone"})
+        return Verdict({"outcome": "dead", "error": error, "reason": "gone"}, gone=True)
     after = retry_after(answer.headers.get("retry-after"))
     if after is not None and answer.status in LATER:
         return Verdict({"outcome": "defer", "delay_ms": round(after * 1000)}, rest=after)
+    if answer.status == TOO_MANY_REQUESTS:
+        return Verdict({"outcome": "defer", "delay_ms": 1000}, throttled=True)
     later = {} if after is None else {"delay_ms": round(after * 1000)}
     return Verdict({"outcome": "retry", "error": error, **later}, down=answer.status in DOWN)
 

@@ -54,6 +54,9 @@ AGAIN = 1.0
 REPEAT = 0.5
 """Seconds after a finish that failed."""
 ENDING = 1.0
+PAUSE_DELAY = 5.0
+"""Seconds without requests after a 410. By then ``Pushes`` has read the stored pause and stopped the pusher."""
+PAUSED = "the target answered 410 Gone and is paused: set it again to resume"
 _read = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _OF_WORKERS = ("payload", "handler", "epoch", "reserve_ms")
 
@@ -138,7 +141,7 @@ class Pusher:
                 await wait_for(self.news, left)
             while self._places() <= 0:
                 await wait_for(self._session.freed, AGAIN)
-            if not await self._patiently(self._claim):
+            if not await self._patiently(self._claim) and not self._rest.left():
                 self.idle = True
                 self._idled()
                 await self.news.wait()
@@ -159,6 +162,8 @@ class Pusher:
 
     def _places(self) -> int:
         """How many more requests there may be; one in all while it is not known whether the target is there."""
+        if self._rest.left():
+            return 0
         room = min(self._session.room(), self._node.settings.push_requests - self._share.requests)
         return min(room, 1 - len(self._session.held)) if self._rest.trying else room
 
@@ -205,6 +210,7 @@ class Pusher:
 
     async def _deliver(self, delivery: Delivery, queue: QueueRecord, held: HeldTask) -> None:
         item = {"task_id": delivery.id, "epoch": delivery.epoch}
+        url = self.target.settings.url
         try:
             line = await self._connect()
             if line is None:
@@ -220,7 +226,8 @@ class Pusher:
             except asyncio.CancelledError:
                 await self._finish(item, no_answer(NoAnswer("the server stopped before there was an answer")).finish)
                 raise
-            await self._heed(verdict)
+            if url == self.target.settings.url:  # a response from the previous URL says nothing about the new one
+                await self._heed(verdict)
             await self._finish(item, verdict.finish)
         except ApiError as error:  # its lease ends by itself, if it has not yet
             log.info("push of %s: %s", delivery.id, error)
@@ -265,14 +272,20 @@ class Pusher:
         return answer
 
     async def _heed(self, verdict: Verdict) -> None:
-        """What an answer says of the target."""
-        if verdict.rest is not None:
+        """Pause, slow down or resume requests to the target, as its response asks."""
+        if verdict.gone:
+            self._rest.asked(PAUSE_DELAY)
+            await self._note(PAUSED, paused=True)
+        elif verdict.throttled:
+            if self._rest.down():
+                await self._note("the target answered 429 Too Many Requests")
+        elif verdict.rest is not None:
             self._rest.well()
             self._rest.asked(verdict.rest)
             await self._note("it has asked for a rest")
         elif not verdict.down:
             self._rest.well()
-            if self._troubled:
+            if self._troubled and not self._rest.left():
                 await self._note(None)
         elif self._rest.suspect():
             await self._note(verdict.finish["error"]["message"])
@@ -296,19 +309,21 @@ class Pusher:
         question = Question(self._hub, "", self._share.application_id, self._session)
         await question.ask(messages.read({"type": kind, "ref": 1, **fields}))
 
-    async def _note(self, error: str | None) -> None:
-        """Let those who ask know why nothing is sent, or that it goes on."""
-        left = self._rest.left()
+    async def _note(self, error: str | None, *, paused: bool = False) -> None:
+        """Log and store why nothing is sent. None means that requests have resumed."""
+        left, url = self._rest.left(), self.target.settings.url
         self._troubled = error is not None
         if error is None:
             log.info("push to %s goes on", self._name)
+        elif paused:
+            log.warning("push to %s: %s", self._name, error)
         else:
             log.warning("push to %s rests for %.0f s: %s", self._name, left, error)
-        trouble = None if error is None else Trouble(error, time.time_ns() // 1000 + round(left * 1e6))
+        trouble = None if error is None else Trouble(error, time.time_ns() // 1000 + round(left * 1e6), paused)
 
         def work() -> None:
             with self._node.database.write() as connection:
-                push_targets.note(connection, self.target.queue_id, trouble)
+                push_targets.note(connection, self.target.queue_id, url, trouble)
 
         try:
             await self._node.on_behalf(self._session.environment_id, "http", work)

@@ -142,8 +142,8 @@ class _Place:
         return f"server {self._node.settings.node}"
 
     def _agree(self) -> None:
-        """Have a pusher for each target, and no other."""
-        wanted = self.targets if self._mine else {}
+        """Run one pusher for each target that is not paused, and stop all others."""
+        wanted = {queue_id: entry for queue_id, entry in self.targets.items() if self._mine and not entry[0].paused}
         for queue_id in self._pushers.keys() - wanted.keys():
             stopping = asyncio.create_task(self._pushers.pop(queue_id).stop(self._node.settings.grace))
             self._stopping.add(stopping)

@@ -44,7 +44,7 @@ class Rest:
         return (self._suspicions >= IN_A_ROW or self.trying) and self.down()
 
     def down(self) -> bool:
-        """It cannot be reached; False: that was known."""
+        """Start a delay twice as long as the previous one. Return False if a delay is already running."""
         if self.left():
             return False
         self._rests += 1

@@ -30,7 +30,10 @@ class PushTrouble(msgspec.Struct, kw_only=True):
 
 
 class PushObject(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """Where a queue's tasks are delivered to. ``old_secret_until``: so long the secret before signs, too."""
+    """Where a queue's tasks are delivered to. ``old_secret_until``: so long the secret before signs, too.
+
+    ``paused``: the target answered 410. A PUT resumes deliveries.
+    """
 
     queue_id: Id
     url: str
@@ -39,6 +42,7 @@ class PushObject(msgspec.Struct, kw_only=True, omit_defaults=True):
     created_at: Time
     old_secret_until: Time | None = None
     trouble: PushTrouble | None = None
+    paused: bool = False
 
 
 class MadePush(PushObject, kw_only=True, omit_defaults=True):
@@ -61,7 +65,7 @@ class RotateSecret(msgspec.Struct, forbid_unknown_fields=True):
 
 
 async def put(call: Call) -> Reply:
-    """Deliver its tasks to this URL from now on."""
+    """Deliver the queue's tasks to this URL from now on, and resume a paused target."""
     queue, settings = await find(call, MANAGE), call.body
     hosts = Hosts(call.node.settings.push_hosts)
     try:
@@ -141,7 +145,9 @@ def _shown(target: Target | None, secret: str | None = None) -> Reply:
     old = target.secrets[-1].until
     if old is not None and old > now:
         shown["old_secret_until"] = format_time(old)
-    if target.trouble is not None:
+    if target.paused:
+        shown["paused"] = True
+    elif target.trouble is not None:
         shown["trouble"] = {"error": target.trouble.error, "until": format_time(target.trouble.until)}
     if secret is None:
         return Reply(shown)
