@@ -280,7 +280,8 @@ class App:
         """Publish messages (``send.message(…)``), in order, and return a handle for each.
 
         Up to 1,000 are stored all or none. More are sent in chunks of 1,000, each of them all or none: if one fails,
-        the chunks before it are stored and the error is raised. On Redis a chunk also ends at 4 MiB of arguments.
+        the chunks before it are stored and the error is raised. On Redis a chunk also ends at 4 MiB of arguments,
+        and through a server at about 6 MiB.
 
         ``connection``: publish in the open transaction of this connection to the store's own database (a driver's or
         SQLAlchemy's), without committing it. The tasks exist if and only if it commits.

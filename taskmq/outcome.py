@@ -11,6 +11,9 @@ from msgspec.structs import force_setattr
 
 from taskmq.codec import Misfit
 
+MAX_REASON = 2000
+"""Characters of the reason of a dead letter."""
+
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
     """Success. ``result`` is JSON text in UTF-8, or None for no result."""
@@ -71,13 +74,15 @@ class Leave(Yield, frozen=True, tag="leave"):
 
 
 class Dead(msgspec.Struct, frozen=True, tag="dead"):
-    """Move to the dead letters: no further attempt."""
+    """Move to the dead letters: no further attempt. A reason longer than ``MAX_REASON`` is truncated."""
 
     reason: str
     error: str | None = None
     traceback: str | None = None
 
     def __post_init__(self) -> None:
+        if len(self.reason) > MAX_REASON:
+            force_setattr(self, "reason", f"{self.reason[: MAX_REASON - 1]}…")
         _make_storable(self, "reason", "error", "traceback")
 
 

@@ -19,6 +19,7 @@ from taskmq.cli.spool import Item, Spool
 from taskmq.errors import IdempotencyConflict, TaskMQError
 from taskmq.plural import counted
 from taskmq.transport.base import PUBLISH_BATCH
+from taskmq.transport.batching import batches
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -104,7 +105,9 @@ class Publication:
         items = iter(self._spool if self._spooled else self.recipe.items(self.source))
         try:
             while batch := list(islice(items, PUBLISH_BATCH)):
-                self._publish(batch)
+                rows = iter(batch)  # split as enqueue_many would, so that a failed call has stored nothing
+                for chunk in batches(self.app.store, [message for _, message in batch]):
+                    self._publish(list(islice(rows, len(chunk))))
                 progress(len(batch))
         except RowFault as fault:
             raise CliError(f"{self.source.name}, {fault}; {self._so_far()}") from fault

@@ -39,6 +39,7 @@ from taskmq.client.target import resolve, trust
 from taskmq.clock import Clock
 from taskmq.errors import ConfigError, QueueFull, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.forks import renew_in_forks
+from taskmq.message import Message
 from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
@@ -75,7 +76,7 @@ from taskmq.wire.credentials import Credentials
 T = TypeVar("T")
 
 ROOM = MAX_BATCH_BODY - 64 * 1024
-"""Bytes of outcomes in one request."""
+"""Bytes of outcomes or messages in one request."""
 LONGEST_WATCH = 20.0
 _OPTIONS = {"insecure", "verify"}
 _DEFAULTS = QueueConfig()
@@ -108,6 +109,7 @@ class ServerStore:
     name = "server"
     capabilities = Capabilities(durable=True, shared=True)
     limitations: Mapping[str, str] = LIMITATIONS
+    max_batch_bytes = ROOM
     _client: Client
 
     def __init__(self, connect: Callable[[], Client]) -> None:
@@ -181,6 +183,10 @@ class ServerStore:
         return ServerAway(str(error))
 
     # ── producers ──
+
+    def message_bytes(self, message: Message) -> int:
+        """Return the bytes that a message adds to a request, in which its body is base64."""
+        return len(_encode(message)) + 1
 
     def publish(self, params: Publish) -> list[Receipt]:
         messages = params.messages

@@ -10,22 +10,28 @@ from taskmq.transport.base import PUBLISH_BATCH, Transport
 
 
 def max_batch_bytes(store: Transport) -> int:
-    """Return the total size of bodies that one publish should not exceed. Most stores set no limit."""
+    """Return the total size of messages that one publish should not exceed. Most stores set no limit."""
     return getattr(store, "max_batch_bytes", sys.maxsize)
+
+
+def _sizes(store: Transport, messages: Sequence[Message]) -> list[int]:
+    """Measure each message with the store's ``message_bytes``, or by its body if the store has no such method."""
+    measure = getattr(store, "message_bytes", None)
+    return [len(message.body) for message in messages] if measure is None else list(map(measure, messages))
 
 
 def fits(store: Transport, messages: Sequence[Message]) -> bool:
     """Return whether these messages make one batch."""
-    return len(messages) <= PUBLISH_BATCH and sum(len(message.body) for message in messages) <= max_batch_bytes(store)
+    return len(messages) <= PUBLISH_BATCH and sum(_sizes(store, messages)) <= max_batch_bytes(store)
 
 
 def batches(store: Transport, messages: Sequence[Message]) -> Iterator[Sequence[Message]]:
     """Yield the messages in order, in batches bounded by count and size. An oversized message is its own batch."""
     limit, start, size = max_batch_bytes(store), 0, 0
-    for index, message in enumerate(messages):
-        size += len(message.body)
+    for index, message_bytes in enumerate(_sizes(store, messages)):
+        size += message_bytes
         if index > start and (size > limit or index - start == PUBLISH_BATCH):
             yield messages[start:index]
-            start, size = index, len(message.body)
+            start, size = index, message_bytes
     if messages:
         yield messages[start:]

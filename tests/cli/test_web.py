@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
+import httpx2
 import pytest
 
+from taskmq import App
+from taskmq.testing.guarded import GuardedProcess
 from tests.cli.project import Taskmq
 
 FILE = "sqlite:///shop.db"
@@ -49,3 +54,20 @@ def test_passwords_are_asked_for_twice(taskmq: Taskmq, project: Path) -> None:
     ran = taskmq("web", "--password-file", "team", "--add-user", "kim", stdin="secret\nsecret\n")
     assert "kim may look and change things: team" in ran.out
     assert "secret" not in (project / "team").read_text() + ran.out
+
+
+def test_actions_are_logged_with_their_user(project: Path) -> None:
+    with App(FILE) as app:
+        app.ref("h").enqueue()
+    options = ["--url", FILE, "--listen", "127.0.0.1:0", "--user-header", "X-User", "--proxy", "127.0.0.1"]
+    with GuardedProcess(
+        [sys.executable, "-m", "taskmq", "web", *options], str(project), stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    ) as web:
+        try:
+            assert web.stdout is not None
+            url = f"{web.stdout.readline().decode().strip()}do/pause_queue"
+            headers = {"X-User": "kim", "Sec-Fetch-Site": "same-origin"}
+            httpx2.post(url, data={"queue": "default"}, headers=headers, trust_env=False, timeout=30)
+        finally:
+            web.terminate()
+        assert b"taskmq.web: kim: pause_queue queue='default', 1" in web.communicate(timeout=30)[1]

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import httpx2
 import pytest
 from click.testing import CliRunner
 
@@ -174,6 +175,18 @@ def test_the_example_prints_exactly_its_two_lines(migrated: Path) -> None:
         assert taken[0] == 1
     code, out, err = example(migrated, **where)
     assert (code, out, err.count("\n")) == (1, "", 1)
+
+
+def test_server_does_not_log_the_internal_requests_of_the_dashboard(
+    migrated: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    output = migrated / "c.json"
+    assert run(migrated, "admin", "bootstrap", *PLACE, "--output", str(output))[0] == 0
+    with server(migrated) as (_, url), httpx2.Client(base_url=url, trust_env=False, timeout=30) as browser:
+        token = json.loads(output.read_text())["token"]
+        browser.post("/ui/sign-in", data={"token": token}, headers={"Sec-Fetch-Site": "same-origin"})
+        assert browser.get("/ui/").status_code == 200
+    assert "HTTP Request" not in capfd.readouterr().err
 
 
 def test_tokens_are_made_replaced_and_ended(migrated: Path) -> None:

@@ -1,0 +1,37 @@
+"""Input that a database store accepts also works through a server, whose requests are limited in size."""
+
+from __future__ import annotations
+
+import pytest
+
+from taskmq import App, Dead, IdempotencyConflict, TaskFailed
+from taskmq.outcome import MAX_REASON
+from tests.server.kit import Running
+
+
+def test_long_dead_reason_is_truncated_and_the_worker_continues(own: Running) -> None:
+    with App(own.url, credentials=own.credentials()) as app:
+
+        @app.task(queue="initial")
+        def check(size: int) -> str:
+            if size:
+                raise Dead("x" * size)
+            return "fine"
+
+        with app.worker(concurrency=1):
+            with pytest.raises(TaskFailed) as caught:
+                check.enqueue(10_000_000).result(timeout=30)
+            assert caught.value.reason == "x" * (MAX_REASON - 1) + "…"
+            assert check.enqueue(0).result(timeout=30) == "fine"
+
+
+def test_enqueue_many_is_split_only_when_it_exceeds_one_request(own: Running) -> None:
+    with App(own.url, credentials=own.credentials()) as app:
+        task = app.ref("h", queue="initial")
+        large = [task.message("x" * 200_000) for _ in range(45)]
+        task.using(key="taken").enqueue(1)
+        with pytest.raises(IdempotencyConflict):
+            app.enqueue_many([*large[:28], task.using(key="taken").message(2)])
+        assert app.store.stats()[0].ready == 1
+        assert [handle.id for handle in app.enqueue_many(large)] == [message.id for message in large]
+        assert app.store.stats()[0].ready == 46
