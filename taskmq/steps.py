@@ -14,6 +14,7 @@ messages. They are stored from the last to the first: whatever starts finds its 
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -38,7 +39,7 @@ from taskmq.policy.steps import Edge, When, arrange, until_its_turn
 from taskmq.signature import Signature
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import keyed
-from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, Workflows
+from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo, Workflows
 from taskmq.transport.outage import RESTART, until_back
 from taskmq.workflow import ROOT, STALLED_AFTER, START, tasks_of, withdraw, workflows_in
 
@@ -55,6 +56,7 @@ _OF_ROOT = frozenset(
 )
 _NOT_OF_STEPS = ("key", "key_ttl", "key_until", "retention", "connection")
 
+_TOKEN_PREFIX = re.compile(r"[0-9a-f]{16}/")
 _created = itertools.count()
 NO_HEADERS: Mapping[str, str] = {}
 
@@ -524,7 +526,15 @@ def refuse_old_workers(store: Store) -> None:
     Of whatever queues it is: its maintenance ends tasks in all.
     """
     for worker in until_back(store.workers, RESTART):
-        if ROOT not in worker.handlers:
+        if ROOT not in worker.handlers and not _is_behind_server(worker):
             raise ConfigError(
                 f"worker {worker.id} runs taskmq {worker.version}, which cannot advance workflows: upgrade it first"
             )
+
+
+def _is_behind_server(worker: WorkerInfo) -> bool:
+    """Return whether a row stands for a server's push deliveries, or for a worker that connects with a token.
+
+    The server ends the steps of both, and advances their workflows.
+    """
+    return (worker.pool == "server" and not worker.handlers) or _TOKEN_PREFIX.match(worker.id) is not None

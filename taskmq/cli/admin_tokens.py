@@ -175,14 +175,14 @@ def rotate(
     output: str,
     as_json: bool,
 ) -> None:
-    """Replace a token: a new one with the same scopes; the old one ends when the overlap is over."""
+    """Replace a token: the new one has the same scopes and, without --expires, the same expiry."""
     with new_file(output) as file, opened(database) as db:
         from taskmq.server.database import directory
 
         check_migrated(db.url)
         with db.write() as connection:
             old = _find(connection, token_id)
-            expires_at = None if expires is None else SystemClock().now() + expires
+            expires_at = old.expires_at if expires is None else SystemClock().now() + expires
             made = directory.replace_token(connection, old, expires_at, overlap or 0)
             subject = f"{token_id} {made.token_id}"
             directory.note(connection, old.environment_id, "cli", "token.rotate", subject, {"name": old.name})

@@ -12,6 +12,7 @@ from sqlalchemy import Connection, select
 
 from taskmq.errors import TaskMQError
 from taskmq.server.auth import Tokens
+from taskmq.server.authorization import Authorizer
 from taskmq.server.changes import Changes
 from taskmq.server.claims.driver import Claims
 from taskmq.server.database import directory, migrations
@@ -205,6 +206,10 @@ class Node(Resources):
     def store_of(self, identity: Identity) -> ServingStore:
         """The store of a caller's environment."""
         return self.stores.of(identity.environment_id)
+
+    def access(self, identity: Identity) -> Authorizer:
+        """Return the access decisions for a caller."""
+        return Authorizer(identity, self.store_of(identity))
 
     async def checks(self) -> dict[str, bool]:
         """What must hold to be ready."""

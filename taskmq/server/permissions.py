@@ -143,18 +143,25 @@ class Grant(msgspec.Struct, frozen=True):
     scope: str
     queues: str | list[str] = "*"
 
-    def covers(self, queue_id: str) -> bool:
-        """Whether it is for this queue."""
-        return self.queues == "*" or queue_id in self.queues
+
+def _queues_by_scope(grants: Iterable[Grant]) -> dict[str, set[str] | None]:
+    """Return the ids of the queues that each granted scope covers; None stands for all queues."""
+    found: dict[str, set[str] | None] = {}
+    for grant in grants:
+        queues = found.setdefault(grant.scope, set())
+        if grant.queues == "*":
+            found[grant.scope] = None
+        elif queues is not None:
+            queues.update(grant.queues)
+    return found
 
 
 def beyond(wanted: Iterable[Grant], held: Collection[Grant]) -> str | None:
-    """The first scope of these that goes beyond those that are held, by itself or by its queues; None: none does."""
+    """Return the first wanted scope that is not held for all of its queues, or None if all are held."""
+    by_scope = _queues_by_scope(held)
     for grant in wanted:
-        same = [one for one in held if one.scope == grant.scope]
-        if any(one.queues == "*" for one in same):
-            continue
-        if grant.queues == "*" or not all(any(one.covers(queue) for one in same) for queue in grant.queues):
+        queues = by_scope.get(grant.scope, set())
+        if queues is not None and (grant.queues == "*" or not queues.issuperset(grant.queues)):
             return grant.scope
     return None
 
@@ -171,32 +178,37 @@ class Identity:
     environment_id: str
     grants: tuple[Grant, ...]
     expires_at: int | None = None
-    by_scope: dict[str, list[Grant]] = field(default_factory=dict, compare=False)
+    by_scope: dict[str, set[str] | None] = field(default_factory=dict, compare=False)
+    """The ids of the queues that each of its scopes covers; None stands for all queues."""
 
     def __post_init__(self) -> None:
-        for grant in self.grants:
-            self.by_scope.setdefault(grant.scope, []).append(grant)
+        self.by_scope.update(_queues_by_scope(self.grants))
 
     def may_call(self, row: Mapping[str, Access]) -> bool:
         """Whether any of its scopes opens the route at all, or all that are needed together."""
         if "&" in row.values():
             return all(scope in self.by_scope for scope in row)
         return any(
-            access != "+*" or any(grant.queues == "*" for grant in self.by_scope[scope])
-            for scope, access in row.items()
-            if scope in self.by_scope
+            access != "+*" or self.by_scope[scope] is None for scope, access in row.items() if scope in self.by_scope
         )
 
     def may_touch(self, scopes: Iterable[str], queue_id: str) -> bool:
-        """Whether any of these scopes is its for this queue."""
-        return any(grant.covers(queue_id) for scope in scopes for grant in self.by_scope.get(scope, ()))
+        """Return whether one of these scopes covers a queue. Routes use ``authorization.Authorizer`` instead."""
+        for scope in scopes:
+            queues = self.by_scope.get(scope, ())
+            if queues is None or queue_id in queues:
+                return True
+        return False
 
-    def visible_queues(self, scopes: Iterable[str]) -> list[str] | None:
-        """The queues that these scopes cover; None: all."""
-        grants = [grant for scope in scopes for grant in self.by_scope.get(scope, ())]
-        if any(grant.queues == "*" for grant in grants):
+    def covers_all(self, scopes: Iterable[str]) -> bool:
+        """Return whether one of these scopes covers every queue."""
+        return any(self.by_scope.get(scope, ()) is None for scope in scopes)
+
+    def visible_queues(self, scopes: Collection[str]) -> list[str] | None:
+        """Return the ids of the queues that these scopes cover, or None for all queues."""
+        if self.covers_all(scopes):
             return None
-        return sorted({queue for grant in grants for queue in grant.queues})
+        return sorted({queue for scope in scopes for queue in self.by_scope.get(scope) or ()})
 
 
 def parse_scope(text: str) -> tuple[str, list[str] | None]:

@@ -1,8 +1,8 @@
 """What the parts of a server share: settings, database, stores, counters, threads, and what was read a moment ago.
 
 The loop's thread never touches the database. Pools of threads do, so that one kind of work cannot hold up another:
-requests, claims and steps of deliveries, renewals of leases, and sweeping. A slow database may fill the first two; a
-heartbeat finds the third free. In each of them an environment whose work hangs has a share only (``threads.py``).
+requests, claims and steps of deliveries, renewals of leases, sweeping, and decoding large input. A slow database may
+fill the first two; a heartbeat finds the third free. Each environment gets only a share of a pool (``threads.py``).
 """
 
 from __future__ import annotations
@@ -31,8 +31,10 @@ from taskmq.state import TaskInfo, TaskState
 P = ParamSpec("P")
 T = TypeVar("T")
 
-POOLS = (("http", 16, 8), ("steps", 8, 2), ("vital", 4, 2), ("sweep", 2, 1))
+POOLS = (("http", 16, 8), ("steps", 8, 2), ("vital", 4, 2), ("sweep", 2, 1), ("codec", 4, 2))
 """Name, threads, and how many of them may be at work for one environment."""
+LARGE = 32 * 1024
+"""Bytes of JSON above which decoding and encoding run on a thread instead of the event loop."""
 SEPARATOR = "/"
 """Between a token's id and what a worker of the library calls itself; other workers are known by their sessions."""
 QUEUE_REMEMBERED = 1.0
@@ -88,6 +90,14 @@ class Resources:
         job = partial(work, *args, **kwargs)
         return await self._pools[pool].run(environment_id, job, self.settings.store_timeout)
 
+    async def by_size(
+        self, environment_id: str | None, size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run work on ``size`` bytes of JSON: directly if that is small, and otherwise on a thread."""
+        if size <= LARGE:
+            return work(*args, **kwargs)
+        return await self.on_behalf(environment_id, "codec", work, *args, **kwargs)
+
     # ── queues ──
 
     async def queue(self, environment_id: str, *, queue_id: str | None = None, name: str | None = None) -> QueueRecord:
@@ -111,11 +121,12 @@ class Resources:
         """An environment's living queues."""
         known = self._lists.get(environment_id)
         if known is None or time.monotonic() - known[0] >= QUEUE_REMEMBERED:
-            records = await self.on_behalf(environment_id, "http", self._read_queues, environment_id)
+            records = await self.on_behalf(environment_id, "http", self.read_queues, environment_id)
             known = self._lists[environment_id] = time.monotonic(), records
         return known[1]
 
-    def _read_queues(self, environment_id: str) -> list[QueueRecord]:
+    def read_queues(self, environment_id: str) -> list[QueueRecord]:
+        """Read an environment's queues from the database. Blocking."""
         with self.database.read() as connection:
             return queue_rows.of_environment(connection, environment_id)
 

@@ -34,6 +34,7 @@ from taskmq.web.http import Refused, Request, Response, redirect
 from taskmq.web.look import link
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.signin import keep, kept
+from taskmq.wire import strict
 from taskmq.wire.credentials import TOKEN, Credentials
 
 ROOT = "/ui"
@@ -98,7 +99,7 @@ class Ui:
         self._application = application
         self._face = asgi(self.answer)
         self._renderer = Renderer("", "")
-        self._dashboards: OrderedDict[str, tuple[App, Dashboard]] = OrderedDict()
+        self._dashboards: OrderedDict[tuple[str, bytes], tuple[App, Dashboard]] = OrderedDict()
         self._lock = threading.Lock()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -146,9 +147,10 @@ class Ui:
         return asyncio.run_coroutine_threadsafe(self._node.tokens.identify(token), self._loop).result()
 
     def _dashboard(self, session: str, identity: Identity) -> Dashboard:
+        key = (session, strict.pack(identity.grants))  # a narrowed token must not see what was cached before
         with self._lock:
-            found = self._dashboards.pop(session, None) or self._open(session, identity)
-            self._dashboards[session] = found
+            found = self._dashboards.pop(key, None) or self._open(session, identity)
+            self._dashboards[key] = found
             old = [self._dashboards.popitem(last=False)[1] for _ in range(len(self._dashboards) - DASHBOARDS)]
         _close(old)
         return found[1]

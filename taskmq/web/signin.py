@@ -13,7 +13,7 @@ import re
 import secrets
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Protocol
 from urllib.parse import quote, unquote
@@ -78,25 +78,29 @@ def _cookie_names(request: Request, name: str) -> tuple[str, str]:
 
 
 class Sessions:
-    """Signed cookies."""
+    """Signed cookies. ``credential`` returns a user's stored password hash; a session ends when that changes."""
 
-    def __init__(self) -> None:
+    def __init__(self, credential: Callable[[str], str] = lambda user: "") -> None:
         self._secret = secrets.token_bytes(32)
+        self._credential = credential
 
-    def cookie(self, user: str, request: Request) -> str:
-        """A header that keeps somebody signed in for twelve hours."""
-        return keep(request, COOKIE, self._signed(f"{int(time.time()) + HOURS_12}.{user}"), HOURS_12)
+    def cookie(self, user: str, request: Request, credential: str = "") -> str:
+        """Return a header that keeps a user signed in for twelve hours. ``credential`` is the hash that was checked."""
+        return keep(request, COOKIE, self._signed(f"{int(time.time()) + HOURS_12}.{user}", credential), HOURS_12)
 
     def user(self, request: Request) -> str | None:
-        """Who is signed in."""
+        """Return the user who is signed in, or None."""
         value = kept(request, COOKIE)
         until, _, user = value.partition(".")[2].partition(".")
-        if not hmac.compare_digest(value.encode(), self._signed(f"{until}.{user}").encode()):
+        if not user:
+            return None
+        if not hmac.compare_digest(value.encode(), self._signed(f"{until}.{user}", self._credential(user)).encode()):
             return None
         return user if int(until) > time.time() else None
 
-    def _signed(self, text: str) -> str:
-        return f"{hmac.new(self._secret, text.encode(), 'sha256').hexdigest()}.{text}"
+    def _signed(self, text: str, credential: str) -> str:
+        key = hmac.digest(self._secret, credential.encode(), "sha256")
+        return f"{hmac.new(key, text.encode(), 'sha256').hexdigest()}.{text}"
 
 
 class Key:
@@ -125,12 +129,12 @@ class Passwords:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._sessions = Sessions()
+        self._sessions = Sessions(lambda user: read_users(file).get(user, ""))
         self._one_at_a_time = threading.Lock()  # each look at a password costs 50 ms and 16 MB
         read_users(file)
 
     def access(self, request: Request) -> Access | None:
-        """Who is signed in, as long as the file has them."""
+        """Return the signed-in user, as long as the file has the entry with which the user signed in."""
         user = self._sessions.user(request)
         known = None if user is None else read_users(self._file).get(user)
         return Access(user, act=not known.startswith("read:")) if user and known else None
@@ -142,10 +146,11 @@ class Passwords:
         check_origin(request)
         user, password = request.form.get("user", ""), request.form.get("password", "")
         with self._one_at_a_time:
-            well = is_password(password, read_users(self._file).get(user))
-        if not well:
+            stored = read_users(self._file).get(user)
+            well = is_password(password, stored)
+        if not well or stored is None:
             return "No such name, or another password"
-        return redirect(link(request, "/"), **{"set-cookie": self._sessions.cookie(user, request)})
+        return redirect(link(request, "/"), **{"set-cookie": self._sessions.cookie(user, request, stored)})
 
 
 class Proxy:

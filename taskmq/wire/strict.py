@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import math
 import re
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -23,7 +24,10 @@ OUTER_DEPTH = 6
 """Levels of a body or message around a payload."""
 MAX_DIGITS = 4300
 """Of an integer: what Python turns into a number without being asked twice."""
+MAX_CONTAINERS = 500_000
+"""Arrays and objects in one document. Each takes about 100 bytes, and the garbage collector visits all of them."""
 
+_SCAN_BYTES = 65_536
 _NESTING = (dict, list)
 _ESCAPED_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]")
 
@@ -44,6 +48,9 @@ def loads(data: bytes) -> Any:
         text = data.decode()
     except UnicodeDecodeError as error:
         raise NotStrict(f"not UTF-8: byte {error.start} cannot be read") from None
+    brackets = data.count(b"[") + data.count(b"{")
+    if brackets > MAX_CONTAINERS:
+        _check_containers(data)
     try:
         value = (_decode_short if len(text) <= MAX_DIGITS else _decode)(text)
     except NotStrict:
@@ -52,11 +59,24 @@ def loads(data: bytes) -> Any:
         raise NotStrict(f"not JSON: {error.msg.lower()} at character {error.pos}") from None
     except RecursionError:
         raise NotStrict("nested too deeply") from None
-    if data.count(b"[") + data.count(b"{") > MAX_DEPTH + OUTER_DEPTH:
+    if brackets > MAX_DEPTH + OUTER_DEPTH:
         check_depth(value, None, MAX_DEPTH + OUTER_DEPTH)
     if _ESCAPED_SURROGATE.search(text):
-        _check_surrogates(value, "")
+        _check_surrogates(value, [])
     return value
+
+
+def _check_containers(data: bytes) -> None:
+    """Raise NotStrict if a document has too many opening brackets outside of its strings."""
+    data = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    count, in_string = 0, False
+    for start in range(0, len(data), _SCAN_BYTES):
+        parts = data[start : start + _SCAN_BYTES].split(b'"')
+        outside = b"".join(parts[in_string::2])
+        count += outside.count(b"[") + outside.count(b"{")
+        in_string ^= len(parts) % 2 == 0
+        if count > MAX_CONTAINERS:
+            raise NotStrict(f"more than {MAX_CONTAINERS:,} arrays and objects: send fewer tasks at once", "body")
 
 
 def check_depth(value: Any, field: str | None, most: int = MAX_DEPTH) -> None:
@@ -118,16 +138,20 @@ _decode_short = json.JSONDecoder(object_pairs_hook=_pairs, parse_constant=_const
 """For texts in which no integer can be too long: without a call for each."""
 
 
-def _check_surrogates(value: Any, field: str) -> None:
+def _check_surrogates(value: Any, path: list[str | int]) -> None:
     if isinstance(value, str):
         try:
             value.encode()
         except UnicodeEncodeError:
-            raise NotStrict("text has half a surrogate pair", field or None) from None
-    elif isinstance(value, dict):
-        for key, inner in value.items():
-            _check_surrogates(key, field)
-            _check_surrogates(inner, f"{field}.{key}" if field else key)
-    elif isinstance(value, list):
-        for index, inner in enumerate(value):
-            _check_surrogates(inner, f"{field}[{index}]")
+            raise NotStrict("text has half a surrogate pair", dotted(path) or None) from None
+    elif isinstance(value, _NESTING):
+        for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+            _check_surrogates(key, path)
+            path.append(key)
+            _check_surrogates(inner, path)
+            path.pop()
+
+
+def dotted(path: Iterable[str | int]) -> str:
+    """Format keys and indexes as the ``field`` of an error, such as ``items[0].payload``."""
+    return "".join(f"[{part}]" if isinstance(part, int) else f".{part[:60]}" for part in path).removeprefix(".")

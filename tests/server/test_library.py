@@ -184,7 +184,7 @@ def test_nobody_speaks_for_a_delivery_that_he_was_not_given(own: Running, opened
     assert store.extend(Extend(items=[Renewal(delivery, True)]))[0].lease_until is None
     delivery.token = real
     changed = Settlement(delivery, Leave("!", encode(Envelope(args=b"[1]"))))  # type: ignore[arg-type]
-    with pytest.raises(InvalidArgument, match="arguments"):
+    with pytest.raises(InvalidArgument, match=r"outcome\.body"):
         store.settle(Settle(items=[changed]))
     assert store.settle(ends) == [True]
 
@@ -204,7 +204,7 @@ def test_a_token_sees_what_is_its_own(own: Running, opened: Opener) -> None:
     assert (other.get([task_id]), other.cancel([task_id]), other.replay([task_id])) == ([None], [None], [False])
     assert (other.partitions("initial"), other.limits(), other.limits(["k"])) == ([], [], [])
     for ask in (opened(own, narrow).get, opened(own, narrow).cancel, opened(own, narrow).replay):
-        with pytest.raises(ConfigError, match="does not cover the queue"):
+        with pytest.raises(ConfigError, match="does not cover the"):
             ask([task_id])
     with pytest.raises(ConfigError, match="does not cover the queue"):
         opened(own, narrow).partitions("initial")

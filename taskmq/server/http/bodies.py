@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from taskmq.policy.schedule import MOST, Misfire, Overlap
 from taskmq.server.database.queue_settings import Count, QueueSettings, StartRate
-from taskmq.server.errors import invalid
+from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.permissions import SCOPES
 from taskmq.wire import strict
 from taskmq.wire.codes import MAX_BATCH
@@ -341,10 +341,33 @@ class NewEnvironment(msgspec.Struct, forbid_unknown_fields=True):
 
 # ── reading them ──
 
-_WHERE = re.compile(r"(?P<what>.*?)(?: - at `\$(?P<path>.*)`)?\Z", re.DOTALL)
+_AT = " - at `$"
 _UNKNOWN = re.compile(r"Object (?:contains unknown|missing required) field `(.*)`\Z", re.DOTALL)
 _FORM = re.compile(r"Expected `str` matching regex (.*)\Z", re.DOTALL)
 _WORDS = {repr(pattern): words for pattern, words in FORMS.items()}
+
+_SKIPPED = msgspec.Raw()
+_BoundedList = msgspec.defstruct(
+    "_BoundedList", [(f"item{n}", msgspec.Raw, _SKIPPED) for n in range(MAX_BATCH)], array_like=True,
+    forbid_unknown_fields=True,
+)  # fmt: skip
+"""An array that fails at its first excess item, whereas ``max_length`` is checked after all items are decoded."""
+_BATCH_SCANNERS = {
+    field: msgspec.json.Decoder(msgspec.defstruct("_Batch", [(field, _BoundedList, None)])).decode
+    for field in ("items", "steps", "messages", "ended")
+}
+
+
+def check_batch_length(data: bytes, kind: Any) -> None:
+    """Reject a body of this type with too many items before decoding it. Other errors are left to the decoder."""
+    (field,) = _BATCH_SCANNERS.keys() & kind.__struct_fields__
+    try:
+        _BATCH_SCANNERS[field](data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if "at most length" in str(error) and field == "items":
+            raise too_large("batch items", MAX_BATCH, field) from None
+        if "at most length" in str(error):
+            raise invalid(f"more than {MAX_BATCH:,} items: send fewer at once", field) from None
 
 
 def decode_body(data: bytes | None, kind: type[Any] | None) -> tuple[dict[str, Any], Any]:
@@ -359,6 +382,8 @@ def decode_typed(data: bytes | None, kind: Any) -> Any:
     """A body that a program of ours has made from this type; raises ApiError."""
     try:
         return _decoder(kind).decode(data or b"")
+    except msgspec.ValidationError as error:
+        raise _located(error) from None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise invalid(str(error)[:300]) from None
 
@@ -373,12 +398,15 @@ def convert(value: Any, kind: type[Any]) -> Any:
     try:
         return msgspec.convert(value, kind, strict=True)
     except msgspec.ValidationError as error:
-        match = _WHERE.match(str(error))
-        assert match is not None
-        what, path = match["what"], (match["path"] or "").lstrip(".")
-        named = _UNKNOWN.match(what)
-        form = _FORM.match(what)
-        if form:
-            what = f"not {_WORDS.get(form[1], form[1])}"
-        place = f"{path}.{named[1][:60]}".lstrip(".") if named else path
-        raise invalid(what[:300], place or None) from None
+        raise _located(error) from None
+
+
+def _located(error: msgspec.ValidationError) -> ApiError:
+    """Convert a validation error to a 400 that names the field."""
+    what, found, path = str(error).rpartition(_AT)
+    what, path = (what, path[:-1].lstrip(".")[:200]) if found else (path, "")
+    named, form = _UNKNOWN.match(what), _FORM.match(what)
+    if form:
+        what = f"not {_WORDS.get(form[1], form[1])}"
+    place = f"{path}.{named[1][:60]}".lstrip(".") if named else path
+    return invalid(what[:300], place or None)

@@ -13,24 +13,28 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ParamSpec, Protocol, TypeVar
+from weakref import WeakValueDictionary
 
 from sqlalchemy import Connection
 from starlette.types import Receive, Scope, Send
 
 from taskmq import __version__
 from taskmq.errors import TaskMQError
+from taskmq.server.authorization import Authorizer
 from taskmq.server.database import directory
 from taskmq.server.errors import ApiError, Conflict, as_api_error, denied, invalid, not_found, too_large
-from taskmq.server.http.bodies import decode_body, decode_typed
+from taskmq.server.http.bodies import check_batch_length, decode_body, decode_typed
 from taskmq.server.http.paging import Cursors
 from taskmq.server.http.params import Param, read_query
+from taskmq.server.http.views import task_object
 from taskmq.server.node import Node
-from taskmq.server.permissions import MATRIX, Identity, needed
+from taskmq.server.permissions import MATRIX, Access, Identity, needed
+from taskmq.state import TaskInfo
 from taskmq.wire import strict
-from taskmq.wire.codes import MAX_BATCH_BODY
+from taskmq.wire.codes import MAX_BATCH_BODY, MAX_MESSAGE
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -40,6 +44,12 @@ DROPPING, MOST_DROPPED = 2.0, 4 * MAX_BATCH_BODY
 """Seconds and bytes of a body that is too large, after its answer."""
 SLOWEST_BODY = 500
 """Bytes a second that a body must bring, after a start as long as it may stand still."""
+SLOW_REQUEST = 0.5
+"""Seconds of waiting after which a request's token is checked again."""
+MAX_LARGE_BODIES = 2
+"""Requests over 1 MiB that one environment may have in progress on one path; further ones wait."""
+CHUNK = 256 * 1024
+"""Bytes of a response that are written at once, so that a large one does not block the event loop."""
 _REQUEST_ID = re.compile(rb"[A-Za-z0-9_-]{1,64}\Z")
 _CONTENT_TYPE = re.compile(r'application/json\s*(;\s*charset\s*=\s*"?utf-8"?\s*)?\Z', re.IGNORECASE)
 
@@ -66,6 +76,31 @@ class Call:
     receive: Receive
     """What follows the body: that the caller has gone."""
     request_id: str
+    token: str = ""
+    scopes: Mapping[str, Access] = field(default_factory=dict)
+    """The route's row in the permission matrix."""
+    size: int = 0
+    """Bytes of the body."""
+
+    @property
+    def access(self) -> Authorizer:
+        """The access decisions for the caller."""
+        return self.node.access(self.identity)
+
+    async def reauthenticate(self) -> None:
+        """Update ``identity`` after a wait; raise ApiError if the token may no longer call the route."""
+        self.identity = _permitted(await self.node.tokens.identify(self.token), self.scopes)
+
+    def task_objects(self, tasks: Sequence[TaskInfo], *, full: bool = True, sent: bool = False) -> list[dict[str, Any]]:
+        """Serialize tasks with the data that the caller may read (``Authorizer.redacted``). Blocking."""
+        access = self.access
+        tasks = [access.redacted(access.with_result(task) if full else task, sent=sent) for task in tasks]
+        lookup = self.node.lookup(self.identity.environment_id, tasks)
+        return [task_object(task, lookup, full=full) for task in tasks]
+
+    async def by_size(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run work whose duration grows with the body, on a thread if the body is large."""
+        return await self.node.by_size(self.identity.environment_id, self.size, work, *args, **kwargs)
 
     async def on_thread(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run blocking work for the caller."""
@@ -123,7 +158,7 @@ class Call:
         if last is not None:
             cursors = Cursors(self.node.cursor_key)
             shown["next_cursor"] = cursors.make(last, self.identity.environment_id, filters, time.time())
-        return Reply(shown)
+        return Reply(shown).encoded()
 
 
 @dataclass(slots=True)
@@ -135,6 +170,10 @@ class Reply:
     headers: dict[str, str] = field(default_factory=dict)
     raw: bytes | None = None
     content_type: str = "application/json"
+
+    def encoded(self) -> Reply:
+        """Return the reply with its body encoded. Call this on a thread if the data can be large."""
+        return Reply(None, self.status, self.headers, strict.pack({"data": self.data or {}}))
 
 
 Handler = Callable[[Call], Awaitable[Reply]]
@@ -183,6 +222,7 @@ class Endpoint:
             self._routes["HEAD"] = self._routes["GET"]
         self._allow = ", ".join(sorted(self._routes))
         self._rows = {route.name: MATRIX[route.name] for route in routes}
+        self._large_bodies: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
@@ -212,16 +252,27 @@ class Endpoint:
         header = headers.get(b"authorization")
         token, identity = await self._node.tokens.of_header(None if header is None else header.decode("latin-1"))
         row = self._rows[route.name]
-        if not identity.may_call(row):
-            raise denied(f"the token has no scope for this: it takes {needed(row)}")
+        _permitted(identity, row)
         self._node.tokens.spend(token)
+        began = time.monotonic()
         data = await self._read_body(route, headers, receive)
         _check_once(scope)
         query = read_query(scope["query_string"], route.query)
-        fields, body = ({}, decode_typed(data, route.body)) if route.library else decode_body(data, route.body)
-        self._node.check_open()
-        call = Call(self._node, self._workers, identity, scope["path_params"], query, body, fields, *request)
-        return await route.handler(call)
+        size = len(data or b"")
+        async with self._memory_for(identity.environment_id, size):
+            fields, body = await self._node.by_size(identity.environment_id, size, _decode, route, data)
+            self._node.check_open()
+            path = scope["path_params"]
+            call = Call(self._node, self._workers, identity, path, query, body, fields, *request, token, row, size)
+            if time.monotonic() - began > SLOW_REQUEST:
+                await call.reauthenticate()
+            return await route.handler(call)
+
+    def _memory_for(self, environment_id: str, size: int) -> contextlib.AbstractAsyncContextManager[Any]:
+        """Limit how many large bodies of one environment are decoded at once: each can take 25 times its size."""
+        if size <= MAX_MESSAGE:
+            return contextlib.nullcontext()
+        return self._large_bodies.setdefault(environment_id, asyncio.Semaphore(MAX_LARGE_BODIES))
 
     async def _read_body(self, route: Route, headers: Mapping[bytes, bytes], receive: Receive) -> bytes | None:
         if route.body is None:
@@ -255,6 +306,19 @@ class Endpoint:
 
 
 ANONYMOUS = Identity("", "", "", "", "", "", ())
+
+
+def _permitted(identity: Identity, row: Mapping[str, Access]) -> Identity:
+    if not identity.may_call(row):
+        raise denied(f"the token has no scope for this: it takes {needed(row)}")
+    return identity
+
+
+def _decode(route: Route, data: bytes | None) -> tuple[dict[str, Any], Any]:
+    """Return the fields of a body as they were sent, and the body as its type; raise ApiError."""
+    if route.batch and data is not None:
+        check_batch_length(data, route.body)
+    return ({}, decode_typed(data, route.body)) if route.library else decode_body(data, route.body)
 
 
 def _check_content(headers: Mapping[bytes, bytes]) -> None:
@@ -316,7 +380,12 @@ async def respond(
         headers["connection"] = "close"
     raw = [(name.encode(), value.encode("latin-1")) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": reply.status, "headers": raw})
-    await send({"type": "http.response.body", "body": b"" if head else body, "more_body": rest is not None})
+    start = 0
+    while not head and len(body) - start > CHUNK:
+        await send({"type": "http.response.body", "body": body[start : start + CHUNK], "more_body": True})
+        await asyncio.sleep(0)
+        start += CHUNK
+    await send({"type": "http.response.body", "body": b"" if head else body[start:], "more_body": rest is not None})
     if rest is not None:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(_drop(rest), DROPPING)

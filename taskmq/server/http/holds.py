@@ -11,6 +11,7 @@ from typing import Any
 
 from taskmq.names import covers
 from taskmq.plural import counted
+from taskmq.server.authorization import Authorizer
 from taskmq.server.database.sessions import active
 from taskmq.server.http.views import reserved
 from taskmq.server.permissions import Identity
@@ -47,7 +48,8 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
     if info.state is TaskState.RUNNING:
         return [_hold("reserved", "a worker has it and has not started it", info.lease_until)] if reserved(info) else []
     if info.state is TaskState.WAITING:
-        return [_hold("steps", waits_for(store, info))]
+        readable = Authorizer(identity, store).may_read_workflow(info)
+        return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
     found = {reason.rule: reason for reason in reasons(store, info)}
     told = [
         _hold(name, words.format(counted(found[rule].running, "task")), found[rule].until)

@@ -1,4 +1,8 @@
-"""Cursors: opaque, signed, bound to a caller's environment and filters, good for a day."""
+"""Cursors: encrypted, signed, bound to a caller's environment and filters, good for a day.
+
+A page that was cut short continues behind the last task that was examined, which may be in another queue or
+environment. That is why the position is encrypted.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +38,16 @@ class Cursors:
     def make(self, after: str, environment: str, filters: Mapping[str, Any], now: float) -> str:
         """A cursor that goes on behind ``after``."""
         content = msgspec.msgpack.encode(_Content(_bound(environment, filters), after, int(now)))
-        return base64.urlsafe_b64encode(self._sign(content) + content).rstrip(b"=").decode()
+        signature = self._sign(content)
+        return base64.urlsafe_b64encode(signature + self._masked(signature, content)).rstrip(b"=").decode()
 
     def read(self, cursor: str, environment: str, filters: Mapping[str, Any], now: float) -> str:
         """Behind what it goes on; raises ApiError for all but a cursor of this environment and these filters."""
         try:
             data = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
             signature, content = data[:_SIGNATURE], data[_SIGNATURE:]
+            if not hmac.compare_digest(signature, self._sign(content)):  # earlier versions did not encrypt
+                content = self._masked(signature, content)
             if not hmac.compare_digest(signature, self._sign(content)):
                 raise ValueError
             decoded = msgspec.msgpack.decode(content, type=_Content)
@@ -51,6 +58,11 @@ class Cursors:
         if now - decoded.issued > GOOD_FOR:
             raise invalid("the cursor is older than a day", "query.cursor")
         return decoded.after
+
+    def _masked(self, signature: bytes, content: bytes) -> bytes:
+        """Encrypt or decrypt with a key stream that is derived from the signature, as in the SIV construction."""
+        stream = hashlib.shake_256(b"cursor:" + self._key + signature).digest(len(content))
+        return bytes(a ^ b for a, b in zip(content, stream, strict=True))
 
     def _sign(self, content: bytes) -> bytes:
         return hmac.digest(self._key, content, "sha256")[:_SIGNATURE]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice, repeat
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ from taskmq import codec
 from taskmq.durations import Moment
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
+from taskmq.names import short
 from taskmq.options import Fields
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, too_large
@@ -25,14 +27,18 @@ RESULT = "$result"
 """The one key of an object that stands for what another step returns."""
 OPTIONAL_RESULT = "$optional_result"
 """The same for a step that need not succeed: the object is replaced by null then."""
+MAX_DEPENDENCIES = 50_000
+"""Of one workflow: the names in ``after`` and the results in payloads, over all steps."""
 _OF_MESSAGE = [name for name in Message.__struct_fields__ if name not in ("id", "handler", "body")]
 
 Steps = dict[str, Step]
+Path = list[str | int]
 
 
 def read_workflow(body: NewWorkflow, queues: Sequence[QueueRecord], max_payload: int) -> Plan:
-    """What is to be started; raises ApiError. ``queues``: of each step."""
+    """Plan a workflow; raise ApiError. ``queues`` has the queue of each step. This is too slow for the event loop."""
     steps: Steps = {}
+    _check_size(body, max_payload)
     for index, (given, queue) in enumerate(zip(body.steps, queues, strict=True)):
         try:
             if given.name in steps:
@@ -48,13 +54,37 @@ def read_workflow(body: NewWorkflow, queues: Sequence[QueueRecord], max_payload:
         raise invalid(str(error), "steps") from None
 
 
-def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRecord, max_payload: int) -> Step:
-    if isinstance(task.payload, (dict, list)):
+def _check_size(body: NewWorkflow, max_payload: int) -> None:
+    """Reject a workflow that would be expensive to plan or to store, before any of it is built."""
+    dependencies = 0
+    for index, step in enumerate(body.steps):
+        field = f"steps[{index}].task.payload"
         try:
-            strict.check_depth(task.payload, "payload")
+            strict.check_depth(step.task.payload, field)
         except strict.NotStrict as error:
-            raise invalid(str(error), "task.payload") from None
-    payload = _with_steps(task.payload, steps, "task.payload")
+            raise invalid(str(error), field) from None
+        path_lengths = list(islice(_references(step.task.payload, 0), MAX_DEPENDENCIES + 1))
+        dependencies += len(path_lengths)
+        if step.after is not UNSET:
+            dependencies += sum(map(len, msgspec.structs.astuple(step.after)))
+        if dependencies > MAX_DEPENDENCIES:
+            raise too_large("workflow dependencies", MAX_DEPENDENCIES, "steps")
+        if sum(path_lengths) > max_payload:  # the path to each reference is stored with the step
+            raise too_large("payload", max_payload, field)
+
+
+def _references(value: Any, path_length: int) -> Iterator[int]:
+    """Yield the length of the path to each reference to another step's result."""
+    if isinstance(value, dict) and value.keys() in ({RESULT}, {OPTIONAL_RESULT}):
+        yield path_length
+    elif isinstance(value, (dict, list)):
+        for key, item in value.items() if isinstance(value, dict) else zip(repeat(""), value):
+            if isinstance(item, (dict, list)):
+                yield from _references(item, path_length + len(key) + 1)
+
+
+def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRecord, max_payload: int) -> Step:
+    payload = _with_steps(task.payload, steps, ["task", "payload"])
     times = {"run_after": task.delay_ms, "expires": task.expires_ms, "deadline": task.deadline_ms}
     headers = extra_headers(task, step=name)
     empty = msgspec.structs.replace(task, payload=None)
@@ -82,22 +112,22 @@ def _later(duration: int | UnsetType) -> Moment | None:
     return None if duration is UNSET else Moment(duration * 1000, relative=True)
 
 
-def _with_steps(value: Any, steps: Steps, at: str) -> Any:
-    """The payload with earlier steps where it names them."""
+def _with_steps(value: Any, steps: Steps, path: Path) -> Any:
+    """Replace the references in a payload with the earlier steps that they name."""
     if isinstance(value, list):
-        return [_with_steps(item, steps, f"{at}[{index}]") for index, item in enumerate(value)]
+        return [_with_steps(item, steps, [*path, index]) for index, item in enumerate(value)]
     if not isinstance(value, dict):
         return value
     if value.keys() == {RESULT}:
-        return _named(value[RESULT], steps, at)
+        return _named(value[RESULT], steps, path)
     if value.keys() == {OPTIONAL_RESULT}:
-        return optional(_named(value[OPTIONAL_RESULT], steps, at))
-    return {name: _with_steps(item, steps, f"{at}.{name}") for name, item in value.items()}
+        return optional(_named(value[OPTIONAL_RESULT], steps, path))
+    return {name: _with_steps(item, steps, [*path, name]) for name, item in value.items()}
 
 
-def _named(name: Any, steps: Mapping[str, Step], at: str) -> Step:
+def _named(name: Any, steps: Mapping[str, Step], path: Path) -> Step:
     if not isinstance(name, str) or name not in steps:
-        raise invalid(f"no earlier step is named {name!r}", at)
+        raise invalid(f"no earlier step is named {short(name)}", strict.dotted(path))
     return steps[name]
 
 
@@ -105,7 +135,7 @@ def _after(after: Any, steps: Steps) -> list[Any]:
     """What it waits for without a result."""
     wishes: list[Any] = []
     for kind, names in () if after is UNSET else msgspec.structs.asdict(after).items():
-        found = [_named(name, steps, f"after.{kind}[{index}]") for index, name in enumerate(names)]
+        found = [_named(name, steps, ["after", kind, index]) for index, name in enumerate(names)]
         if kind == "succeeded":
             wishes += found
         else:

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import dataclasses
+import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from msgspec.structs import replace
 
+from taskmq.errors import InvalidArgument
 from taskmq.ids import is_step
-from taskmq.names import check_int
-from taskmq.server.errors import denied
+from taskmq.server.authorization import CANCEL, READ, REPLAY
+from taskmq.server.errors import ApiError, denied, invalid
 from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.paging import Cursors
+from taskmq.server.http.params import ID
 from taskmq.server.http.routes.queues import ANY
-from taskmq.server.http.routes.tasks import CANCEL, MANAGE, READ, note_cancel
+from taskmq.server.http.routes.tasks import note_cancel
 from taskmq.server.library.answers import answer
 from taskmq.server.library.names import as_named, queue_of, queues_of, visible_queues
 from taskmq.state import TaskInfo, TaskState
@@ -24,7 +29,8 @@ from taskmq.workflow import cancel_steps
 
 
 def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[TaskInfo | None]:
-    """Tasks with the names of their queues and workers. Blocking."""
+    """Return tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
+    access = call.access
     lookup = call.node.lookup(call.identity.environment_id, [info for info in infos if info is not None])
 
     def shown(info: TaskInfo) -> TaskInfo:
@@ -33,32 +39,21 @@ def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[TaskInfo | None
         name, worker = info.queue if queue is None else queue.name, lookup.workers.get(info.worker or "")
         return replace(info, queue=name, worker=worker, attempts=attempts)
 
-    return [None if info is None else shown(info) for info in infos]
-
-
-def _look(call: Call, task_ids: Sequence[str], scopes: Sequence[str]) -> list[TaskInfo | None]:
-    """These tasks, if the caller may do this to them; raises PERMISSION_DENIED. Blocking."""
-    check_int("the number of tasks", len(task_ids), 0, verbs.MOST)
-    infos = call.node.store_of(call.identity).get(task_ids)
-    for info in infos:
-        if info is not None and not call.identity.may_touch(scopes, info.queue):
-            raise denied(f"the token's scope does not cover the queue of task {info.id}")
-    return infos
+    return [None if info is None else shown(access.redacted(info)) for info in infos]
 
 
 async def get(call: Call) -> Reply:
     """Tasks by id."""
-    return await call.on_thread(lambda: answer(_named(call, _look(call, call.body.ids, READ))))
+    return await call.on_thread(lambda: answer(_named(call, call.access.get(READ, call.body.ids))))
 
 
 async def find(call: Call) -> Reply:
     """A page of tasks."""
     wanted = call.body.find
-    check_int("limit", wanted.limit, 1, verbs.MOST)
     names = [] if wanted.queue is None else [wanted.queue]
     queues: list[str] | None = list(await queues_of(call, names, READ)) if names else None
     if queues is None:
-        queues = call.identity.visible_queues(READ)
+        queues = call.access.queues(READ)
     if queues == []:
         return answer({"tasks": []})
     search = Search(
@@ -67,26 +62,51 @@ async def find(call: Call) -> Reply:
         handler=wanted.handler,
         partition=wanted.partition,
         tag=wanted.tag,
-        after=wanted.after,
+        after=_position(call, wanted.after),
         limit=wanted.limit,
         look=wanted.look,
     )
 
     def work() -> Reply:
         found = call.node.store_of(call.identity).search(search)
-        return answer({"tasks": _named(call, found.tasks), "cursor": found.cursor})
+        cursor = found.cursor
+        if cursor is not None and not (found.tasks and found.tasks[-1].id == cursor):  # it may be a foreign task's id
+            cursor = Cursors(call.node.cursor_key).make(cursor, call.identity.environment_id, {}, time.time())
+        return answer({"tasks": _named(call, found.tasks), "cursor": cursor})
 
     return await call.on_thread(work)
+
+
+def _position(call: Call, cursor: str | None) -> str | None:
+    """Return the id behind which a search continues; raise ApiError."""
+    if cursor is None or ID.match(cursor):
+        return cursor
+    try:
+        return Cursors(call.node.cursor_key).read(cursor, call.identity.environment_id, {}, time.time())
+    except ApiError as error:
+        raise invalid(error.message, "find.after") from None
+
+
+@contextmanager
+def _cursor_in(field: str) -> Iterator[None]:
+    """Name the field if the store rejects a cursor; ``validation.py`` has checked all other arguments."""
+    try:
+        yield
+    except InvalidArgument as error:
+        raise invalid(str(error), field) from None
 
 
 async def line(call: Call) -> Reply:
     """A page of a queue's tasks in one state."""
     wanted: Line = call.body.line
     queues = await queues_of(call, [wanted.queue], READ)
+    if not queues:
+        return answer({"tasks": []})
 
     def work() -> Reply:
         store = call.node.store_of(call.identity)
-        found = store.line(dataclasses.replace(wanted, queue=next(iter(queues), wanted.queue)))
+        with _cursor_in("line.after"):
+            found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
         return answer({"tasks": _named(call, found.tasks), "cursor": found.cursor})
 
     return await call.on_thread(work)
@@ -97,7 +117,7 @@ async def cancel(call: Call) -> Reply:
     store, ids = call.node.store_of(call.identity), call.body.ids
 
     def work() -> tuple[list[TaskInfo | None], list[TaskState | None]]:
-        infos = _look(call, ids, CANCEL)
+        infos = call.access.get(CANCEL, ids)
         states = store.cancel(ids)
         steps = [info.id for info in infos if info is not None and (info.returned is not None or is_step(info.id))]
         if steps:
@@ -118,10 +138,10 @@ async def cancel(call: Call) -> Reply:
 async def replay(call: Call) -> Reply:
     """Queue dead letters again."""
     body, store = call.body, call.node.store_of(call.identity)
-    infos = await call.on_thread(_look, call, body.ids, MANAGE)
+    infos = await call.on_thread(call.access.get, REPLAY, body.ids)
     if not any(info is not None and info.state is TaskState.FAILED for info in infos):
         return answer([False] * len(infos))
-    queue = None if body.queue is None else (await queue_of(call, body.queue, MANAGE)).queue_id
+    queue = None if body.queue is None else (await queue_of(call, body.queue, REPLAY)).queue_id
     done = await call.on_thread(store.replay, body.ids, queue)
     _changed(call, infos)
     if queue is not None:
@@ -164,9 +184,10 @@ async def partitions(call: Call) -> Reply:
     def work() -> Reply:
         found = []
         for queue_id in queues:
-            found += call.node.store_of(call.identity).partitions(
-                queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
-            )
+            with _cursor_in("after"):
+                found += call.node.store_of(call.identity).partitions(
+                    queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
+                )
         workers = call.node.worker_names([info.worker for info in found if info.worker])
         return answer(
             [dataclasses.replace(one, queue=body.queue, worker=workers.get(one.worker or "")) for one in found]
@@ -177,24 +198,27 @@ async def partitions(call: Call) -> Reply:
 
 async def limits(call: Call) -> Reply:
     """Limits by key. They are of the whole environment: to see which there are takes the right to read all of it."""
-    if not call.body.names and call.identity.visible_queues(READ) is not None:
+    if not call.body.names and not call.access.allows_all(READ):
         raise denied("the token's scope does not cover every queue, and limits belong to all of them: name their keys")
-    return answer(await call.on_thread(call.node.store_of(call.identity).limits, call.body.names))
+    return await call.on_thread(lambda: answer(call.node.store_of(call.identity).limits(call.body.names)))
 
 
 async def workers(call: Call) -> Reply:
     """Live workers of queues that the caller may read."""
     records = await call.node.queues(call.identity.environment_id)
     names = {record.queue_id: record.name for record in records}
-    visible = call.identity.visible_queues(READ)
+    access = call.access
+    sees_all = access.allows_all(READ)
 
     def shown(worker: WorkerInfo) -> WorkerInfo | None:
-        queues = [queue for queue in worker.queues if visible is None or queue in visible]
-        if not queues and visible is not None:
+        queues = [queue for queue in worker.queues if access.allows(READ, queue)]
+        if not queues and not sees_all:
             return None
         own = call.node.worker_names([worker.id]).get(worker.id, worker.id)
         seen = as_named(queues, names)
-        totals = {queue: count for queue, count in worker.totals.items() if visible is None or queue in seen}
+        totals = {queue: count for queue, count in worker.totals.items() if sees_all or queue in seen}
+        if len(queues) < len(worker.queues):  # these errors can quote the arguments of tasks in its other queues
+            worker = dataclasses.replace(worker, misfits={})
         return dataclasses.replace(worker, id=own, queues=seen, totals=totals)
 
     def work() -> Reply:

@@ -4,33 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from taskmq.errors import InvalidArgument
-from taskmq.names import check_name, covers
+from taskmq.names import covers
+from taskmq.server.authorization import Scopes
 from taskmq.server.database.queues import QueueRecord
-from taskmq.server.errors import ApiError, denied
+from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call
 from taskmq.server.resources import SEPARATOR
 
-LONGEST_WORKER = 111
-"""Characters of a worker's name: that of its token goes before it."""
+MAX_SINGLE_LOOKUPS = 64
+"""With more names than this, one query finds out which of the queues exist."""
 
 
-async def queue_of(call: Call, name: str, scopes: Iterable[str]) -> QueueRecord:
+async def queue_of(call: Call, name: str, scopes: Scopes) -> QueueRecord:
     """The queue of this name, if the caller may touch it; raises NOT_FOUND, PERMISSION_DENIED."""
     try:
-        record = await call.node.queue(call.identity.environment_id, name=check_name("queue", name))
+        record = await call.node.queue(call.identity.environment_id, name=name)
     except ApiError as error:
         error.details["queue"] = name
         raise
-    if not call.identity.may_touch(scopes, record.queue_id):
-        raise denied(f"the token's scope does not cover the queue {name}")
+    call.access.check_queue(scopes, record.queue_id, f"the queue {name}")
     return record
 
 
-async def queues_of(call: Call, names: Iterable[str], scopes: Iterable[str]) -> dict[str, QueueRecord]:
+async def queues_of(call: Call, names: Iterable[str], scopes: Scopes) -> dict[str, QueueRecord]:
     """Those of these queues that are there, by id; raises PERMISSION_DENIED."""
     found = {}
-    for name in dict.fromkeys(names):
+    names = list(dict.fromkeys(names))
+    if len(names) > MAX_SINGLE_LOOKUPS:
+        existing = {record.name for record in await call.on_thread(call.node.read_queues, call.identity.environment_id)}
+        names = [name for name in names if name in existing]
+    for name in names:
         try:
             record = await queue_of(call, name, scopes)
         except ApiError as error:
@@ -41,19 +44,17 @@ async def queues_of(call: Call, names: Iterable[str], scopes: Iterable[str]) -> 
     return found
 
 
-async def visible_queues(call: Call, names: Sequence[str], scopes: Sequence[str]) -> dict[str, QueueRecord]:
+async def visible_queues(call: Call, names: Sequence[str], scopes: Scopes) -> dict[str, QueueRecord]:
     """The queues of these names, or all that the caller may see, by id."""
     if names:
         return await queues_of(call, names, scopes)
-    visible = call.identity.visible_queues(scopes)
+    access = call.access
     records = await call.node.queues(call.identity.environment_id)
-    return {record.queue_id: record for record in records if visible is None or record.queue_id in visible}
+    return {record.queue_id: record for record in records if access.allows(scopes, record.queue_id)}
 
 
 def owner(call: Call, worker: str) -> str:
     """What the store calls a worker: so none can pass for one that has another token."""
-    if len(check_name("worker name", worker)) > LONGEST_WORKER:
-        raise InvalidArgument(f"the worker name {worker!r} is longer than {LONGEST_WORKER} characters")
     return f"{call.identity.token_id}{SEPARATOR}{worker}"
 
 
@@ -61,7 +62,8 @@ def as_stored(queues: Sequence[str], records: Iterable[QueueRecord]) -> list[str
     """A worker's queues by id. Patterns stay, beside what they cover; so does what is not there yet."""
     ids = {record.name: record.queue_id for record in records}
     patterns = [name for name in queues if "*" in name]
-    covered = [queue_id for name, queue_id in ids.items() if name not in queues and covers(patterns, name)]
+    named = set(queues)
+    covered = [queue_id for name, queue_id in ids.items() if name not in named and covers(patterns, name)]
     return [*(ids.get(name, name) for name in queues), *covered]
 
 

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from functools import wraps
 from typing import Any
 
-from taskmq.server.http.endpoint import Handler, Route
-from taskmq.server.library import looking, publishing, working
+from taskmq.server.http.endpoint import Call, Handler, Reply, Route
+from taskmq.server.library import looking, publishing, validation, working
 from taskmq.wire import verbs
 
 
 def _route(handler: Handler, body: type[Any], *, batch: bool = False) -> Route:
     path, summary = f"{verbs.PATH}{handler.__name__}", (handler.__doc__ or "").rstrip(".")
-    return Route(method="POST", path=path, handler=handler, summary=summary, body=body, batch=batch, library=True)
+    validate = validation.VALIDATORS[handler.__name__]
+
+    @wraps(handler)
+    async def validated(call: Call) -> Reply:
+        await call.by_size(validate, call.body, call.node.settings.max_payload)
+        return await handler(call)
+
+    return Route(method="POST", path=path, handler=validated, summary=summary, body=body, batch=batch, library=True)
 
 
 ROUTES = (

@@ -8,32 +8,36 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import time
 from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from taskmq import codec
-from taskmq.durations import TEN_YEARS
-from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.errors import TaskMQError
 from taskmq.ids import is_step
-from taskmq.names import check_int
-from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry
+from taskmq.outcome import Ack, Dead, Leave, Outcome, Retry
+from taskmq.server.authorization import CONSUME
 from taskmq.server.changes import wait_for
 from taskmq.server.claims.driver import AllBut, Claim, ClaimRefused, Draining
 from taskmq.server.errors import ApiError
-from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.endpoint import SLOW_REQUEST, Call, Reply
+from taskmq.server.http.views import cut, cut_front
 from taskmq.server.library import deliveries
 from taskmq.server.library.answers import answer
 from taskmq.server.library.deliveries import Held
 from taskmq.server.library.names import as_stored, owner, queues_of
+from taskmq.server.library.validation import check_left_body
 from taskmq.server.workers.messages import MAX_CLAIM
 from taskmq.transport.base import Extend, Renewal, Renewed, Reserve, Reserved, Settle, Settlement, Wait
 from taskmq.wire import strict, verbs
 
-CONSUME = ("workers:consume",)
-LONGEST_LEASE = 86_400_000_000
 LONGEST_WAIT = 20.0
+MAX_ERROR_BYTES = 16_384
+"""Of an error or a traceback; more than the library's workers send."""
+MAX_REASON_BYTES = 256
+ENCODE_ON_LOOP = 1_048_576
+"""Bytes of claimed tasks up to which the response is encoded on the event loop."""
 LOOK = 1.0
 """Seconds between two looks of who waits, for what nobody tells of: a queue that somebody makes."""
 
@@ -54,16 +58,17 @@ async def exchange(call: Call) -> Reply:
         if not settled:
             raise
         reserved = Reserved(deliveries=[], more=True)  # the worker must learn what was settled; it claims again
+    size = 0 if reserved is None else sum(len(delivery.body) for delivery in reserved.deliveries)
+    if size > ENCODE_ON_LOOP:
+        return await call.on_thread(answer, verbs.Exchanged(settled, reserved))
     return answer(verbs.Exchanged(settled, reserved))
 
 
 async def _settle(call: Call, ended: Sequence[verbs.Ended]) -> list[bool]:
-    held = _all_held(call, [item.token for item in ended])
-    pairs = [(one, item) for one, item in zip(held, ended, strict=True) if one is not None]
-    for one, told in pairs:
-        if isinstance(told.outcome, Leave):
-            await call.on_thread(_check_left, call, one, told.outcome)
-    items = [Settlement(one.delivery(), _checked(call, told.outcome), told.started_ago) for one, told in pairs]
+    held, items = await call.by_size(_settlements, call, ended)
+    for index, (one, told) in enumerate(zip(held, ended, strict=True)):
+        if one is not None and isinstance(told.outcome, Leave):
+            await call.on_thread(_check_left, call, one, told.outcome, f"ended[{index}].outcome.body")
     node, environment = call.node, call.identity.environment_id
     store = node.store_of(call.identity)
     async with node.precedence.turn(call.identity.application_id, "steps", len(items)):
@@ -79,19 +84,25 @@ async def _settle(call: Call, ended: Sequence[verbs.Ended]) -> list[bool]:
     return [one is not None and next(results) for one in held]
 
 
+def _settlements(call: Call, ended: Sequence[verbs.Ended]) -> tuple[list[Held | None], list[Settlement]]:
+    """Return the delivery of each token, and the settlements of those that the caller may settle."""
+    held = _all_held(call, [item.token for item in ended])
+    pairs = [(one, item) for one, item in zip(held, ended, strict=True) if one is not None]
+    return held, [Settlement(one.delivery(), _checked(call, told.outcome), told.started_ago) for one, told in pairs]
+
+
 def _all_held(call: Call, tokens: Sequence[str]) -> list[Held | None]:
-    check_int("the number of deliveries", len(tokens), 1, verbs.MOST)
     return [_held(call, token) for token in tokens]
 
 
 def _held(call: Call, token: str) -> Held | None:
     """The delivery of a token; None where it is none of this environment, or in a queue that the caller lost."""
     found = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
-    return found if found is not None and call.identity.may_touch(CONSUME, found.queue_id) else None
+    return found if found is not None and call.access.allows(CONSUME, found.queue_id) else None
 
 
 def _checked(call: Call, outcome: Outcome) -> Outcome:
-    """What a worker may say of how a task has ended; raises InvalidArgument."""
+    """Turn a success whose result the server does not accept into a failure, and shorten long error texts."""
     if isinstance(outcome, Ack) and outcome.result is not None:
         size, most = len(outcome.result), call.node.settings.max_payload
         if size > most:
@@ -100,20 +111,18 @@ def _checked(call: Call, outcome: Outcome) -> Outcome:
             strict.loads(outcome.result)
         except strict.NotStrict as error:
             return Dead("result", f"InvalidArgument: the server does not take the result: {error}")
-    if isinstance(outcome, Await):
-        raise InvalidArgument("a server takes no steps from handlers")
-    if isinstance(outcome, (Retry, Defer)):
-        check_int("delay", outcome.delay, 0, round(TEN_YEARS * 1e6))
-    return outcome
+    if isinstance(outcome, (Retry, Dead)):
+        message = outcome.error and cut(outcome.error, MAX_ERROR_BYTES)
+        traceback = outcome.traceback and cut_front(outcome.traceback, MAX_ERROR_BYTES)
+        outcome = replace(outcome, error=message, traceback=traceback)
+    return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
 
 
-def _check_left(call: Call, held: Held, outcome: Leave) -> None:
-    """Raise InvalidArgument if a task that is left to others would get other arguments. Blocking."""
+def _check_left(call: Call, held: Held, outcome: Leave, field: str) -> None:
+    """Raise ApiError if a worker changes a task that it leaves to other workers. Blocking."""
     (info,) = call.node.store_of(call.identity).get([held.task_id])
-    body = codec.decode(outcome.body)
-    sent = codec.decode_value(body.args), codec.decode_value(body.kwargs)
-    if info is not None and sent != (info.args, info.kwargs):
-        raise InvalidArgument("a task that is left to others keeps its arguments")
+    if info is not None:
+        check_left_body(outcome.body, info, field)
 
 
 async def _claim(call: Call, wish: Reserve) -> Reserved:
@@ -133,8 +142,9 @@ async def _claim(call: Call, wish: Reserve) -> Reserved:
         room=lambda: limit,
         waits=False,
         runs=wish.runs,
-        lease=check_int("lease", wish.lease, 1, LONGEST_LEASE),
+        lease=wish.lease,
     )
+    began = time.monotonic()
     async with _lines.setdefault(worker, asyncio.Lock()):
         try:
             found = await call.node.claims.claim(claim)
@@ -142,6 +152,14 @@ async def _claim(call: Call, wish: Reserve) -> Reserved:
             if isinstance(refusal, ClaimRefused) and str(refusal) != "SHUTTING_DOWN":
                 raise ApiError("RATE_LIMITED", f"the node takes no more claims now ({refusal})") from None
             raise ApiError("UNAVAILABLE", "the server is shutting down", details={"outcome": "not_applied"}) from None
+    if found and time.monotonic() - began > SLOW_REQUEST:
+        try:
+            await call.reauthenticate()
+            for delivery in found:
+                call.access.check_queue(CONSUME, delivery.queue)
+        except ApiError:
+            call.node.claims.hand_back(claim, found)
+            raise
     call.node.metrics.dispatched.inc(len(found))
     key, environment = call.node.cursor_key, call.identity.environment_id
     named = [
@@ -155,7 +173,7 @@ async def _claim(call: Call, wish: Reserve) -> Reserved:
 async def extend(call: Call) -> Reply:
     """Renew leases, and mark what is started."""
     items: Sequence[verbs.Renewal] = call.body.items
-    held = _all_held(call, [item.token for item in items])
+    held = await call.by_size(_all_held, call, [item.token for item in items])
     wishes = [
         Renewal(one.delivery(), item.started, item.progress)
         for one, item in zip(held, items, strict=True)
@@ -176,6 +194,7 @@ async def wait(call: Call) -> Reply:
     store, clock = call.node.store_of(call.identity), asyncio.get_running_loop().time
     end = clock() + min(max(0.0, body.timeout), LONGEST_WAIT)
     while True:
+        await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
         with call.node.claims.hoping(call.identity.environment_id, queues) as news:  # before the look
             look = Wait(queues=queues, timeout=0.0, without=body.without)
@@ -188,10 +207,17 @@ async def wait(call: Call) -> Reply:
 
 async def heartbeat(call: Call) -> Reply:
     """Write a worker's row."""
-    worker, ttl = call.body.worker, check_int("ttl", call.body.ttl, 1, LONGEST_LEASE)
-    queues = await call.node.queues(call.identity.environment_id)
-    row = dataclasses.replace(worker, id=owner(call, worker.id), queues=as_stored(worker.queues, queues))
-    await call.on_thread(call.node.store_of(call.identity).heartbeat, row, ttl)
+    worker, access = call.body.worker, call.access
+    records = await call.node.queues(call.identity.environment_id)
+
+    def work() -> None:
+        foreign = {record.queue_id for record in records if not access.allows(CONSUME, record.queue_id)}
+        queues = [queue for queue in as_stored(worker.queues, records) if queue not in foreign]
+        # Declared schedules decide which version of a schedule fires, and cannot be declared through a server.
+        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={})
+        call.node.store_of(call.identity).heartbeat(row, call.body.ttl)
+
+    await call.on_thread(work)
     return answer(None)
 
 

@@ -12,13 +12,14 @@ from taskmq import codec
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
 from taskmq.names import covers
+from taskmq.server.authorization import CONSUME
 from taskmq.server.claims.driver import Claim, ClaimRefused, Draining
 from taskmq.server.database.queues import QueueRecord
-from taskmq.server.errors import ApiError, denied
+from taskmq.server.errors import ApiError
 from taskmq.server.http.params import ID
 from taskmq.server.http.views import read_extras, tick_fields
 from taskmq.server.workers import messages
-from taskmq.server.workers.session import Session
+from taskmq.server.workers.session import HeldTask, Session, Token, held_for
 from taskmq.wire import strict
 from taskmq.wire.codes import MAX_MESSAGE
 from taskmq.wire.times import format_time, parse_time
@@ -26,11 +27,12 @@ from taskmq.wire.times import format_time, parse_time
 if TYPE_CHECKING:
     from taskmq.server.workers.connection import Connection
 
-CONSUME = ("workers:consume",)
 NO_QUEUE_MS = 1000
 """How long a worker waits before it asks again whose patterns cover no queue yet."""
 ROOM_WAIT = 1.0
 """Seconds that a claim waits for room, as long as one that is parked."""
+PATTERN_COMPILE_COST = 100
+"""Compiling a pattern takes about as long as matching this many names."""
 _decode_args = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
@@ -62,6 +64,7 @@ async def claim_tasks(connection: Connection, session: Session, message: message
             room=lambda: min(message.n, session.room()),
         )
         deliveries = await node.claims.claim(claim)
+        held, packed = await _prepare(connection, session, claim, deliveries, queues)
     except (Draining, asyncio.CancelledError) as stop:
         if isinstance(stop, asyncio.CancelledError) and not session.draining:
             raise
@@ -75,7 +78,7 @@ async def claim_tasks(connection: Connection, session: Session, message: message
             node.claims.hand_back(claim, deliveries)
             connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
         elif deliveries:
-            _send(connection, session, ref, deliveries, {queue.queue_id: queue for queue in queues})
+            _send(connection, session, ref, held, packed)
         else:
             await _answer_empty(connection, session, message)
 
@@ -96,11 +99,13 @@ async def _queues(connection: Connection, session: Session, names: list[str]) ->
     patterns = [name for name in names if "*" in name]
     found = [await _queue(connection, session, name) for name in names if name not in patterns]
     if patterns:
-        found += [
-            queue
-            for queue in await connection.node.queues(session.environment_id)
-            if covers(patterns, queue.name) and session.identity.may_touch(CONSUME, queue.queue_id)
-        ]
+        access, records = connection.node.access(session.identity), await connection.node.queues(session.environment_id)
+
+        def matching() -> list[QueueRecord]:
+            return [one for one in records if covers(patterns, one.name) and access.allows(CONSUME, one.queue_id)]
+
+        cost = sum(map(len, patterns)) * (len(records) + PATTERN_COMPILE_COST)
+        found += await connection.node.by_size(session.environment_id, cost, matching)
     return found
 
 
@@ -113,8 +118,7 @@ async def _queue(connection: Connection, session: Session, name: str) -> QueueRe
         if not ID.match(name):
             raise
         queue = await node.queue(environment, name=name)
-    if not session.identity.may_touch(CONSUME, queue.queue_id):
-        raise denied("the token's scope does not cover this queue")
+    node.access(session.identity).check_queue(CONSUME, queue.queue_id)
     return queue
 
 
@@ -138,29 +142,57 @@ def _refused(code: str, most: int) -> ApiError:
     return ApiError("RATE_LIMITED", "the node has as many claims as it takes", details=details, retry_after=1.0)
 
 
-def _send(
-    connection: Connection, session: Session, ref: int, deliveries: list[Delivery], queues: dict[str, QueueRecord]
-) -> None:
-    """Dispatch, as many messages as it takes."""
-    node = connection.node
-    reserve = node.settings.reserve_ms
-    runs = _runs(deliveries)
+async def _prepare(
+    connection: Connection, session: Session, claim: Claim, deliveries: list[Delivery], queues: list[QueueRecord]
+) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
+    """Encode claimed tasks. Hand them back and raise if that fails, or if the token has lost access during the wait."""
+    if not deliveries:
+        return {}, []
+    node, size = connection.node, sum(len(delivery.body) for delivery in deliveries)
+    try:
+        encoded = await node.by_size(
+            session.environment_id, size, _encode, deliveries, queues, node.settings.reserve_ms
+        )
+        if connection.token:  # push deliveries have none
+            access = node.access(await node.tokens.identify(connection.token))
+            for queue_id in {delivery.queue for delivery in deliveries}:
+                access.check_queue(CONSUME, queue_id)
+    except BaseException:
+        node.claims.hand_back(claim, deliveries)
+        raise
+    return encoded
+
+
+def _encode(
+    deliveries: list[Delivery], queues: list[QueueRecord], reserve_ms: int
+) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
+    """Return the session's records of these deliveries, and the encoded tasks of each dispatch message."""
+    by_id, runs = {queue.queue_id: queue for queue in queues}, _runs(deliveries)
+    held = {}
     packed: list[list[bytes]] = [[]]
     size = 0
     for delivery in deliveries:
-        queue = queues[delivery.queue]
-        session.take(delivery, queue.settings.lease_ms * 1000, reserve * 1000)
-        data = dispatched(delivery, queue, reserve, runs.get((delivery.id, delivery.epoch)))
+        queue = by_id[delivery.queue]
+        held[delivery.id, delivery.epoch] = held_for(delivery, queue.settings.lease_ms * 1000, reserve_ms * 1000)
+        data = dispatched(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)))
         if packed[-1] and size + len(data) > MAX_MESSAGE - 1024:
             packed.append([])
             size = 0
         packed[-1].append(data)
         size += len(data) + 1
+    return held, packed
+
+
+def _send(
+    connection: Connection, session: Session, ref: int, held: dict[Token, HeldTask], packed: list[list[bytes]]
+) -> None:
+    """Dispatch tasks in as many messages as they need."""
+    session.held.update(held)
     for tasks in packed[:-1]:
         connection.outbound.put(b'{"type":"dispatch","ref":%d,"more":true,"tasks":[%b]}' % (ref, b",".join(tasks)))
     connection.answered()
     connection.outbound.put(b'{"type":"dispatch","ref":%d,"tasks":[%b]}' % (ref, b",".join(packed[-1])))
-    node.metrics.dispatched.inc(len(deliveries))
+    connection.node.metrics.dispatched.inc(len(held))
 
 
 def _runs(deliveries: list[Delivery]) -> dict[tuple[str, int], dict[str, Any]]:

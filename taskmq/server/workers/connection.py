@@ -1,7 +1,8 @@
 """One WebSocket of a worker. Essay: what may wait for what.
 
-The *reader* takes one message after the other and never waits for the database: it answers what needs none, and hands
-the rest on. *Steps* – start, finish, release – go into the environment's next exchange with its store, in the order in
+The *reader* takes one message after the other: it answers what needs no database, and hands the rest on. It waits only
+while a large message is decoded, or to look up the queue of an unknown task for a token that is limited to some queues.
+*Steps* – start, finish, release – go into the environment's next exchange with its store, in the order in
 which they came, together with those of other connections (``claims/exchange.py``). *Renewals* go their own way on
 threads of their own, so that neither a slow finish nor a full line of claims can make a lease end; one without items
 needs no database at all. A *claim* may wait in the pool for as long as its turn takes; then it is in an exchange, too.
@@ -27,8 +28,10 @@ from msgspec import UNSET
 from starlette.types import Receive, Send
 
 from taskmq.errors import TaskMQError
+from taskmq.server.authorization import CONSUME
 from taskmq.server.claims.exchange import Result
 from taskmq.server.errors import ApiError, as_api_error, invalid
+from taskmq.server.permissions import Identity
 from taskmq.server.workers import messages, steps
 from taskmq.server.workers.claiming import claim_tasks
 from taskmq.server.workers.outbound import Outbound
@@ -183,9 +186,10 @@ class Connection:
             raise Closed(1009, "TOO_BIG")
         self.heard = time.monotonic()
         value = None
+        environment_id = None if self.session is None else self.session.environment_id
         try:
-            value = strict.loads(data)
-            message = messages.read(value)
+            value = await self.node.by_size(environment_id, len(data), strict.loads, data)
+            message = await self.node.by_size(environment_id, len(data), messages.read, value)
         except (ApiError, strict.NotStrict) as error:
             if self.session is None and not (isinstance(value, dict) and value.get("type") == "hello"):
                 raise self._too_early(value) from None
@@ -204,8 +208,8 @@ class Connection:
         self.unanswered += 1
         self.session.seen = self.heard
         try:
-            self._dispatch(self.session, message)
-        except ApiError as error:
+            await self._dispatch(self.session, message, self.session.identity, len(data))
+        except (ApiError, TaskMQError, TimeoutError) as error:
             self.fail(message.ref, error, message)
 
     def _too_early(self, value: Any) -> Closed:
@@ -249,29 +253,46 @@ class Connection:
             raise Closed(1008 if word != "INTERNAL" else 1011, word) from None
         self.say({"type": "welcome", **welcome})
 
-    def _dispatch(self, session: Session, message: messages.Message) -> None:
+    async def _dispatch(self, session: Session, message: messages.Message, caller: Identity | None, size: int) -> None:
+        """Handle a message of ``size`` bytes. ``caller`` is None if the server itself acts as the worker."""
         if isinstance(message, messages.Claim):
             self._claim(session, message)
-        elif isinstance(message, messages.Renew):
-            if message.items:
-                self._spawn(self._renew(session, message.ref, message.items, {}))
-            else:
-                fields = {"lease_ms": steps.DEFAULT_LEASE // 1000, "lost": [], "cancel": []}
-                self.answer("renewed", message.ref, fields)
-        elif isinstance(message, messages.Progress):
-            item = messages.Item(message.task_id, message.epoch)
-            held = session.held.get((item.task_id, item.epoch))
-            news = steps.merged_progress(held, message.done, message.total, message.note)
-            progress = {} if news is None else {(item.task_id, item.epoch): news}
-            self._spawn(self._renew(session, message.ref, [item], progress))
-        elif isinstance(message, messages.Drain):
+            return
+        if isinstance(message, messages.Drain):
             self._drain(session, message.ref)
+            return
+        items = messages.deliveries(message)
+        denied = set() if caller is None else await self._not_consumable(session, caller, items)
+        if isinstance(message, (messages.Renew, messages.Progress)):
+            self._keep(session, message, items, denied)
+            return
+        if isinstance(message, messages.Finish):
+            work = await self.node.by_size(session.environment_id, size, self._ends, session, message)
         elif isinstance(message, messages.Start):
-            self._ask(session, message, [steps.begin(session, item) for item in messages.started_items(message)])
-        elif isinstance(message, messages.Finish):
-            self._ask(session, message, self._ends(session, message))
-        elif isinstance(message, messages.Release):
-            self._ask(session, message, [HandBack(item.task_id, item.epoch) for item in message.items])
+            work = [steps.begin(session, item) for item in items]
+        else:
+            work = [HandBack(item.task_id, item.epoch) for item in items]
+        if denied:
+            work = [
+                steps.lost(item) if item.task_id in denied else step for item, step in zip(items, work, strict=True)
+            ]
+        self._ask(session, message, work)
+
+    async def _not_consumable(self, session: Session, caller: Identity, items: list[messages.Item]) -> set[str]:
+        """Return the ids of those tasks that the caller may not consume. The caller is told that it has lost them."""
+        access = self.node.access(caller)
+        if access.allows_all(CONSUME):
+            return set()
+        denied, unknown = set(), set()
+        for item in items:
+            held = session.held.get((item.task_id, item.epoch))
+            if held is None or not held.queue_id:
+                unknown.add(item.task_id)
+            elif not access.allows(CONSUME, held.queue_id):
+                denied.add(item.task_id)
+        if unknown:
+            denied |= await self.node.on_behalf(session.environment_id, "vital", access.not_consumable, unknown)
+        return denied
 
     def _spawn(self, work: Any) -> asyncio.Task[Any]:
         task: asyncio.Task[Any] = asyncio.create_task(work)
@@ -362,13 +383,35 @@ class Connection:
 
     # ── renewals and drain ──
 
-    async def _renew(self, session: Session, ref: int, items: list[messages.Item], progress: dict[Any, Any]) -> None:
+    def _keep(
+        self,
+        session: Session,
+        message: messages.Renew | messages.Progress,
+        items: list[messages.Item],
+        denied: set[str],
+    ) -> None:
+        """Renew the deliveries of a message, except those of the ``denied`` tasks."""
+        lost = [{"task_id": item.task_id, "epoch": item.epoch} for item in items if item.task_id in denied]
+        items = [item for item in items if item.task_id not in denied]
+        if not items:
+            self.answer("renewed", message.ref, {"lease_ms": steps.DEFAULT_LEASE // 1000, "lost": lost, "cancel": []})
+            return
+        progress = {}
+        if isinstance(message, messages.Progress):
+            delivery = (message.task_id, message.epoch)
+            news = steps.merged_progress(session.held.get(delivery), message.done, message.total, message.note)
+            progress = {} if news is None else {delivery: news}
+        self._spawn(self._renew(session, message.ref, items, progress, lost))
+
+    async def _renew(
+        self, session: Session, ref: int, items: list[messages.Item], progress: dict[Any, Any], lost: list[Reply]
+    ) -> None:
         try:
             fields = await self.hub.renew(session, items, progress)
         except (TaskMQError, TimeoutError, RuntimeError) as error:
             self.fail(ref, error)
         else:
-            self.answer("renewed", ref, fields)
+            self.answer("renewed", ref, fields | {"lost": [*fields["lost"], *lost]})
 
     def _drain(self, session: Session, ref: int) -> None:
         session.draining, session.drain_ref = True, ref

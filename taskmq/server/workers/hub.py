@@ -20,6 +20,7 @@ from taskmq.errors import TaskMQError
 from taskmq.ids import new_id
 from taskmq.outcome import storable
 from taskmq.server.auth import unauthenticated
+from taskmq.server.authorization import CONSUME
 from taskmq.server.changes import until
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.database.sessions import SessionRecord
@@ -35,6 +36,7 @@ from taskmq.transport.base import WorkerInfo
 from taskmq.transport.serving import Forfeit, HandBack, Held, Step
 from taskmq.wire.codes import MAX_MESSAGE
 from taskmq.wire.times import format_time
+from taskmq.workflow import ROOT
 
 log = logging.getLogger("taskmq.server")
 
@@ -49,7 +51,7 @@ POLLED_WITHIN = 15.0
 """Seconds since the last request of a worker without a WebSocket, for which it counts as connected."""
 AWAY = 120.0
 """Seconds for which a session without a connection is remembered here; the database remembers it for days."""
-CONNECT = ("workers:connect",)
+CONNECT = "workers:connect"
 
 
 class Hub:
@@ -135,7 +137,7 @@ class Hub:
         if token is None:
             raise unauthenticated()
         identity = await self.node.tokens.identify(token)
-        if not any(scope in identity.by_scope for scope in CONNECT):
+        if CONNECT not in identity.by_scope:
             raise denied("the token has no scope for this")
         if connection.application_id != identity.application_id:
             self._check_share(identity.application_id, len(self.connections) - 1)
@@ -186,16 +188,19 @@ class Hub:
         }
 
     async def _known(self, identity: Identity, hello: messages.Hello, session_id: str) -> SessionRecord | None:
-        """The session to go on with, if it is this worker's."""
+        """Return the session to resume, if it belongs to this worker and the token may continue it."""
 
         def work() -> SessionRecord | None:
             with self.node.database.read() as connection:
-                return next(iter(session_rows.find(connection, [session_id])), None)
+                record = next(iter(session_rows.find(connection, [session_id])), None)
+            if record is None or (record.environment_id, record.worker_id) != (
+                identity.environment_id,
+                hello.worker_id,
+            ):
+                return None
+            return record if self.node.access(identity).may_continue(session_id, record.info) else None
 
-        record = await self.node.on("http", work)
-        if record is None or record.environment_id != identity.environment_id or record.worker_id != hello.worker_id:
-            return None
-        return record
+        return await self.node.on("http", work)
 
     async def employ(self, session: Session) -> None:
         """Let the server itself work, in a session that takes whatever comes."""
@@ -219,6 +224,7 @@ class Hub:
             "capacity": hello.capacity,
             "resource_keys": hello.resource_keys,
             "sdk": "" if hello.sdk is UNSET else storable(hello.sdk),
+            **self.node.access(session.identity).session_owner(),
         }
         record = SessionRecord(
             session_id=session.session_id,
@@ -241,7 +247,8 @@ class Hub:
         listed = dict.fromkeys((item.task_id, item.epoch) for item in wanted.deliveries)
 
         def work() -> tuple[list[Held], dict[str, HeldTask]]:
-            held = store.held(session.session_id)
+            access = self.node.access(session.identity)
+            held = [h for h in store.held(session.session_id) if access.allows(CONSUME, h.queue)]
             given_up: list[Step] = [
                 (Forfeit if h.started else HandBack)(h.task_id, h.epoch)
                 for h in held
@@ -421,6 +428,10 @@ class Hub:
                 if error.code == "UNAUTHENTICATED" and session.connection is not None:
                     session.connection.say({"type": "drain", "reason": "token", "grace_ms": 0})
                     session.connection.close(1008, "UNAUTHENTICATED")
+            else:
+                if CONNECT not in session.identity.by_scope and session.connection is not None:
+                    session.connection.say({"type": "drain", "reason": "token", "grace_ms": 0})
+                    session.connection.close(1008, "PERMISSION_DENIED")
 
     async def _note_seen(self) -> None:
         since = time.monotonic() - POLLED_WITHIN
@@ -455,6 +466,7 @@ class Hub:
                 await self.node.on_behalf(environment_id, "http", store.heartbeat, shown, SHOWN_FOR)
 
     def _shown(self, name: str, here: list[Session]) -> WorkerInfo:
+        handlers = {handler for session in here for handler, _ in session.capabilities}
         return WorkerInfo(
             id=name,
             host=socket.gethostname(),
@@ -464,7 +476,7 @@ class Hub:
             concurrency=sum(session.capacity for session in here),
             version=__version__,
             started_at=self._started_at,
-            handlers=sorted({name for session in here for name, _ in session.capabilities}),
+            handlers=sorted(handlers | {ROOT}) if handlers else [],  # the server advances its workers' workflows
             running=sum(held.started for session in here for held in session.held.values()),
             held=sum(len(session.held) for session in here),
             clock=time.time_ns() // 1000,

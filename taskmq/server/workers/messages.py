@@ -184,6 +184,18 @@ def read(value: Any) -> Message:
     return message
 
 
+def deliveries(message: Message) -> list[Item]:
+    """Return the deliveries that a message reads or changes, each of which needs access; raise ApiError."""
+    if isinstance(message, Start):
+        return started_items(message)
+    if isinstance(message, Finish):
+        return [Item(item.task_id, item.epoch) for item in finished_items(message)]
+    if isinstance(message, Progress):
+        return [Item(message.task_id, message.epoch)]
+    assert isinstance(message, (Renew, Release)), message
+    return message.items
+
+
 def started_items(message: Start) -> list[Item]:
     """What a start names, one or many; raises ApiError."""
     single = message.task_id is not UNSET or message.epoch is not UNSET

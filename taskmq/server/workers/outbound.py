@@ -9,6 +9,7 @@ from collections import deque
 from starlette.types import Send
 
 from taskmq.server.changes import until
+from taskmq.server.resources import LARGE
 
 MAX_MESSAGES = 256
 MAX_BYTES = 4 * 1_048_576
@@ -50,6 +51,8 @@ class Outbound:
             self._sending, self._since = True, time.monotonic()
             await self._send({"type": "websocket.send", "text": data.decode()})
             self._sending = False
+            if len(data) > LARGE:
+                await asyncio.sleep(0)  # sending does not yield while the socket accepts data
             if not self.room.is_set() and len(self._line) <= MAX_MESSAGES // 2 and self._bytes <= MAX_BYTES // 2:
                 self.room.set()
 

@@ -108,15 +108,18 @@ class _Kept(Outbound):
 class Question(Connection):
     """The connection of one request, or of what the server itself asks as a worker."""
 
-    def __init__(self, hub: Hub, token: str, application_id: str, session: Session | None = None) -> None:
+    def __init__(
+        self, hub: Hub, token: str, application_id: str, session: Session | None = None, caller: Identity | None = None
+    ) -> None:
         super().__init__(hub, _nobody, _nowhere, token, "", application_id)
         self.outbound: _Kept = _Kept(_nowhere)
         self.session = session
+        self._caller = caller
 
-    async def ask(self, message: messages.Message) -> Answer:
-        """The answer to a message, without its frame; raises ApiError."""
+    async def ask(self, message: messages.Message, size: int = 0) -> Answer:
+        """The answer to a message, without its frame; raises ApiError. ``size`` is the message's, in bytes."""
         assert self.session is not None
-        self._dispatch(self.session, message)
+        await self._dispatch(self.session, message, self._caller, size)
         tasks: list[msgspec.Raw] = []
         while True:
             data = await self.outbound.said.get()
@@ -127,8 +130,9 @@ class Question(Connection):
                 raise _error(strict.loads(data))
             tasks += _read_tasks(answer.get("tasks", b"[]"))
             if "more" not in answer:
-                whole = {"tasks": msgspec.Raw(strict.pack(tasks))} if tasks else {}
+                whole = {"tasks": msgspec.Raw(b"[%b]" % b",".join(tasks))} if tasks else {}
                 return {name: value for name, value in (answer | whole).items() if name not in _FRAME}
+            await asyncio.sleep(0)  # a full dispatch has 25 messages of 1 MiB
 
     async def wait(self, claim: messages.Claim, seconds: float) -> Answer:
         """The answer to a claim that is repeated until there are tasks, or the time is over."""
@@ -160,8 +164,7 @@ async def _nobody() -> Any:
 
 
 def _question(call: Call, session: Session | None = None) -> Question:
-    token = (call.header(b"authorization") or "").partition(" ")[2].strip()
-    return Question(cast("Hub", call.workers), token, call.identity.application_id, session)
+    return Question(cast("Hub", call.workers), call.token, call.identity.application_id, session, call.identity)
 
 
 def _error(message: dict[str, Any]) -> ApiError:
@@ -199,7 +202,7 @@ async def _open(call: Call, question: Question) -> Session:
         details = {"state": "claim_pending"}
         raise ApiError("FAILED_PRECONDITION", "a claim of this worker is pending", details=details)
     session.connection, question.session = question, session
-    session.identity, session.keys = call.identity, body.resource_keys
+    session.identity, session.token, session.keys = call.identity, call.token, body.resource_keys
     session.capabilities = frozenset((c.handler, c.handler_version) for c in body.capabilities)
     return session
 
@@ -218,6 +221,8 @@ def _look_up(hub: Hub, identity: Identity, session_id: str) -> Session | None:
     with hub.node.database.read() as connection:
         record = next(iter(session_rows.find(connection, [session_id])), None)
     if record is None or record.environment_id != identity.environment_id:
+        return None
+    if not hub.node.access(identity).may_continue(session_id, record.info):
         return None
     capabilities = frozenset((handler, version) for handler, version in record.info["capabilities"])
     session = Session(
@@ -251,7 +256,8 @@ async def claim(call: Call) -> Reply:
                 await question.ask(messages.Release(type="release", ref=2, items=items))
             return Reply({})
         data = {"session_id": session.session_id, "tasks": (), **await waiting}
-        return Reply(raw=strict.pack({"data": {name: data[name] for name in ("session_id", "tasks")}}))
+        reply = Reply({name: data[name] for name in ("session_id", "tasks")})
+        return await call.node.by_size(session.environment_id, len(data["tasks"]), reply.encoded)
     finally:
         for task in (waiting, gone):
             task.cancel()
@@ -281,8 +287,8 @@ async def release(call: Call) -> Reply:
 
 async def _say(call: Call, kind: str) -> Reply:
     fields = {name: value for name, value in call.fields.items() if name != "session_id"}
-    message = messages.read({**fields, "type": kind, "ref": 1})
-    answer = await _question(call, await _find(call)).ask(message)
+    message = await call.by_size(messages.read, {**fields, "type": kind, "ref": 1})
+    answer = await _question(call, await _find(call)).ask(message, call.size)
     return Reply(raw=strict.pack({"data": answer}))
 
 

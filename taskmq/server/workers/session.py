@@ -128,16 +128,21 @@ class Session:
 
     def take(self, delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
         """A delivery is about to be sent."""
-        held = held_of(delivery.body, delivery.queue, queue_lease, reserve)
-        held.attempt, held.deadline = delivery.attempt, delivery.deadline_at
-        held.bound = delivery.partition is not None or delivery.limit_key is not None
-        self.held[delivery.id, delivery.epoch] = held
+        held = self.held[delivery.id, delivery.epoch] = held_for(delivery, queue_lease, reserve)
         return held
 
     def drop(self, token: Token) -> None:
         """It holds this one no more."""
         if self.held.pop(token, None) is not None:
             self.freed.set()
+
+
+def held_for(delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
+    """Return what a session must remember of a delivery that is about to be sent."""
+    held = held_of(delivery.body, delivery.queue, queue_lease, reserve)
+    held.attempt, held.deadline = delivery.attempt, delivery.deadline_at
+    held.bound = delivery.partition is not None or delivery.limit_key is not None
+    return held
 
 
 def held_of(body: bytes, queue_id: str, lease: int, lasts: int) -> HeldTask:

@@ -200,11 +200,17 @@ def _ended(ended: Ended) -> Reply:
     return shown
 
 
+def lost(item: Item | Step) -> Reply:
+    """Return the reply for a delivery that the caller does not hold."""
+    error = ApiError("LEASE_LOST", "this session and epoch do not hold the task")
+    return {"task_id": item.task_id, "epoch": item.epoch, "error": error}
+
+
 def _refused(metrics: Metrics, step: Step, refusal: Refusal) -> Reply:
     if refusal.why == "lost":
         metrics.lost.inc()
-        error = ApiError("LEASE_LOST", "this session and epoch do not hold the task")
-    elif refusal.why == "not_started":
+        return lost(step)
+    if refusal.why == "not_started":
         error = ApiError("FAILED_PRECONDITION", "the task was not started", details={"state": "reserved"})
     else:
         error = ApiError("FAILED_PRECONDITION", "an earlier task of its run is not settled", details={"state": "run"})

@@ -14,11 +14,12 @@ from sqlalchemy import Connection
 from taskmq import purging
 from taskmq.names import check_code
 from taskmq.server.auth import unauthenticated
+from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
 from taskmq.server.database import directory
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database.queue_settings import QueueRate, QueueSettings
 from taskmq.server.database.queues import QueueRecord
-from taskmq.server.errors import ApiError, denied, invalid, not_found
+from taskmq.server.errors import ApiError, invalid, not_found
 from taskmq.server.http.bodies import ChangeRate, NewQueue, PartitionAction, convert
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import ID
@@ -29,7 +30,7 @@ from taskmq.transport.base import MOST_COUNTED, MOST_SHOWN, PartitionInfo
 from taskmq.transport.serving import Search, ServingStore
 
 ANY = tuple(MATRIX["GET /v1/queues"])
-MANAGE, READ = ("queues:manage",), ("tasks:read",)
+MANAGE = MANAGE_QUEUE
 _ETAG = re.compile(r'(?:W/)?"?([0-9]{1,9})"?\Z')
 _DEFAULTS = QueueSettings()
 _PAGE = 500
@@ -39,7 +40,7 @@ def _etag(record: QueueRecord) -> dict[str, str]:
     return {"ETag": f'"{record.revision}"'}
 
 
-async def find(call: Call, scopes: tuple[str, ...]) -> QueueRecord:
+async def find(call: Call, scopes: Scopes) -> QueueRecord:
     """The queue of the path, if the caller may; raises NOT_FOUND, PERMISSION_DENIED."""
     queue_id = call.path["queue_id"]
     if not ID.match(queue_id):
@@ -47,8 +48,7 @@ async def find(call: Call, scopes: tuple[str, ...]) -> QueueRecord:
     record = await call.on_thread(call.node.read_queue, call.identity.environment_id, queue_id, None)
     if record is None or record.deleted_at is not None:
         raise not_found("there is no such queue")
-    if not call.identity.may_touch(scopes, queue_id):
-        raise denied("the token's scope does not cover this queue")
+    call.access.check_queue(scopes, queue_id)
     return record
 
 
@@ -95,14 +95,14 @@ async def list_queues(call: Call) -> Reply:
     node, query, environment = call.node, call.query, call.identity.environment_id
     filters = {"list": "queues", "name": query["name"], "order": query["order"]}
     after = call.after(filters)
-    visible = call.identity.visible_queues(ANY)
+    access = call.access
 
     def work() -> tuple[list[dict[str, Any]], str | None]:
         with node.database.read() as connection:
             records = queue_rows.of_environment(connection, environment)
         if query["order"] == "asc":
             records.reverse()
-        records = [r for r in records if visible is None or r.queue_id in visible]
+        records = [r for r in records if access.allows(ANY, r.queue_id)]
         records = [r for r in records if query["name"] in (None, r.name)]
         if after is not None:
             records = [r for r in records if (r.queue_id > after) is (query["order"] == "asc") and r.queue_id != after]
@@ -256,10 +256,16 @@ async def purge(call: Call) -> Reply:
     def selects(info: TaskInfo) -> bool:
         return info.queue == record.queue_id and state_of(info) in states
 
-    cancelled = await call.on_thread(purging.purge, store, selects, work)
+    cancelled = await call.on_thread(_purge, call, selects, work)
     call.node.changes.tell_all()
     await call.note_done("queue.purge", record.queue_id, {"name": record.name, "cancelled": cancelled})
     return Reply({"cancelled": cancelled})
+
+
+def _purge(call: Call, selects: purging.Selector, cancel_selected: Callable[[], int]) -> int:
+    """Purge, if the caller may also cancel the workflow steps in other queues that go with it. Blocking."""
+    call.access.check_cancellations((*MANAGE, *CANCEL), lambda store: purging.purge(store, selects, lambda: 0))
+    return purging.purge(call.node.store_of(call.identity), selects, cancel_selected)
 
 
 # ── partitions ──
@@ -296,8 +302,9 @@ def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[Partit
         after = found[-1].code
 
 
-def _purge_partition(store: ServingStore, queue: str, code: str) -> int:
+def _purge_partition(call: Call, queue: str, code: str) -> int:
     """Cancel what waits in a partition and return how many tasks that was."""
+    store = call.node.store_of(call.identity)
     waiting = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING]
 
     def selects(info: TaskInfo) -> bool:
@@ -309,7 +316,7 @@ def _purge_partition(store: ServingStore, queue: str, code: str) -> int:
             cancelled += len(store.withdraw([info.id for info in found]))
         return cancelled
 
-    return purging.purge(store, selects, cancel_selected)
+    return _purge(call, selects, cancel_selected)
 
 
 async def partition_action(call: Call) -> Reply:
@@ -327,7 +334,7 @@ async def partition_action(call: Call) -> Reply:
         if body.action in ("pause", "resume"):
             store.pause_partition(queue, body.partition, body.action == "pause")
         elif body.action == "purge":
-            done["cancelled"] = _purge_partition(store, queue, body.partition)
+            done["cancelled"] = _purge_partition(call, queue, body.partition)
         else:
             act = store.release_partition if body.action == "release" else store.skip_head
             if not act(queue, body.partition):

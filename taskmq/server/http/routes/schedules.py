@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -12,7 +12,8 @@ from taskmq import scheduler, schedules
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Schedule, Version
 from taskmq.scheduler import Stored
-from taskmq.server.errors import ApiError, denied, not_found
+from taskmq.server.authorization import MANAGE_SCHEDULE, READ, SUBMIT
+from taskmq.server.errors import ApiError, not_found
 from taskmq.server.http.bodies import ScheduleDefinition
 from taskmq.server.http.definitions import (
     firing_object,
@@ -26,14 +27,18 @@ from taskmq.server.http.definitions import (
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import ID
 from taskmq.server.http.routes.queues import check_revision
-from taskmq.server.http.routes.submit import SUBMIT, accepted, queue_of
+from taskmq.server.http.routes.submit import accepted, queue_of
 from taskmq.server.http.submissions import check_fields, check_header_key
 from taskmq.server.schedules import schedule_id
 from taskmq.transport.base import Publish
 from taskmq.transport.scheduling import ScheduleRow, scheduling
 from taskmq.wire.times import format_time
 
-MANAGE, READ = ("schedules:manage",), ("tasks:read",)
+TASK_DATA = ("payload", "partition", "resource_key", "traceparent")
+"""The fields of a schedule's task that require ``tasks:read``."""
+READ_BATCH = 50
+MAX_PAGE_BYTES = 1_048_576
+"""Bytes of task bodies after which a page of schedules ends early."""
 
 
 async def find(call: Call, *scopes: str) -> Stored:
@@ -58,8 +63,13 @@ def gone() -> ApiError:
 
 
 def _check_scopes(call: Call, scopes: Iterable[str], queue_id: str) -> None:
-    if not all(call.identity.may_touch((scope,), queue_id) for scope in scopes):
-        raise denied("the token's scopes do not cover the schedule's queue")
+    for scope in scopes:
+        call.access.check_queue((scope,), queue_id, "the schedule's queue")
+
+
+def _may_read(call: Call, version: Version) -> bool:
+    """Return whether the caller may read a version, whose queue can differ from the schedule's current one."""
+    return call.access.allows(READ, version.definition.task.queue)
 
 
 async def _definition(call: Call) -> Definition:
@@ -70,10 +80,10 @@ async def _definition(call: Call) -> Definition:
         queue = await queue_of(call, body.task, SUBMIT)
     except ApiError as error:
         raise error.at("definition.task") from None
-    _check_scopes(call, MANAGE, queue.queue_id)
+    _check_scopes(call, MANAGE_SCHEDULE, queue.queue_id)
     now = call.node.store_of(call.identity).now()
     try:
-        return read_definition(body, queue, now, call.node.settings.max_payload)
+        return await call.by_size(read_definition, body, queue, now, call.node.settings.max_payload)
     except ApiError as error:
         raise error.at("definition") from None
 
@@ -81,11 +91,16 @@ async def _definition(call: Call) -> Definition:
 # ── looking ──
 
 
-def _shown(call: Call, found: Sequence[Stored]) -> list[dict[str, Any]]:
-    """Schedules as they stand. Blocking."""
+def _shown(call: Call, found: Sequence[Stored], *, sent: bool = False) -> list[dict[str, Any]]:
+    """Serialize schedules with the data that the caller may read or has just ``sent``. Blocking."""
     store, environment = call.node.store_of(call.identity), call.identity.environment_id
     infos, queues = schedules.infos_of(store, found), _queue_names(call, found)
-    return [schedule_object(info, schedule_id(environment, info.name), queues) for info in infos]
+    shown = [schedule_object(info, schedule_id(environment, info.name), queues) for info in infos]
+    for info, data in zip(infos, shown, strict=True):
+        if not sent and not _may_read(call, info.version):
+            for name in TASK_DATA:
+                data["definition"]["task"].pop(name, None)
+    return shown
 
 
 def _queue_names(call: Call, found: Sequence[Stored]) -> dict[str, str]:
@@ -95,7 +110,7 @@ def _queue_names(call: Call, found: Sequence[Stored]) -> dict[str, str]:
     return {record.queue_id: record.name for record in records if record is not None}
 
 
-async def _reply(call: Call, name: str, status: int = 200) -> Reply:
+async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False) -> Reply:
     """A schedule as it is now."""
     store = call.node.store_of(call.identity)
 
@@ -103,7 +118,7 @@ async def _reply(call: Call, name: str, status: int = 200) -> Reply:
         found = scheduler.read_all(store, [name])
         if not found:
             raise gone()
-        return _shown(call, found)[0]
+        return _shown(call, found, sent=sent)[0]
 
     shown = await call.on_thread(look)
     headers = {"ETag": f'"{shown["revision"]}"'}
@@ -122,27 +137,36 @@ async def list_schedules(call: Call) -> Reply:
     wanted, limit = call.query["name"], call.query["limit"]
     filters = {"list": "schedules", "name": wanted}
     after = call.after(filters) or ""
-    store, visible = call.node.store_of(call.identity), call.identity.visible_queues(READ)
+    store, access = call.node.store_of(call.identity), call.access
 
-    def work() -> tuple[list[dict[str, Any]], str | None]:
+    def readable() -> Iterator[Stored]:
         names = scheduling(store).schedule_names() if wanted is None else [wanted]
         names = [name for name in names if name > after]
-        found: list[Stored] = []
-        while names and len(found) <= limit:
-            some, names = names[: limit + 1], names[limit + 1 :]
-            rows = scheduler.read_all(store, some)
-            found += [one for one in rows if visible is None or one.schedule.queue in visible]
-        page = found[:limit]
-        return _shown(call, page), page[-1].schedule.name if len(found) > limit else None
+        for start in range(0, len(names), READ_BATCH):
+            rows = scheduler.read_all(store, names[start : start + READ_BATCH])
+            yield from (one for one in rows if access.allows(READ, one.schedule.queue))
 
-    return call.page(*await call.on_thread(work), filters)
+    def work() -> Reply:
+        page: list[Stored] = []
+        size = 0
+        for one in readable():
+            if len(page) == limit or size > MAX_PAGE_BYTES:
+                return call.page(_shown(call, page), page[-1].schedule.name, filters)
+            page.append(one)
+            size += len(one.schedule.versions[-1].definition.task.body)
+        return call.page(_shown(call, page), None, filters)
+
+    return await call.on_thread(work)
 
 
 async def versions(call: Call) -> Reply:
     """The versions that are kept, the newest first."""
     found = await find(call, *READ)
     queues = await call.on_thread(_queue_names, call, [found])
-    return Reply({"items": [_version(call, found, one, queues) for one in reversed(found.schedule.versions)]})
+    readable = [one for one in reversed(found.schedule.versions) if _may_read(call, one)]
+    return await call.on_thread(
+        lambda: Reply({"items": [_version(call, found, one, queues) for one in readable]}).encoded()
+    )
 
 
 async def version(call: Call) -> Reply:
@@ -151,7 +175,8 @@ async def version(call: Call) -> Reply:
     queues = await call.on_thread(_queue_names, call, [found])
     for one in found.schedule.versions:
         if str(one.number) == call.path["version"]:
-            return Reply(_version(call, found, one, queues))
+            call.access.check_queue(READ, one.definition.task.queue, "the queue of this version")
+            return Reply(await call.on_thread(_version, call, found, one, queues))
     raise not_found("there is no such version, or it is not kept any more")
 
 
@@ -185,7 +210,9 @@ async def firings(call: Call) -> Reply:
     """What became of its last ticks, the newest first."""
     found = await find(call, *READ)
     state = found.schedule.state
-    items = [firing_object(one) for one in reversed(state.decisions)]
+    readable = {one.number for one in found.schedule.versions if _may_read(call, one)}
+    decisions = [one for one in state.decisions if one.version in readable or call.access.allows_all(READ)]
+    items = [firing_object(one) for one in reversed(decisions)]
     if state.refused_at is not None:
         in_force = next(one for one in found.schedule.versions if one.number == state.version)
         waits = next(policy.ticks(in_force.definition, state.at))
@@ -216,12 +243,12 @@ async def create(call: Call) -> Reply:
     await call.on_thread(scheduler.change, store, name, wanted)
     if is_new:
         await _note(call, "schedule.create", name)
-    return await _reply(call, name, 201 if is_new else 200)
+    return await _reply(call, name, 201 if is_new else 200, sent=True)
 
 
 async def add_version(call: Call) -> Reply:
     """Another definition, from now on; the same one is no new version."""
-    found = await find(call, *MANAGE, *SUBMIT)
+    found = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
     name, definition = found.schedule.name, await _definition(call)
     is_new = False
 
@@ -236,7 +263,7 @@ async def add_version(call: Call) -> Reply:
 
     changed = await _change(call, name, wanted, "schedule.change")
     queues = await call.on_thread(_queue_names, call, [changed])
-    newest = _version(call, changed, changed.schedule.versions[-1], queues)
+    newest = await call.on_thread(_version, call, changed, changed.schedule.versions[-1], queues)
     headers = {"ETag": f'"{changed.schedule.state.revision}"'}
     if is_new:
         headers["Location"] = f"/v1/schedules/{newest['schedule_id']}/versions/{newest['version']}"
@@ -256,6 +283,7 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
         nonlocal differs
         if found is None:
             raise gone()
+        _check_scopes(call, MANAGE_SCHEDULE, found.queue)  # a new version may have moved it since ``find``
         check_revision(call, found.state.revision)
         new = change(found, now)
         differs = new is not None
@@ -284,7 +312,7 @@ async def resume(call: Call) -> Reply:
 
 
 async def _pause(call: Call, paused: bool) -> Reply:
-    name = (await find(call, *MANAGE)).schedule.name
+    name = (await find(call, *MANAGE_SCHEDULE)).schedule.name
     action = "schedule.pause" if paused else "schedule.resume"
     await _change(call, name, lambda found, now: policy.pause(found, now, paused), action)
     return await _reply(call, name)
@@ -292,11 +320,13 @@ async def _pause(call: Call, paused: bool) -> Reply:
 
 async def delete(call: Call) -> Reply:
     """Forget a schedule; its tasks stay."""
-    name = (await find(call, *MANAGE)).schedule.name
+    name = (await find(call, *MANAGE_SCHEDULE)).schedule.name
     store = call.node.store_of(call.identity)
 
     def check(row: ScheduleRow) -> None:
-        check_revision(call, scheduler.read(row).schedule.state.revision)
+        schedule = scheduler.read(row).schedule
+        _check_scopes(call, MANAGE_SCHEDULE, schedule.queue)
+        check_revision(call, schedule.state.revision)
 
     if not await call.on_thread(scheduler.delete, store, name, check):
         raise gone()
@@ -307,21 +337,22 @@ async def delete(call: Call) -> Reply:
 async def run(call: Call) -> Reply:
     """A task of it now, whatever pause and overlap say; or of one past tick, of which there is one task."""
     key = check_header_key(call.header(b"idempotency-key"))
-    found = await find(call, *MANAGE, *SUBMIT)
+    found = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
     store = call.node.store_of(call.identity)
     at = None if call.body is None else read_time("at", call.body.at, store.now())
 
     def work() -> Reply:
         name = found.schedule.name
         message = scheduler.made_by_hand(name, schedules.version_in_force(store, found.schedule), store.now(), at)
+        _check_scopes(call, (*MANAGE_SCHEDULE, *SUBMIT), message.queue)
         made = None if at is None else scheduler.task_of(found.schedule, at)
         if made is not None:
-            return accepted(call, message.queue, made, duplicate=True)
+            return accepted(call, message.queue, made, duplicate=True, sent=False)
         if at is None:
             message = replace(message, key=key, content=f"schedule:{name}")
         (receipt,) = store.publish(Publish(messages=[message]))
         if not receipt.duplicate:
             scheduler.note_run(store, message)
-        return accepted(call, message.queue, receipt.id, receipt.duplicate)
+        return accepted(call, message.queue, receipt.id, receipt.duplicate, sent=False)
 
     return await call.on_thread(work)

@@ -11,28 +11,25 @@ from msgspec.structs import replace
 
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Message
+from taskmq.server.authorization import SUBMIT, Scopes
 from taskmq.server.database.queues import QueueRecord
-from taskmq.server.errors import ApiError, denied
+from taskmq.server.errors import ApiError
 from taskmq.server.http.bodies import Submit
 from taskmq.server.http.digest import digest_for
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.submissions import Prepared, check_header_key, check_twins, prepare
-from taskmq.server.http.views import task_object
 from taskmq.state import TaskInfo
 from taskmq.transport import keyed
 from taskmq.transport.base import Publish
 from taskmq.transport.serving import Keyed, ServingStore
 
-SUBMIT = ("tasks:submit",)
 
-
-async def queue_of(call: Call, body: Any, scopes: tuple[str, ...]) -> QueueRecord:
+async def queue_of(call: Call, body: Any, scopes: Scopes) -> QueueRecord:
     """The queue that a body names, if the caller may touch it; raises NOT_FOUND, PERMISSION_DENIED."""
     queue_id = None if body.queue_id is UNSET else body.queue_id
     name = None if body.queue is UNSET else body.queue
     queue = await call.node.queue(call.identity.environment_id, queue_id=queue_id, name=name)
-    if not call.identity.may_touch(scopes, queue.queue_id):
-        raise denied("the token's scope does not cover this queue")
+    call.access.check_queue(scopes, queue.queue_id)
     return queue
 
 
@@ -65,9 +62,18 @@ def handlers_of(messages: Iterable[Message]) -> set[tuple[str, str]]:
 
 
 def accepted(
-    call: Call, queue_id: str, task_id: str, duplicate: bool, handlers: Collection[tuple[str, str]] = ()
+    call: Call,
+    queue_id: str,
+    task_id: str,
+    duplicate: bool,
+    handlers: Collection[tuple[str, str]] = (),
+    *,
+    sent: bool = True,
 ) -> Reply:
-    """The answer with a task that was published, or whose key was known. Blocking."""
+    """Return the response for a task that was enqueued, or whose key was known. Blocking.
+
+    ``sent`` is False if the task's content does not come from this request.
+    """
     node = call.node
     if not duplicate:
         node.claims.arrived(call.identity.environment_id, queue_id, handlers)
@@ -75,11 +81,12 @@ def accepted(
     if info is None:  # its record's retention is over, its key's own time is not
         details = {"task_id": task_id}
         raise ApiError("IDEMPOTENCY_CONFLICT", "the key belongs to a task whose record is gone", details=details)
-    data = task_object(info, node.lookup(call.identity.environment_id, [info]))
+    call.access.check_queue(SUBMIT, info.queue, "the queue of the existing task")
+    (data,) = call.task_objects([info], sent=sent)
     if duplicate:
-        return Reply(data, 200, {"Idempotency-Replayed": "true"})
+        return Reply(data, 200, {"Idempotency-Replayed": "true"}).encoded()
     node.metrics.submitted.inc()
-    return Reply(data, 201, {"Location": f"/v1/tasks/{task_id}"})
+    return Reply(data, 201, {"Location": f"/v1/tasks/{task_id}"}).encoded()
 
 
 def _publish_one(store: ServingStore, prepared: Prepared) -> tuple[bool, str]:

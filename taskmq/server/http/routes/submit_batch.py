@@ -12,15 +12,15 @@ from collections.abc import Mapping
 from typing import Any
 
 from taskmq.errors import IdempotencyConflict, QueueFull, TaskMQError
+from taskmq.server.authorization import SUBMIT
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, as_api_error, too_large
 from taskmq.server.http.bodies import BatchItem, convert
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.routes.submit import SUBMIT, conflict, handlers_of, queue_of, same_content
+from taskmq.server.http.routes.submit import conflict, handlers_of, queue_of, same_content
 from taskmq.server.http.submissions import Prepared, accepted, check_batch_key, check_twins, prepare
 from taskmq.server.http.views import task_object
 from taskmq.server.resources import Lookup
-from taskmq.state import TaskInfo
 from taskmq.transport.base import Publish
 from taskmq.transport.serving import Keyed, QuotaReached, ServingStore
 from taskmq.wire.codes import MAX_BATCH
@@ -32,17 +32,13 @@ Holders = Mapping[tuple[str, str], Keyed]
 
 async def submit_batch(call: Call) -> Reply:
     """Accept what can be accepted, all of it in one transaction."""
-    items = call.body.items
-    if len(items) > MAX_BATCH:
+    if len(call.body.items) > MAX_BATCH:
         raise too_large("batch items", MAX_BATCH, "items")
-    answers: Answers = [None] * len(items)
+    answers: Answers = [None] * len(call.body.items)
     wanted: dict[int, tuple[BatchItem, QueueRecord]] = {}
     queues: dict[tuple[Any, Any], QueueRecord] = {}
-    for index, fields in enumerate(items):
+    for index, body in (await call.by_size(_validate, call.body.items, answers)).items():
         try:
-            body: BatchItem = convert(fields, BatchItem)
-            check_batch_key(body.idempotency_key)
-            check_twins(body)
             named = (body.queue_id, body.queue)
             if named not in queues:
                 queues[named] = await queue_of(call, body, SUBMIT)
@@ -54,7 +50,21 @@ async def submit_batch(call: Call) -> Reply:
     for answer in answers:
         if answer is not None and "error" in answer:
             answer["error"]["request_id"] = call.request_id
-    return Reply({"items": answers})
+    return await call.by_size(Reply({"items": answers}).encoded)
+
+
+def _validate(items: list[Any], answers: Answers) -> dict[int, BatchItem]:
+    """Return the valid items by index, and put the errors of the others into ``answers``."""
+    valid = {}
+    for index, fields in enumerate(items):
+        try:
+            body: BatchItem = convert(fields, BatchItem)
+            check_batch_key(body.idempotency_key)
+            check_twins(body)
+            valid[index] = body
+        except ApiError as error:
+            answers[index] = _refused(error.at(f"items[{index}]"))
+    return valid
 
 
 def _submit(call: Call, wanted: dict[int, tuple[BatchItem, QueueRecord]], answers: Answers) -> None:
@@ -89,11 +99,10 @@ def _show(call: Call, store: ServingStore, ids: dict[int, tuple[str, bool]], ans
     """Answer with tasks as they are now."""
     if not ids:
         return
-    infos = {info.id: info for info in store.get(sorted({task_id for task_id, _ in ids.values()})) if info is not None}
-    lookup = call.node.lookup(call.identity.environment_id, list(infos.values()))
+    infos = [info for info in store.get(sorted({task_id for task_id, _ in ids.values()})) if info is not None]
+    shown = {data["task_id"]: data for data in call.task_objects(infos, full=False, sent=True)}
     for index, (task_id, duplicate) in ids.items():
-        info: TaskInfo | None = infos.get(task_id)
-        data = {"task_id": task_id} if info is None else task_object(info, lookup, full=False)
+        data = shown.get(task_id, {"task_id": task_id})
         answers[index] = {"status": 200 if duplicate else 201, "data": data}
 
 

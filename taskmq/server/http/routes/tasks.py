@@ -3,32 +3,31 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 from msgspec import UNSET
 
-from taskmq.errors import TaskNotFound
 from taskmq.ids import is_step
 from taskmq.outcome import storable
+from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
 from taskmq.server.changes import FIRST_LOOK, LAST_LOOK, wait_for
 from taskmq.server.database import sessions as session_rows
-from taskmq.server.errors import ApiError, Conflict, denied, invalid, not_found
+from taskmq.server.errors import ApiError, Conflict, invalid, not_found
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.holds import holds
 from taskmq.server.http.params import ID
 from taskmq.server.http.routes.submit import queue_of
-from taskmq.server.http.views import reserved, state_of, stored_states, task_object
+from taskmq.server.http.views import reserved, state_of, stored_states
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Found
 from taskmq.transport.serving import Revival, Search, ServingStore
 from taskmq.wire.times import parse_time
-from taskmq.workflow import cancel_steps, filled
+from taskmq.workflow import cancel_steps
 
-READ, MANAGE = ("tasks:read",), ("tasks:manage",)
-CANCEL = ("tasks:manage", "tasks:submit")
 LOOK, PATIENCE = 5000, 2.0
 """Tasks that one read of a listing looks at, and seconds after which it answers with a cursor alone."""
 REPLAYABLE = (TaskState.FAILED, TaskState.EXPIRED, TaskState.CANCELLED)
@@ -39,28 +38,24 @@ def _itself(store: ServingStore, task_id: str) -> TaskInfo | None:
     return store.get([task_id])[0]
 
 
-async def find(call: Call, scopes: tuple[str, ...], look: Look = _itself) -> TaskInfo:
-    """The task of the path, if the caller may; raises NOT_FOUND, PERMISSION_DENIED. ``look``: another one than that."""
+async def find(call: Call, scopes: Scopes, look: Look = _itself) -> TaskInfo:
+    """Return the task of the path, or the one that ``look`` derives from it; raise NOT_FOUND or PERMISSION_DENIED."""
     task_id = call.path["task_id"]
-    info = await call.on_thread(look, call.node.store_of(call.identity), task_id) if ID.match(task_id) else None
+
+    def work() -> TaskInfo | None:
+        info = look(call.node.store_of(call.identity), task_id)
+        if info is not None:
+            call.access.check_task(scopes, info)
+        return info
+
+    info = await call.on_thread(work) if ID.match(task_id) else None
     if info is None:
         raise not_found("there is no such task")
-    if not call.identity.may_touch(scopes, info.queue):
-        raise denied("the token's scope does not cover the task's queue")
     return info
 
 
-async def shown(call: Call, info: TaskInfo) -> dict[str, Any]:
-    """The task object."""
-
-    def work() -> dict[str, Any]:
-        lookup = call.node.lookup(call.identity.environment_id, [info])
-        try:
-            return task_object(filled(call.node.store_of(call.identity), info), lookup)
-        except TaskNotFound:  # somebody has deleted a step that its value needs
-            return task_object(info, lookup)
-
-    return await call.on_thread(work)
+async def _reply(call: Call, info: TaskInfo, headers: dict[str, str] | None = None) -> Reply:
+    return await call.on_thread(lambda: Reply(call.task_objects([info])[0], headers=headers or {}).encoded())
 
 
 async def get(call: Call) -> Reply:
@@ -69,11 +64,11 @@ async def get(call: Call) -> Reply:
     wait = call.query["wait_ms"] / 1000
     if wait and not info.state.terminal:
         info = await _ended(call, info, wait)
-    return Reply(await shown(call, info))
+    return await _reply(call, info)
 
 
 async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
-    """The task when it has ended, or as it is when the time is over."""
+    """Wait until the task has finished or the time is over; raise ApiError as soon as the caller loses access."""
     node, store = call.node, call.node.store_of(call.identity)
     until = time.monotonic() + seconds
     event = node.changes.listen(info.id)
@@ -81,6 +76,8 @@ async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
     try:
         while not node.closing:
             found = (await call.on_thread(store.get, [info.id]))[0]
+            await call.reauthenticate()
+            call.access.check_task(READ, found or info)
             if found is None:
                 return info
             info, left = found, until - time.monotonic()
@@ -122,10 +119,12 @@ async def list_tasks(call: Call) -> Reply:
         limit=query["limit"],
         look=LOOK,
     )
-    found = await call.on_thread(_page, store, search)
-    lookup = await call.on_thread(node.lookup, environment, found.tasks)
-    items = [task_object(info, lookup, full=False) for info in _of_states(found.tasks, query)]
-    return call.page(items, found.cursor, filters)
+
+    def work() -> Reply:
+        found = _page(store, search)
+        return call.page(call.task_objects(_of_states(found.tasks, query), full=False), found.cursor, filters)
+
+    return await call.on_thread(work)
 
 
 def _page(store: ServingStore, search: Search) -> Found:
@@ -148,7 +147,7 @@ async def _queues(call: Call) -> list[str] | None:
     query, identity = call.query, call.identity
     if query["queue_id"] is not None and query["queue"] is not None:
         raise invalid("give one of queue_id and queue", "query.queue")
-    visible = identity.visible_queues(READ)
+    visible = call.access.queues(READ)
     if query["queue_id"] is not None:
         named = [query["queue_id"]]
     elif query["queue"] is not None:
@@ -176,7 +175,7 @@ async def cancel(call: Call) -> Reply:
     info = await find(call, CANCEL)
     node, store = call.node, call.node.store_of(call.identity)
     if info.state is TaskState.CANCELLED:
-        return Reply(await shown(call, info))
+        return await _reply(call, info)
     if info.state.terminal:
         raise ApiError("FAILED_PRECONDITION", "the task has ended", details={"state": info.state.value})
     if reason or (info.state is TaskState.RUNNING and not reserved(info)):
@@ -191,7 +190,7 @@ async def cancel(call: Call) -> Reply:
         call.workers.cancel(info.worker, info.id, info.epoch, "user")
     node.changes.tell([info.id])
     node.claims.wake(call.identity.environment_id, info.queue)
-    return Reply(await shown(call, await find(call, CANCEL)))
+    return await _reply(call, await find(call, CANCEL))
 
 
 def note_cancel(call: Call, task_id: str, reason: str | None) -> None:
@@ -211,10 +210,10 @@ async def replay(call: Call) -> Reply:
     body = call.body
     expected = None if body is None or body.expected_replay_count is UNSET else body.expected_replay_count
     available_at = _available_at(body)
-    info = await find(call, MANAGE)
+    info = await find(call, REPLAY)
     store = call.node.store_of(call.identity)
     if expected is not None and info.replays == expected + 1:
-        return Reply(await shown(call, info), headers={"Idempotency-Replayed": "true"})
+        return await _reply(call, info, {"Idempotency-Replayed": "true"})
     details = {"state": info.state.value, "replay_count": info.replays}
     refused = ApiError("FAILED_PRECONDITION", "only an ended task that did not succeed is replayed", details=details)
     if info.state not in REPLAYABLE or (expected is not None and info.replays != expected):
@@ -233,7 +232,7 @@ async def replay(call: Call) -> Reply:
     call.node.claims.wake(call.identity.environment_id, info.queue)
     if info.returned is not None:
         call.node.conclude(call.identity.environment_id)
-    return Reply(await shown(call, revived))
+    return await _reply(call, revived)
 
 
 def _available_at(body: Any) -> int | None:
@@ -249,14 +248,23 @@ async def replay_many(call: Call) -> Reply:
     """Queue failed tasks of one queue again, the oldest first."""
     if (call.body.queue_id is UNSET) is (call.body.queue is UNSET):
         raise invalid("give exactly one of queue_id and queue", "queue_id")
-    queue = await queue_of(call, call.body, MANAGE)
+    queue = await queue_of(call, call.body, REPLAY)
     store = call.node.store_of(call.identity)
+
+    def permitted(wanted: Search) -> Iterator[TaskInfo]:
+        """Read the failed tasks, except workflows with steps in queues that the token does not cover."""
+        while True:
+            found = store.search(wanted)
+            yield from (info for info in found.tasks if call.access.allows_steps(REPLAY, info))
+            if found.cursor is None:
+                return
+            wanted = replace(wanted, after=found.cursor)
 
     def work() -> dict[str, Any]:
         wanted = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
         replayed = sum(
             store.revive(Revival(task_id=info.id, expected=info.replays)) is not None
-            for info in store.search(wanted).tasks
+            for info in islice(permitted(wanted), call.body.limit)
         )
         stats = store.stats([queue.queue_id])
         return {"replayed": replayed, "remaining": stats[0].dead if stats else 0}

@@ -24,6 +24,8 @@ from taskmq.server.permissions import ADMIN, Grant, beyond
 from taskmq.wire.times import format_time
 
 MANAGE = (Grant("tokens:manage"),)
+MAX_ADMIN_OVERLAP_MS = bodies.DAY_MS
+"""A longer overlap would be a way to copy the scopes that only ``taskmq admin`` grants."""
 
 
 # ── looking ──
@@ -116,7 +118,7 @@ async def create(call: Call) -> Reply:
 
 
 async def rotate(call: Call) -> Reply:
-    """A new token with the rights of an old one, which ends when the overlap is over."""
+    """Replace a token with one that has the same scopes and expires no later."""
     token_id, body = _named(call), call.body
     expires_at = _read_end(body.expires_at)
 
@@ -124,7 +126,14 @@ async def rotate(call: Call) -> Reply:
         with call.node.database.write() as connection:
             caller, old = _locked(connection, call, token_id)
             _check_held(old.grants, caller)
-            made = directory.replace_token(connection, old, _end(expires_at, caller), body.overlap_ms * 1000)
+            old.check_lives(SystemClock().now())
+            if body.overlap_ms > MAX_ADMIN_OVERLAP_MS and any(grant.scope in ADMIN for grant in old.grants):
+                raise invalid(
+                    f"{body.overlap_ms} is too long for a token with an administrative scope: "
+                    f"give at most {MAX_ADMIN_OVERLAP_MS}",
+                    "overlap_ms",
+                )
+            made = directory.replace_token(connection, old, _end(expires_at, caller, old), body.overlap_ms * 1000)
             subject = f"{token_id} {made.token_id}"
             call.note(connection, "token.rotate", subject, {"name": old.name}, old.environment_id)
             return _made(connection, made)
@@ -226,13 +235,15 @@ def _read_end(text: str | msgspec.UnsetType) -> int | None:
     return expires_at
 
 
-def _end(wanted: int | None, caller: Token) -> int | None:
-    """When a new token ends: as was asked for, or with the caller's; raises PERMISSION_DENIED for a later time."""
-    if caller.expires_at is None:
-        return wanted
-    if wanted is not None and wanted > caller.expires_at:
-        raise denied("a token ends no later than the one that makes it")
-    return wanted or caller.expires_at
+def _end(wanted: int | None, *bounds: Token) -> int | None:
+    """Return when a new token expires: as wanted, but no later than any of these tokens; raise PERMISSION_DENIED."""
+    latest = min((token.expires_at for token in bounds if token.expires_at is not None), default=None)
+    if wanted is not None and latest is not None and wanted > latest:
+        raise denied(
+            f"expires_at is after {format_time(latest)}: a new token expires no later than the token that creates it "
+            "or that it replaces"
+        )
+    return wanted or latest
 
 
 def _made(connection: Connection, made: NewToken) -> Reply:

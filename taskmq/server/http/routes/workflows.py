@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from taskmq.errors import ConfigError
+from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.hooks import Hooks
 from taskmq.ids import number_of, step_id
+from taskmq.server.authorization import READ, SUBMIT
 from taskmq.server.errors import ApiError, not_found
 from taskmq.server.http.bodies import TaskFields
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.routes.submit import SUBMIT, accepted, queue_of
-from taskmq.server.http.routes.tasks import READ, find
+from taskmq.server.http.routes.submit import accepted, queue_of
+from taskmq.server.http.routes.tasks import find
 from taskmq.server.http.submissions import check_fields, check_header_key
-from taskmq.server.http.views import task_object
 from taskmq.server.http.workflows import read_workflow
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Workflows
@@ -34,9 +32,9 @@ async def start(call: Call) -> Reply:
             queues.append(await queue_of(call, step.task, SUBMIT))
         except ApiError as error:
             raise error.at(f"steps[{index}].task") from None
-    plan = read_workflow(call.body, queues, call.node.settings.max_payload)
 
     def work() -> Reply:
+        plan = read_workflow(call.body, queues, call.node.settings.max_payload)
         store = call.node.store_of(call.identity)
         receipt, queue = plan.start(store, {"key": key, "retention": KEPT}, Hooks())
         if not receipt.duplicate:
@@ -53,7 +51,10 @@ async def start(call: Call) -> Reply:
 def _root(store: ServingStore, task_id: str) -> TaskInfo | None:
     """The task of this id, or that of the workflow whose step it is."""
     (info,) = store.get([task_id])
-    return None if info is None else root_of(store, info)
+    try:
+        return None if info is None else root_of(store, info)
+    except TaskNotFound:
+        return None
 
 
 async def steps(call: Call) -> Reply:
@@ -64,16 +65,15 @@ async def steps(call: Call) -> Reply:
     workflow, limit = root.returned.workflow, call.query["limit"]
     filters = {"list": "steps", "workflow": workflow}
     first = int(call.after(filters) or 0) + 1
-    store, visible = call.node.store_of(call.identity), call.identity.visible_queues(READ)
+    store, access = call.node.store_of(call.identity), call.access
     assert isinstance(store, Workflows)
 
-    def work() -> tuple[list[dict[str, Any]], str | None]:
+    def work() -> Reply:
         last = max((stage.last for stage in store.stages(workflow)), default=0)
         page = range(first, min(first + limit, last + 1))
         infos = [info for info in store.get([step_id(workflow, number) for number in page]) if info is not None]
-        infos = [info for info in infos if visible is None or info.queue in visible]
-        lookup = call.node.lookup(call.identity.environment_id, infos)
-        shown = [{"number": number_of(info.id), **task_object(info, lookup, full=False)} for info in infos]
-        return shown, str(page[-1]) if page and page[-1] < last else None
+        readable = call.task_objects([info for info in infos if access.allows(READ, info.queue)], full=False)
+        shown = [{"number": number_of(data["task_id"]), **data} for data in readable]
+        return call.page(shown, str(page[-1]) if page and page[-1] < last else None, filters)
 
-    return call.page(*await call.on_thread(work), filters)
+    return await call.on_thread(work)

@@ -1,0 +1,202 @@
+"""Decide access for each queue, task and delivery that a request reads or changes.
+
+``permissions.MATRIX`` decides whether a token may call a route. This module decides what the call may reach:
+
+* A task belongs to its queue, however it is named: by id, in a list, as a step or through a worker's session.
+* Cancelling or replaying a task that waits for steps changes those steps, so it needs the scope for all their queues.
+* Arguments, results and errors are shown only with ``tasks:read``, also in the response to another operation.
+
+Other environments are out of reach, because each has its own store. No other module interprets a token's grants for
+queues; ``tests/server/test_authorization.py`` checks that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from taskmq.blockers import WorkflowView
+from taskmq.errors import TaskNotFound
+from taskmq.ids import is_step, workflow_of
+from taskmq.server.errors import ApiError, denied
+from taskmq.server.permissions import Identity
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Workflows
+from taskmq.transport.serving import ServingStore
+from taskmq.workflow import filled
+
+Scopes = tuple[str, ...]
+"""Alternatives: any one of these scopes permits the operation."""
+
+READ: Scopes = ("tasks:read",)
+SUBMIT: Scopes = ("tasks:submit",)
+CANCEL: Scopes = ("tasks:manage", "tasks:submit")
+REPLAY: Scopes = ("tasks:manage",)
+CONSUME: Scopes = ("workers:consume",)
+MANAGE_QUEUE: Scopes = ("queues:manage",)
+MANAGE_SCHEDULE: Scopes = ("schedules:manage",)
+
+
+class Authorizer:
+    """The access decisions for one token. Methods marked as blocking read the store unless the token covers all queues.
+
+    The ``check_`` methods raise PERMISSION_DENIED.
+    """
+
+    __slots__ = ("_identity", "_store")
+
+    def __init__(self, identity: Identity, store: ServingStore) -> None:
+        self._identity = identity
+        self._store = store
+
+    # ── queues ──
+
+    def allows(self, scopes: Scopes, queue_id: str) -> bool:
+        """Return whether the token has one of these scopes for a queue."""
+        return self._identity.may_touch(scopes, queue_id)
+
+    def allows_all(self, scopes: Scopes) -> bool:
+        """Return whether the token has one of these scopes for every queue."""
+        return self._identity.covers_all(scopes)
+
+    def queues(self, scopes: Scopes) -> list[str] | None:
+        """Return the ids of the queues that these scopes cover, or None for all queues."""
+        return self._identity.visible_queues(scopes)
+
+    def check_queue(self, scopes: Scopes, queue_id: str, what: str = "this queue") -> None:
+        """Require one of these scopes for a queue. ``what`` must not reveal more than the request has named."""
+        if not self.allows(scopes, queue_id):
+            raise _denied(scopes, what)
+
+    # ── tasks ──
+
+    def check_task(self, scopes: Scopes, task: TaskInfo) -> None:
+        """Require one of these scopes for a task and, unless it is only read, for the steps it waits for. Blocking."""
+        self.check_queue(scopes, task.queue, "the task's queue")
+        if scopes != READ and not self.allows_steps(scopes, task):
+            raise _denied(scopes, "the queues of all steps of the workflow")
+
+    def get(self, scopes: Scopes, task_ids: Sequence[str]) -> list[TaskInfo | None]:
+        """Read tasks and require one of these scopes for each; None for a task that does not exist. Blocking."""
+        tasks = self._store.get(task_ids)
+        for task in {task.id: task for task in tasks if task is not None}.values():
+            self.check_task(scopes, task)
+        return tasks
+
+    def check_cancellations(self, scopes: Scopes, operation: Callable[[ServingStore], object]) -> None:
+        """Require one of these scopes for every task that an operation would cancel, without running it. Blocking."""
+
+        def check(task_ids: Sequence[str]) -> list[TaskState | None]:
+            tasks = self._store.get(task_ids)
+            for task in tasks:
+                if task is not None and not task.state.terminal:
+                    self.check_queue(scopes, task.queue, "the queues of the workflow steps that this would cancel")
+            return [None if task is None else task.state for task in tasks]
+
+        if not self.allows_all(scopes):
+            operation(_read_only(self._store, self._store.get, check))
+
+    def redacted(self, task: TaskInfo, *, sent: bool = False) -> TaskInfo:
+        """Return a task without the data that the token may not read. Blocking.
+
+        ``sent`` says that the caller has just sent this task's content, which is then left in.
+        """
+        if not self.allows(READ, task.queue):
+            task = replace(_without_errors(task), result=None, reason=None, progress=None, returned=None)
+            return task if sent else replace(task, args=[], kwargs={}, tags=[], partition=None, limit=None, key=None)
+        has_errors = task.error is not None or task.attempts
+        return _without_errors(task) if has_errors and not self.allows_steps(READ, task) else task
+
+    def with_result(self, task: TaskInfo) -> TaskInfo:
+        """Return a task with the value that its steps have produced, if they exist and may be read. Blocking."""
+
+        def readable(task_ids: Sequence[str]) -> list[TaskInfo | None]:
+            steps = self._store.get(task_ids)
+            if not all(step is None or self.allows(READ, step.queue) for step in steps):
+                raise TaskNotFound
+            return steps
+
+        if task.returned is None:
+            return task
+        try:
+            return filled(_read_only(self._store, readable), task)
+        except TaskNotFound:
+            return task
+
+    def may_read_workflow(self, task: TaskInfo) -> bool:
+        """Return whether the token may read all steps that a task waits for, and those beside it. Blocking."""
+        if self.allows_all(READ):
+            return True
+        beside = self._steps(workflow_of(task.id)) if is_step(task.id) else ()
+        return all(self.allows(READ, step.queue) for step in beside) and self.allows_steps(READ, task)
+
+    def allows_steps(self, scopes: Scopes, task: TaskInfo) -> bool:
+        """Return whether the token has one of these scopes for all steps that a task waits for. Blocking."""
+        if task.returned is None or self.allows_all(scopes):
+            return True
+        return all(self.allows(scopes, step.queue) for step in self._steps(task.returned.workflow))
+
+    def _steps(self, workflow: str) -> Iterator[TaskInfo]:
+        """Read the steps of a workflow, including the steps that those have returned."""
+        left = [workflow]
+        while left:
+            view = WorkflowView(self._store, left.pop())
+            for _, step in view.read(range(1, view.step_count + 1)):
+                if step is not None:
+                    yield step
+                    if step.returned is not None:
+                        left.append(step.returned.workflow)
+
+    # ── workers ──
+
+    def not_consumable(self, task_ids: Collection[str]) -> set[str]:
+        """Return those of these tasks that the token may not consume, or that do not exist. Blocking."""
+        tasks = self._store.get(list(task_ids))
+        return set(task_ids) - {task.id for task in tasks if task is not None and self.allows(CONSUME, task.queue)}
+
+    def session_owner(self) -> dict[str, Any]:
+        """Return the fields that a session's record needs for ``may_continue``."""
+        return {"token_id": self._identity.token_id, "consumes": self.queues(CONSUME)}
+
+    def may_continue(self, session_id: str, info: dict[str, Any]) -> bool:
+        """Return whether the token may take over a worker's session, given the ``info`` of its record. Blocking.
+
+        Another token than the session's own, such as its replacement, must cover the same queues and all held tasks.
+        """
+        if self.allows_all(CONSUME) or info.get("token_id") == self._identity.token_id:
+            return True
+        queues = info.get("consumes", [])  # missing in the records of earlier versions
+        if queues is None:
+            return False
+        held = [task.queue for task in self._store.held(session_id)]
+        return all(self.allows(CONSUME, queue_id) for queue_id in (*queues, *held))
+
+
+def _denied(scopes: Scopes, what: str) -> ApiError:
+    return denied(f"the token's scope does not cover {what}: it needs {' or '.join(scopes)} there")
+
+
+def _without_errors(task: TaskInfo) -> TaskInfo:
+    """Remove the error texts of a task. Those of a workflow's root quote the errors of its steps."""
+    attempts = [replace(attempt, error=None, traceback=None) for attempt in task.attempts]
+    return replace(task, error=None, traceback=None, misfit=None, attempts=attempts)
+
+
+class _ReadOnlyStore:
+    """The part of a store that workflow code uses, with replacements for ``get`` and ``cancel``."""
+
+    def __init__(self, store: ServingStore, get: Any, cancel: Any) -> None:
+        assert isinstance(store, Workflows)
+        self.get, self.cancel = get, cancel
+        self.stages, self.stats, self.line = store.stages, store.stats, store.line
+        self.start_steps = self.open_steps = self.stale_workflows = self.forget_workflow = _reject_write
+
+
+def _reject_write(*_: object) -> None:
+    raise RuntimeError("an access check must not write to the store")
+
+
+def _read_only(store: ServingStore, get: Any, cancel: Any = _reject_write) -> ServingStore:
+    return cast(ServingStore, _ReadOnlyStore(store, get, cancel))

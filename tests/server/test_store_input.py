@@ -1,0 +1,203 @@
+"""The routes below ``/v1/store/`` treat their input as untrusted, on every database."""
+
+from __future__ import annotations
+
+import copy
+import json
+import random
+import tracemalloc
+from collections.abc import Iterator
+from typing import Any
+
+import httpx2
+import pytest
+
+from taskmq.ids import new_id
+from taskmq.server.library.routes import ROUTES
+from taskmq.wire import strict
+from tests.server import places
+from tests.server.kit import Running, running
+from tests.server.targets import Target, encoded, message, worker_row
+from tests.server.test_generated_input import ODD
+from tests.sizes import size
+
+JSON = {"Content-Type": "application/json"}
+VALUES = [
+    *ODD, -(2**63), 2**62, 2**63 - 1, 2**31 - 1, 8 * 10**15, "v" * 65, "r" * 200, "x" * 600, "a\0", "\ud800", "\x1b[2J",
+    "*", "!", [[]], [0, False], [2**62, False], [2**62, True], [-1, True], "[9223372036854775808,0]", '[1,"a\\u0000"]',
+    '[9223372036854775807,"x"]', "[1,2]", "[[1,2,3],null,0,0,null]", '[1,2,9223372036854775807,"p"]',
+    '[[9223372036854775807,1,1],[1,2,3,"p"],1,1,[1,"x"]]', encoded(None), encoded("a\0"),
+]  # fmt: skip
+
+
+class Encoded(dict[str, Any]):
+    """A task's body, whose fields are mutated before it is encoded."""
+
+
+@pytest.fixture(scope="module", params=size(places.KINDS[:2], places.KINDS))
+def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
+    path = tmp_path_factory.mktemp("input")
+    limits = {"request_rate": 1e6, "request_burst": 10**6, "empty_claims": 10**6, "empty_answers": 0}
+    with running(path, database_url=places.database(request.param, path), **limits) as server:
+        made = Target(server, "fuzz", "data")
+        assert all((made.queued, made.failed, made.running))
+        yield made
+
+
+def examples(target: Target, verb: str) -> list[Any]:
+    """Return valid bodies of a verb that together have all of its fields."""
+    queue = target.queue
+
+    def delivery() -> str:
+        return Target.delivery.func(target)  # type: ignore[no-any-return]
+
+    def ended(**outcome: Any) -> Any:
+        return lambda: {"ended": [{"token": delivery(), "outcome": outcome, "started_ago": 1}]}
+
+    retry = {"backoff": "fixed", "base": 1.0, "cap": 2.0, "jitter": False}
+    envelope = Encoded(args=[1], kwargs={"a": 1}, timeout=10**7, retry=retry, headers={"h": "v"}, tags=["t"])
+    options = {
+        "body": envelope, "tags": ["t"], "version": "v2", "priority": 1, "max_attempts": 2, "retention": 10**9,
+        "key_ttl": 10**9, "key_until": "retention", "same": ["0" * 32], "expires": [10**9, True],
+        "deadline": [10**9, True], "run_after": [0, True], "partition": {"code": "p", "weight": 1, "max_running": 2},
+        "limit": {"key": "k", "n": 5, "rate": {"count": 5, "per": 1.0, "burst": 5}},
+    }  # fmt: skip
+    left = Encoded(args=[target.secret], misfit={"worker": "w", "error": "e", "until": 10**15, "epoch": 1})
+    claim = {"queues": [queue], "limit": 1, "worker": "w", "lease": 10**7, "keys": True, "runs": True}
+    totals = {queue: {"succeeded": 1, "failed": 0, "dead": 0, "waits": {"0": [1] * 11}}}
+    row = worker_row(queue, "f*")
+    row["worker"] |= {"handlers": ["h"], "running": 0, "held": 0, "clock": 1, "misfits": {"h": "e"}, "totals": totals}
+    find = {"queue": queue, "states": ["QUEUED"], "handler": "h", "partition": "p", "tag": "t", "after": "f" * 32}
+    line = {"queue": queue, "handler": "h", "partition": None, "after": None, "limit": 5, "look": 50, "brief": False}
+    return {
+        "publish": [lambda: {"messages": [message(queue, key=new_id(), **options)]}],
+        "exchange": [
+            {"claim": {**claim, "handlers": [["new", "v2"]], "without": [["x", ""]]}},
+            ended(type="ack", result=encoded(1)),
+            ended(type="retry", delay=1, error="e", traceback="t", partition=False),
+            ended(type="defer", delay=1, partition=False),
+            ended(type="dead", reason="r", error="e", traceback="t"),
+            ended(type="leave", version="!a", body=left),
+        ],
+        "extend": [
+            {"items": [{"token": target.delivery, "started": True, "progress": {"done": 1, "total": 2, "note": "n"}}]}
+        ],
+        "wait": [{"queues": [queue], "timeout": 0, "without": [["x", ""]]}],
+        "heartbeat": [row],
+        "forget": [{"names": ["w"]}],
+        "get": [{"ids": [target.queued]}],
+        "find": [{"find": {**find, "limit": 5, "look": 50}}],
+        "line": [{"line": {**line, "state": state}} for state in ("QUEUED", "FAILED", "RUNNING", "SCHEDULED")],
+        "cancel": [{"ids": ["0" * 32]}],
+        "replay": [{"ids": [target.failed], "queue": queue}],
+        "stats": [{"names": [queue]}],
+        "partitions": [
+            {"queue": queue, "codes": ["p"], "stopped": False},
+            {"queue": queue, "after": "a", "limit": 5, "by": "code"},
+            {"queue": queue, "after": None, "limit": 5, "by": "turn"},
+        ],
+        "limits": [{"names": ["k"]}],
+        "workers": [{}],
+        "now": [{}],
+    }[verb]
+
+
+def paths(value: Any) -> Iterator[tuple[Any, ...]]:
+    for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
+        yield (key,)
+        if isinstance(inner, (dict, list)):
+            yield from ((key, *rest) for rest in paths(inner))
+
+
+def mutated(body: Any, path: tuple[Any, ...], value: Any) -> Any:
+    container = body = copy.deepcopy(body)
+    for key in path[:-1]:
+        container = container[key]
+    container[path[-1]] = value
+    return body
+
+
+def send(server: Running, verb: str, body: Any) -> httpx2.Response:
+    def plain(value: Any) -> Any:
+        if isinstance(value, Encoded):
+            return encoded(value)
+        if isinstance(value, dict):
+            return {key: plain(inner) for key, inner in value.items()}
+        return [plain(inner) for inner in value] if isinstance(value, list) else value
+
+    return server.http.post(f"/v1/store/{verb}", content=json.dumps(plain(body)), headers=JSON)
+
+
+@pytest.mark.parametrize("verb", [route.handler.__name__ for route in ROUTES])
+def test_mutated_request_succeeds_or_names_the_field(target: Target, verb: str) -> None:
+    """Replace each field with odd values. What was accepted must not break the listings or the claims of others."""
+    rng, server = random.Random(verb), target.admin
+    for example in examples(target, verb):
+        make = example if callable(example) else lambda example=example: example
+        body = make()
+        assert send(server, verb, body).status_code == 200
+        body = make()
+        for path in paths(body):
+            for value in rng.sample(VALUES, size(3, len(VALUES))) if path != ("timeout",) else (-1, "x", None):
+                response = send(server, verb, mutated(body, path, value))
+                assert response.status_code in (200, 400, 404, 409, 413), (path, value, response.text)
+                if response.status_code == 200:
+                    body = make()
+                elif response.status_code in (400, 413) and value != "\ud800":  # the JSON itself is malformed then
+                    assert response.json()["error"].get("field"), (path, value, response.text)
+    claim = {"worker_id": "w", "capabilities": [{"handler": "new", "handler_version": "v2"}], "wait_ms": 0, "n": 100}
+    claim |= {"queues": [target.queue], "resource_keys": True}
+    assert verb != "publish" or target.post("/v1/worker/claim", claim)["tasks"]
+    assert server.http.get("/v1/tasks", params={"limit": size(100, 1000)}).status_code == 200
+    for listing, wanted in (("find", {"find": {}}), ("workers", {}), ("stats", {}), ("limits", {})):
+        assert send(server, listing, wanted).status_code == 200
+
+
+@pytest.mark.parametrize(
+    ("verb", "body", "status", "field"),
+    [
+        ("publish", {"origin": {"created_at": 2**62}}, 400, "messages[0].origin"),
+        ("publish", {"version": "v" * 65}, 400, "messages[0].version"),
+        ("publish", {"body": Encoded(more="x" * 400_000)}, 413, "messages[0].body"),
+        ("publish", {"body": Encoded(more=1)}, 400, "messages[0].body"),
+        ("publish", {"body": Encoded(guards=["0" * 32])}, 400, "messages[0].body"),
+        ("publish", {"priority": "high"}, 400, "messages[0].priority"),
+        ("find", {"find": {"look": 10**30}}, 400, "find.look"),
+        ("find", {"find": {"look": -1}}, 400, "find.look"),
+        ("get", {"ids": ["a\0"]}, 400, "ids[0]"),
+        ("line", {"line": {"queue": "fuzz", "state": "FAILED", "after": f"[{2**63},1]"}}, 400, "line.after"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_bad_value_is_rejected_with_its_field(target: Target, verb: str, body: Any, status: int, field: str) -> None:
+    response = send(target.admin, verb, {"messages": [message(target.queue, **body)]} if verb == "publish" else body)
+    assert (response.status_code, response.json()["error"]["field"]) == (status, field)
+
+
+@pytest.mark.parametrize(
+    ("path", "start", "item", "end"),
+    [
+        ("/v1/tasks:batch", b'{"items":[', b"{},", b"{}]}"),
+        ("/v1/workflows", b'{"steps":[', b"[],", b"[]]}"),
+        ("/v1/store/exchange", b'{"ended":[', b"0,", b"0]}"),
+        ("/v1/tasks:batch", b'{"items":[[', b"[],", b"[]]]}"),
+    ],
+)
+def test_body_with_too_many_values_is_rejected_before_it_is_decoded(
+    server: Running, path: str, start: bytes, item: bytes, end: bytes
+) -> None:
+    content = start + item * 700_000 + end
+    tracemalloc.start()
+    try:
+        response = server.http.post(path, content=content, headers=JSON)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert response.status_code in (400, 413)
+    assert response.json()["error"]["field"]
+    assert peak < 8 * len(content)
+
+
+def test_brackets_in_strings_do_not_count_as_arrays() -> None:
+    value = ["\\", '"[' * strict.MAX_CONTAINERS, ["{"]]
+    assert strict.loads(json.dumps(value).encode()) == value
