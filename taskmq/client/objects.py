@@ -92,7 +92,7 @@ class Queue(msgspec.Struct, kw_only=True):
     paused: bool = False
     max_running: int | None = None
     max_queued: int | None = None
-    start_rate: dict[str, int] | None = None
+    start_rate: dict[str, int | bool] | None = None
     on_dead: str = "continue"
     lease_ms: int = 30_000
     created_at: datetime | None = None
@@ -207,7 +207,7 @@ class Quotas(msgspec.Struct, frozen=True, kw_only=True):
     max_running: int | None = None
     connections: int | None = None
     submit_rate: dict[str, int] | None = None
-    start_rate: dict[str, int] | None = None
+    start_rate: dict[str, int | bool] | None = None
     revision: int = 0
 
 
