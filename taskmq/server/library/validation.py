@@ -131,7 +131,10 @@ def _cursor(value: str) -> None:
 def _position(value: str) -> None:
     """Check the cursor of a listing, whose numbers and texts end up in SQL parameters."""
     _cursor(value)
-    left = [strict.loads(value.encode())]
+    try:
+        left = [strict.loads(value.encode())]
+    except strict.NotStrict:
+        raise InvalidArgument(f"{short(value)} is no cursor of this listing: begin without one") from None
     while left:
         part = left.pop()
         if isinstance(part, list):
