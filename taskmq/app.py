@@ -237,7 +237,7 @@ class App:
         def declare(function: Any) -> Any:
             task = function
             if not isinstance(task, Task):
-                task = self.task(function)
+                task = self._register(function, _wrapped_options(function))
                 self._registered_by_schedule.add(task)
             self._add_declaration(Declaration(task, trigger, options))
             return task
@@ -467,6 +467,13 @@ class App:
     awhy = twin(why)
     adoctor = twin(doctor)
     aclose = twin(close)
+
+
+def _wrapped_options(function: Any) -> TaskOptions:
+    """Return the options of the handler that another decorator has wrapped in ``function``, without its names."""
+    inner = inspect.unwrap(function, stop=lambda one: isinstance(one, Task))
+    options = inner._task_options if isinstance(inner, Task) else {}
+    return cast(TaskOptions, {name: value for name, value in options.items() if name not in ("name", "aliases")})
 
 
 def _as_config(config: Config | str | None, settings: ConfigSettings) -> Config:

@@ -236,6 +236,7 @@ class Task(BoundTask[P, R]):
         if "name" not in options and _script(function) is not None:  # which was once named without its packages
             self.aliases = _check_aliases(name, (*self.aliases, ".".join(name.split(".")[-2:])))
         self.function = function
+        self._task_options = options
         self.retry = options.get("retry", Retry())
         if not isinstance(self.retry, Retry):
             raise InvalidArgument(f"retry {short(self.retry)} is not a Retry, e.g. Retry(max_attempts=5)")

@@ -164,6 +164,21 @@ def test_task_decorator_works_above_and_below_cron(between: Callable[..., Any], 
         assert above.schedule("other").run().result() == 1
 
 
+def test_schedule_keeps_task_options_below_another_decorator() -> None:
+    app = App("memory://")
+
+    @app.cron("@daily", name="daily")
+    @passthrough
+    @app.task(name="bill", queue="reports", priority=7, retry=Retry(max_attempts=1))
+    def bill() -> int:
+        return 1
+
+    with Sandbox(app):
+        handle = app.schedule("daily").run()
+        info = handle.info()
+        assert (info.queue, info.priority, info.max_attempts, handle.result()) == ("reports", 7, 1, 1)
+
+
 def test_doctor_reports_schedule_call_removed_from_module(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/q.db?synchronous=off"
     with App(url) as old, App(url) as new:
