@@ -235,14 +235,18 @@ class App:
         check_declare_options(options)
 
         def declare(function: Any) -> Any:
-            task = function
+            task = self._as_task(function)
             if not isinstance(task, Task):
-                task = self._register(function, _wrapped_options(function))
+                function = task = self._register(function, _wrapped_options(function))
                 self._registered_by_schedule.add(task)
             self._add_declaration(Declaration(task, trigger, options))
-            return task
+            return function
 
         return cast(TaskDecorator, declare)
+
+    def _as_task(self, value: Any) -> Any:
+        """Return the handler for a framework's task object, and any other value unchanged. Subclasses override this."""
+        return value
 
     def _add_declaration(self, declaration: Declaration) -> None:
         if declaration.name in self._declared:

@@ -16,6 +16,7 @@ from taskmq.app import App
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import DeferredHandle, after_commit, find_deferred, must_defer
+from taskmq.django.framework import Task
 from taskmq.django.joined import join
 from taskmq.django.mapping import NORMAL, to_priority
 from taskmq.django.registry import tasks_for
@@ -34,7 +35,7 @@ from taskmq.settings import named
 from taskmq.state import TaskInfo
 from taskmq.steps import Plan, decoder
 from taskmq.task import Task as Handler
-from taskmq.task import TaskOptions
+from taskmq.task import TaskOptions, default_name
 from taskmq.transport.base import Store
 from taskmq.transport.sql.transport import SqlTransport
 
@@ -102,6 +103,21 @@ class DjangoApp(App):
         if "priority" not in options:
             self._default_priority.add(handler.name)
         return handler
+
+    def _as_task(self, value: Any) -> Any:
+        """Return the handler of a Django task, with the options that its ``using()`` has changed."""
+        if not isinstance(value, Task):
+            return value
+        handler = self.handlers[default_name(value.func)]
+        declared = self._tasks[handler.name]
+        changed: PublishOptions = {}
+        if value.queue_name != declared.queue_name:
+            changed["queue"] = value.queue_name
+        if value.priority != declared.priority:
+            changed["priority"] = to_priority(value.priority)
+        if value.run_after is not None:
+            changed["run_after"] = value.run_after
+        return handler.using(**changed) if changed else handler
 
     def cron(self, expression: str, /, *, tz: str | None = None, **options: Unpack[DeclareOptions]) -> Any:
         """Declare a schedule as ``App.cron`` does. ``tz`` defaults to ``TIME_ZONE``."""

@@ -7,7 +7,7 @@ stands still until it is turned.
 
 from __future__ import annotations
 
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from taskmq.app import App
 from taskmq.clock import SystemClock
@@ -129,7 +129,7 @@ class Sandbox:
         """
         self._take()
         if task is not None:
-            check_task(task)
+            task = check_task(self._app._as_task(task))
         return [
             self._published.record(message, Handle(self._app.store, message.id, message.queue, False, self._app._typed))
             for message in self._store.published
@@ -142,7 +142,8 @@ class Sandbox:
         Options count that are given: ``assert_enqueued(send.using(delay="1h"), "ada")``. ``mock.ANY`` is any argument.
         """
         __tracebackhide__ = True
-        wanted = self._published.arguments(check_task(task).name, args, kwargs)
+        task = cast("BoundTask[P, R]", check_task(self._app._as_task(task)))
+        wanted = self._published.arguments(task.name, args, kwargs)
         for one in reversed(self.enqueued(task)):
             if one.arguments == wanted:
                 return one

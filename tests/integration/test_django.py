@@ -330,6 +330,24 @@ def test_sandbox_runs_tasks_inside_a_test_case(tasks: Any, backend: Settings) ->
         TestCase._rollback_atomics(atomics)
 
 
+def test_sandbox_assertions_accept_django_tasks(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="asserted") as app, Sandbox(app) as sandbox:
+        tasks.add.using(queue_name="mail", priority=100).enqueue(1)
+        tasks.greet.enqueue("ada")
+        sandbox.assert_enqueued(tasks.add, one=1)
+        sandbox.assert_enqueued(tasks.add.using(queue_name="mail", priority=100), 1)
+        assert [one.arguments for one in sandbox.enqueued(tasks.greet)] == [{"name": "ada"}]
+        assert sandbox.enqueued(tasks.add.using(priority=-100)) == []
+
+
+def test_schedule_decorator_accepts_a_django_task(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="scheduled") as app:
+        assert app.cron("@daily", name="daily", args=("ada",))(tasks.greet) is tasks.greet
+        with Sandbox(app):
+            handle = app.schedule("daily").run()
+            assert (handle.queue, handle.result()) == ("mail", "ada")
+
+
 def test_each_async_attempt_has_its_own_orm_thread(tasks: Any, backend: Settings) -> None:
     with backend(url="memory://", namespace="threads") as app, app.worker(pool="asyncio"):
         handles = [app.handle(tasks.orm_thread.enqueue().id) for _ in range(2)]
