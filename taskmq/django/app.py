@@ -23,8 +23,8 @@ from taskmq.django.registry import tasks_for
 from taskmq.django.task import options_of
 from taskmq.django.testing import running_tests
 from taskmq.django.zones import project_zone, zone_for
-from taskmq.errors import ConfigError
-from taskmq.handle import Handle, find_task
+from taskmq.errors import ConfigError, TaskNotFound
+from taskmq.handle import Handle
 from taskmq.ids import new_workflow
 from taskmq.message import Message
 from taskmq.names import check_id, check_name
@@ -167,8 +167,25 @@ class DjangoApp(App):
 
     def get(self, task_id: str | UUID) -> TaskInfo:
         """Return a task as ``App.get`` does, including one that the current transaction has enqueued."""
-        deferred = find_deferred(connections[self._database], check_id(task_id))
-        return deferred or find_task(self._open_store(), task_id)
+        return self.handle(task_id).info()
+
+    def handle(self, task_id: str | UUID, /) -> Handle[Any]:
+        """Return a handle as ``App.handle`` does, also for a task that the current transaction has enqueued."""
+        task_id = check_id(task_id)
+        deferred = find_deferred(connections[self._database], task_id)
+        if deferred is None:
+            return super().handle(task_id)
+        handle: DeferredHandle[Any] = DeferredHandle(self._open_store, task_id, None, False, self._typed)
+        handle.deferred = deferred
+        return handle
+
+    def why(self, task_id: str | UUID) -> str:
+        """Explain a task as ``App.why`` does, including one that the current transaction has enqueued."""
+        try:
+            return super().why(task_id)
+        except TaskNotFound:
+            self.get(task_id)
+            return "the transaction that enqueued it has not committed yet"
 
     def defers(self) -> bool:
         """Return whether an enqueue would now wait for the commit of the current transaction."""

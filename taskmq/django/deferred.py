@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 from taskmq.django.mapping import info_of_message
 from taskmq.django.testing import in_own_savepoint, in_test_case
 from taskmq.durations import Duration
-from taskmq.errors import TaskMQError
+from taskmq.errors import TaskMQError, TaskNotFound
 from taskmq.handle import Handle
 from taskmq.message import Message
-from taskmq.state import TaskInfo
+from taskmq.state import TaskInfo, TaskState
 
 R = TypeVar("R")
 
@@ -19,10 +19,16 @@ R = TypeVar("R")
 class Deferred:
     """An ``on_commit`` callback that runs at most once. ``messages`` are the tasks that it will enqueue."""
 
-    def __init__(self, action: Callable[[], object], messages: Sequence[Message]) -> None:
+    def __init__(self, connection: Any, action: Callable[[], object], messages: Sequence[Message]) -> None:
+        self._connection = connection
         self._action = action
         self.messages = {message.id: message for message in messages}
         self.done = False
+
+    @property
+    def pending(self) -> bool:
+        """Return whether the transaction has neither committed nor rolled back."""
+        return not self.done and self in _waiting(self._connection)
 
     def __call__(self) -> None:
         """Run the action, unless it has run."""
@@ -38,20 +44,35 @@ class DeferredHandle(Handle[R]):
     deferred: Deferred
 
     def info(self) -> TaskInfo:
-        """Return the task's current state, which is QUEUED until the commit."""
-        return super().info() if self.deferred.done else info_of_message(self.deferred.messages[self.id])
+        """Return the task's current state, which is QUEUED until the commit. Raises TaskNotFound after a rollback."""
+        return info_of_message(self.deferred.messages[self.id]) if self.deferred.pending else super().info()
+
+    def cancel(self) -> TaskState:
+        """Cancel the task. Raises TaskMQError before the commit."""
+        self._require_commit("cancel")
+        return super().cancel()
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the result. Raises TaskMQError before the commit."""
-        if not self.deferred.done:
-            raise uncommitted(self.id)
+        self._require_commit("wait for")
         return super().result(timeout)
 
+    async def aresult(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # same signature as result()
+        """Wait for the result in a coroutine. Raises TaskMQError before the commit."""
+        self._require_commit("wait for")
+        return await super().aresult(timeout)
 
-def uncommitted(task_id: str) -> TaskMQError:
-    """Return the error for waiting for a task inside a transaction that would have to end first."""
+    def _require_commit(self, action: str) -> None:
+        if self.deferred.pending:
+            raise uncommitted(self.id, action)
+        if not self.deferred.done:
+            raise TaskNotFound(f"task {self.id} does not exist: the transaction that enqueued it did not commit")
+
+
+def uncommitted(task_id: str, action: str = "wait for") -> TaskMQError:
+    """Return the error for an action that needs the task's transaction to commit first."""
     return TaskMQError(
-        f"cannot wait for task {task_id} before the current transaction commits: wait after the atomic() block"
+        f"cannot {action} task {task_id} before the current transaction commits: do that after the atomic() block"
     )
 
 
@@ -62,17 +83,16 @@ def must_defer(connection: Any) -> bool:
 
 def after_commit(connection: Any, action: Callable[[], object], messages: Sequence[Message] = ()) -> Deferred:
     """Run ``action`` when the connection's transaction commits, and never if it is rolled back."""
-    deferred = Deferred(action, messages)
+    deferred = Deferred(connection, action, messages)
     connection.on_commit(deferred)
     if in_test_case(connection) and _run_after_release not in connection.execute_wrappers:
         connection.execute_wrappers.insert(0, _run_after_release)  # execute_wrapper() blocks pop from the end
     return deferred
 
 
-def find_deferred(connection: Any, task_id: str) -> TaskInfo | None:
-    """Return the task with this id if the connection's transaction will enqueue it."""
-    message = next((one.messages[task_id] for one in _waiting(connection) if task_id in one.messages), None)
-    return None if message is None else info_of_message(message)
+def find_deferred(connection: Any, task_id: str) -> Deferred | None:
+    """Return the callback that will enqueue this task when the connection's transaction commits."""
+    return next((one for one in _waiting(connection) if task_id in one.messages), None)
 
 
 def _waiting(connection: Any) -> Iterator[Deferred]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
 from taskmq.django.deferred import uncommitted
-from taskmq.state import TaskInfo
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
 from taskmq.transport.sql.session import Session
@@ -41,6 +41,12 @@ class _ServerView(SqlTransport):
         rows = self._engine.within(self._connection, (), lambda session: session.tasks_by_id(missing))
         own = {row["id"]: task_info(row, self.now()) for row in rows}
         return [info or own.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
+
+    def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
+        for task_id, committed in zip(task_ids, super().get(task_ids), strict=True):
+            if committed is None and self.get([task_id])[0] is not None:
+                raise uncommitted(task_id, "cancel")
+        return super().cancel(task_ids)
 
     def watch(self, task_id: str, timeout: float) -> bool:
         if super().get([task_id])[0] is None:

@@ -16,7 +16,7 @@ from urllib.parse import unquote_plus
 
 import pytest
 
-from taskmq import App, QueueConfig, Retry, TaskMQError, TaskState
+from taskmq import App, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
 from taskmq.testing import Sandbox
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.testing.mysqldb import need_mysqldb
@@ -379,12 +379,24 @@ def test_every_way_to_enqueue_joins_the_transaction(
             assert handles[0].state() is TaskState.QUEUED
             with pytest.raises(TaskMQError, match="before the current transaction commits"):
                 handles[0].result(timeout=5)
+            assert app.handle(handles[0].id).state() is TaskState.QUEUED
+            assert "has not committed" in app.why(handles[0].id)
+            with pytest.raises(TaskMQError, match=r"before the current transaction commits|never published"):
+                async_to_sync(handles[0].aresult)(timeout=5)
+            if database is sqlite:
+                assert double.enqueue(0).cancel() is TaskState.CANCELLED
+            else:
+                with pytest.raises(TaskMQError, match=r"cannot cancel task \w+ before the current transaction"):
+                    handles[0].cancel()
             return handles
 
         with suppress(ZeroDivisionError), transaction.atomic(using=alias):
-            enqueue()
+            handles = enqueue()
             _ = 1 / 0
         assert not list(app.tasks())
+        for read in (handles[0].state, handles[0].result):
+            with pytest.raises(TaskNotFound):
+                read()
         with transaction.atomic(using=alias):
             handles = enqueue()
         with app.worker(concurrency=1):
