@@ -10,8 +10,9 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import time
 from threading import Thread
-from time import monotonic, sleep
+
 
 log = logging.getLogger("taskmq.worker")
 
@@ -26,13 +27,14 @@ def leave_by(deadline: float, code: int) -> None:
 
 
 def _leave(deadline: float, code: int) -> None:
-    sleep(max(0.0, deadline - monotonic()))
+    # Look up time.sleep at the call: under gevent this is a greenlet, and the unpatched function blocks the process.
+    time.sleep(max(0.0, deadline - time.monotonic()))
     log.warning("leaving without the threads and processes that handlers have left behind")
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None:
         for process in multiprocessing.active_children():
             process.terminate()
-    sleep(LAST_WORD)
+    time.sleep(LAST_WORD)
     os._exit(code)
 
 

@@ -16,6 +16,7 @@ from taskmq import App, Retry
 from taskmq.policy import lease
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.signals import Record
+from taskmq.worker import leaving
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.os_signals import SignalWaiter
 from tests.stores import STORES, rabbitmq
@@ -67,3 +68,16 @@ def test_uvloop_is_not_used_under_gevent(monkeypatch: pytest.MonkeyPatch) -> Non
     loop = LoopThread()
     assert isinstance(loop(), asyncio.BaseEventLoop)
     loop.stop(5)
+
+
+def test_exit_timer_uses_sleep_patched_after_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An app calls gevent's ``patch_all()`` after taskmq is imported. The original sleep would block the exit."""
+    slept: list[float] = []
+    codes: list[int] = []
+    with monkeypatch.context() as patch:
+        patch.delitem(sys.modules, "multiprocessing", raising=False)
+        patch.setattr("time.sleep", slept.append)
+        patch.setattr(os, "_exit", codes.append)
+        leaving._leave(0.0, 3)
+    assert {0.0, leaving.LAST_WORD} <= set(slept)
+    assert codes == [3]
