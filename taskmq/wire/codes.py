@@ -71,5 +71,6 @@ CLOSES = (
     Close(1009, "TOO_BIG", True, "a message is larger than message_bytes"),
     Close(1011, "INTERNAL", True, "the server or its database failed"),
     Close(1012, "SHUTDOWN", True, "the server stops; another one may be there"),
+    Close(1013, "QUOTA_EXCEEDED", True, "the application has reached its limit of connections"),
     Close(4001, "SUPERSEDED", False, "the session goes on over another connection"),
 )

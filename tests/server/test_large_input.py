@@ -6,6 +6,7 @@ import pytest
 
 from taskmq import App, Dead, IdempotencyConflict, TaskFailed
 from taskmq.outcome import MAX_REASON
+from taskmq.queue import MAX_WEIGHT
 from tests.server.kit import Running
 
 
@@ -35,3 +36,10 @@ def test_enqueue_many_is_split_only_when_it_exceeds_one_request(own: Running) ->
         assert app.store.stats()[0].ready == 1
         assert [handle.id for handle in app.enqueue_many(large)] == [message.id for message in large]
         assert app.store.stats()[0].ready == 46
+
+
+def test_partition_weight_has_the_range_of_the_library(own: Running) -> None:
+    task = {"queue": "initial", "handler": "h", "partition": "p"}
+    for weight, status in ((MAX_WEIGHT, 201), (MAX_WEIGHT + 1, 400)):
+        body, headers = {**task, "partition_weight": weight}, {"Idempotency-Key": str(weight)}
+        assert own.http.post("/v1/tasks", json=body, headers=headers).status_code == status

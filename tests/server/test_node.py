@@ -155,6 +155,7 @@ def test_an_application_takes_no_more_than_its_share_of_connections(tmp_path: Pa
         assert (caught.value.response.status_code, caught.value.response.headers["Retry-After"]) == (429, "1")
         with Socket(own, token=None) as second:
             assert second.hello(token=own.token)["details"]["limit"] == "application.connections"
+            assert second.closed() == (1013, "QUOTA_EXCEEDED")
         other = own.seen_by(*own.grant(application="other", namespace="other"))
         with Socket(other) as third:
             assert third.hello()["type"] == "welcome"

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from taskmq.policy.schedule import MOST, Misfire, Overlap
+from taskmq.queue import MAX_WEIGHT
 from taskmq.server.database.queue_settings import Count, QueueSettings, StartRate
 from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.permissions import SCOPES
@@ -78,7 +79,7 @@ class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     max_attempts: Annotated[int, Meta(ge=1, le=1000)] = 3
     retry: RetryPolicy = msgspec.field(default_factory=RetryPolicy)
     partition: Text255 | UnsetType = UNSET
-    partition_weight: Annotated[int, Meta(ge=1, le=1000)] = 1
+    partition_weight: Annotated[int, Meta(ge=1, le=MAX_WEIGHT)] = 1
     resource_key: Text255 | UnsetType = UNSET
     resource_max_running: Count | UnsetType = UNSET
     resource_rate: StartRate | UnsetType = UNSET

@@ -38,7 +38,7 @@ from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
 from taskmq.transport.serving import HandBack, Step
 from taskmq.wire import strict
-from taskmq.wire.codes import MAX_MESSAGE
+from taskmq.wire.codes import CLOSES, MAX_MESSAGE
 
 if TYPE_CHECKING:
     from taskmq.server.workers.hub import Hub
@@ -249,8 +249,8 @@ class Connection:
         except (ApiError, TaskMQError, TimeoutError) as error:
             known = as_api_error(error)
             self.say({"type": "error", **known.body()})
-            word = known.code if known.code in ("UNAUTHENTICATED", "PERMISSION_DENIED") else "INTERNAL"
-            raise Closed(1008 if word != "INTERNAL" else 1011, word) from None
+            close = next((close for close in CLOSES if close.reason == known.code), None)
+            raise (Closed(1011, "INTERNAL") if close is None else Closed(close.code, close.reason)) from None
         self.say({"type": "welcome", **welcome})
 
     async def _dispatch(self, session: Session, message: messages.Message, caller: Identity | None, size: int) -> None:
