@@ -13,7 +13,6 @@ import sys
 import time
 from threading import Thread
 
-
 log = logging.getLogger("taskmq.worker")
 
 LAST_WORD = 0.5
