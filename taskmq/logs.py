@@ -80,7 +80,7 @@ def _sanitize_record(record: logging.LogRecord) -> bool:
 
 
 def _safe_message(text: str) -> str:
-    """Sanitize a message and indent its continuation lines, so that none looks like a record of its own."""
+    """Sanitize a message and indent its continuation lines, so that none looks like a separate record."""
     return _UNINDENTED_LINE.sub("\n  ", sanitize(text, multiline=True))
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq import App, Dead, IdempotencyConflict, TaskFailed
-from taskmq.outcome import MAX_REASON
+from taskmq import App, Dead, IdempotencyConflict, TaskFailed, outcome
 from taskmq.queue import MAX_WEIGHT
 from tests.server.kit import Running
 
 
 def test_long_dead_reason_is_truncated_and_the_worker_continues(own: Running) -> None:
+    assert outcome.Dead("x" * 10_000).reason == "x" * (outcome.MAX_REASON - 1) + "…"
     with App(own.url, credentials=own.credentials()) as app:
 
         @app.task(queue="initial")
@@ -22,7 +22,7 @@ def test_long_dead_reason_is_truncated_and_the_worker_continues(own: Running) ->
         with app.worker(concurrency=1):
             with pytest.raises(TaskFailed) as caught:
                 check.enqueue(10_000_000).result(timeout=30)
-            assert caught.value.reason == "x" * (MAX_REASON - 1) + "…"
+            assert caught.value.reason == "x" * 253 + "…"  # 256 bytes
             assert check.enqueue(0).result(timeout=30) == "fine"
 
 

@@ -314,11 +314,11 @@ class Pusher:
         left, url = self._rest.left(), self.target.settings.url
         self._troubled = error is not None
         if error is None:
-            log.info("push to %s goes on", self._name)
+            log.info("push to %s has resumed", self._name)
         elif paused:
             log.warning("push to %s: %s", self._name, error)
         else:
-            log.warning("push to %s rests for %.0f s: %s", self._name, left, error)
+            log.warning("push to %s is delayed for %.0f s: %s", self._name, left, error)
         trouble = None if error is None else Trouble(error, time.time_ns() // 1000 + round(left * 1e6), paused)
 
         def work() -> None:

@@ -30,7 +30,7 @@ class PushTrouble(msgspec.Struct, kw_only=True):
 
 
 class PushObject(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """Where a queue's tasks are delivered to. ``old_secret_until``: so long the secret before signs, too.
+    """Where a queue's tasks are delivered to. ``old_secret_until``: when the previous secret stops signing.
 
     ``paused``: the target answered 410. A PUT resumes deliveries.
     """
