@@ -73,6 +73,17 @@ def test_users_text_stays_text(app: App) -> None:
     assert not any(b"<script>alert" in page.body or "\u202e" in text(page) for page in pages)
 
 
+def test_no_page_shows_the_password_of_a_url_in_a_task() -> None:
+    url = "postgresql://me:open sesame@db/shop"
+    with make_app() as app:
+        app.ref("connect", queue="etl").enqueue(url, database=url)
+        end(app, "etl", Dead(url, f"OSError: {url} is down", f"Traceback\nOSError: {url} is down"), 1)
+        with opened(app) as visitor:
+            pages = [page.body for page in every_page(visitor).values() if page.kind.startswith("text/html")]
+    assert any(b"postgresql://me:***@db/shop" in page for page in pages)
+    assert not any(b"sesame" in page for page in pages)
+
+
 def test_a_short_last_attempt_is_on_the_timeline(app: App) -> None:
     """An attempt of a millisecond after a wait of a day is drawn wide enough to be seen, and inside the picture."""
     handle = app.ref("late", queue="late").enqueue()
