@@ -11,7 +11,7 @@ EXTRAS = {
     "redis-nolua": ("lupa>=2.1",),
     "postgres": ("psycopg[binary]>=3.2.1",),
     "mysql": ("PyMySQL[rsa]>=1.1",),
-    "amqp": ("pika>=1.5.1", "sqlalchemy>=2.0.37"),
+    "amqp": ("pika>=1.5.1,<1.6", "sqlalchemy>=2.0.37"),
     "reload": ("watchfiles>=1.0",),
     "server": (
         "h11>=0.16",
