@@ -42,6 +42,8 @@ def drain(store: Store) -> list[str]:
     [
         ("sqlite://taskmq.db", "three or four slashes"),
         ("sqlite:///", "names no file"),
+        ("sqlite:///:memory:", "use memory://"),
+        ("sqlite:///%3Amemory%3A?timeout=1", "use memory://"),
         ("sqlite:///q.db?synchronous=maybe", "full, normal, off"),
         ("sqlite:///q.db?timeout=soon", "number of seconds"),
         ("sqlite:///q.db?wal=1", "unknown option 'wal'"),

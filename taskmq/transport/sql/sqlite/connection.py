@@ -56,6 +56,8 @@ class Settings:
             )
         if not path.startswith("/") or path == "/":
             raise ConfigError(f"{without_secrets(url)!r} names no file: write sqlite:///taskmq.db")
+        if path == "/:memory:":
+            raise ConfigError(f"{without_secrets(url)!r} is not supported: use memory:// for a store in memory")
         if "\0" in path:
             raise ConfigError(f"{without_secrets(url)!r} has a NUL in its path, which no file can have")
         self.path = os.path.abspath(path[1:])
