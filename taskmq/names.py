@@ -60,15 +60,17 @@ def check_id(value: Any) -> str:
 
 
 def check_priority(value: Any) -> int:
-    """A priority: an int from 0 to 9, nothing that merely looks like one; raises InvalidArgument."""
-    if type(value) is not int or not 0 <= value <= MAX_PRIORITY:
+    """Return a priority from 0 to 9 as a plain int, or raise InvalidArgument. Accept an ``IntEnum``, but no bool."""
+    if not isinstance(value, int) or type(value) is bool or not 0 <= value <= MAX_PRIORITY:
         raise InvalidArgument(f"priority {short(value)} is not an integer from 0 to 9 (larger is more urgent)")
-    return value
+    return int(value)
 
 
 def check_int(what: str, value: Any, low: int, high: int) -> int:
     """A plain int within a range; raises InvalidArgument."""
     if type(value) is not int or not low <= value <= high:
+        if isinstance(value, int) and type(value) not in (int, bool):
+            raise InvalidArgument(f"{what} {short(value)} has the type {type(value).__name__}: convert it with int()")
         raise InvalidArgument(f"{what} {short(value)} is not an integer from {low:,} to {high:,}")
     return value
 

@@ -160,8 +160,10 @@ def _without(fields: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str
 def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """The body of a submission; raises InvalidArgument for types that cannot be right."""
     priority = options.get("priority", 0)
-    if type(priority) is not int or not 0 <= priority <= 9:
+    if not isinstance(priority, int) or type(priority) is bool or not 0 <= priority <= 9:
         raise invalid(f"priority {priority!r:.60} is not an integer from 0 to 9", "priority")
+    if type(priority) is not int:
+        options = {**options, "priority": int(priority)}
     for name, value in {"handler": handler, **options}.items():
         kind = _TYPES.get(name)
         if kind is not None and type(value) is not kind and (value is not None or name == "handler"):

@@ -1,10 +1,12 @@
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Any
 
 import pytest
 
-from taskmq import InvalidArgument
+from taskmq import App, InvalidArgument
+from taskmq.client.calls import submission
 from taskmq.names import check_code, check_int, check_key, check_name, check_priority
 
 
@@ -27,6 +29,21 @@ def test_other_names_are_refused(name: Any) -> None:
 def test_priorities_are_0_to_9(priority: int) -> None:
     """The ten priorities pass."""
     assert check_priority(priority) == priority
+
+
+@pytest.mark.parametrize("priority", [type("Level", (int,), {})(3), IntEnum("Level", {"HIGH": 3})["HIGH"]])
+def test_int_subclass_is_accepted_as_a_priority(priority: int) -> None:
+    """It is stored as a plain int. Settings that need a plain int name the type in their error."""
+    with App("memory://") as app:
+        task = app.task(name="send", priority=priority)(lambda: None)
+        handles = [task.enqueue(), app.ref("send").using(priority=priority).enqueue()]
+        stored = [
+            *(handle.info().priority for handle in handles),
+            submission("send", {"priority": priority})["priority"],
+        ]
+    assert [(type(one), one) for one in stored] == [(int, 3)] * 3
+    with pytest.raises(InvalidArgument, match=r"has the type Level: convert it with int\(\)"):
+        check_int("weight", priority, 1, 9)
 
 
 @pytest.mark.parametrize("priority", [-1, 10, 3.0, "3", True, False, None, 10**30, float("nan"), [3]], ids=repr)
