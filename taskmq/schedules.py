@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, Protocol, TypedDict, get_args
@@ -22,12 +23,14 @@ from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Misfire, Once, Overlap, Version
 from taskmq.schedule_health import Block
 from taskmq.scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
+from taskmq.signature import Signature
 from taskmq.state import Record, TaskInfo
 from taskmq.task import Publisher, Task
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.twins import twin
 
 _YEAR, _HOUR, _DAY = 365 * 86400.0, 3600.0, 86400.0
+_SCALARS = (str, int, float, bool, type(None))
 
 
 class ScheduleOptions(TypedDict, total=False):
@@ -159,6 +162,10 @@ class Declaration:
                 ) from None
         except ValueError:  # some callables written in C have no signature
             pass
+        values = [*args, *kwargs.values()]
+        if values and all(type(value) in _SCALARS for value in values):  # others may need types defined further down
+            with self._named_in_errors():
+                Signature(self.task.name, self.task.function).encode(args, kwargs)
 
     @property
     def name(self) -> str:
@@ -167,8 +174,17 @@ class Declaration:
         return check_name("schedule", self.task.name if given is None else given)
 
     def __call__(self) -> Definition:
-        message = self.task.message(*self.options.get("args", ()), **self.options.get("kwargs", {}))
-        return make_definition(self.task.keyless(message), self.trigger, _schedule_options(self.options))
+        with self._named_in_errors():
+            message = self.task.message(*self.options.get("args", ()), **self.options.get("kwargs", {}))
+            return make_definition(self.task.keyless(message), self.trigger, _schedule_options(self.options))
+
+    @contextmanager
+    def _named_in_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except InvalidArgument as error:
+            error.args = (f"schedule {self.name!r}: {error}",)
+            raise
 
 
 def check_declare_options(options: DeclareOptions) -> None:

@@ -172,6 +172,8 @@ def refused(app: App, call: Callable[[Any], object]) -> str:
         (lambda app: app.every("1h", overlop="skip"), "there is no option 'overlop': did you mean 'overlap'?"),
         (lambda app: app.every("1h")(app.task(name="shop.bill")(bill)), "cannot call shop.bill (missing a required"),
         (lambda app: app.every("1h", args=(1, 2))(bill), "(too many positional arguments): pass the handler's"),
+        (lambda app: app.every("1h", name="b", args=("x",))(bill), "schedule 'b': argument 'amount: int' of"),
+        (lambda app: app.every("1h", name="b", kwargs={"amount": None})(bill), "schedule 'b': argument 'amount: int'"),
         (lambda app: app.every("1h", args="de"), "args must be a list or tuple, not 'de': write args=('de',)"),
         (lambda app: app.every("1h", kwargs=[1]), "kwargs must map parameter names to values, not [1]"),
         (lambda app: app.schedule("a b"), "schedule 'a b' is not 1 to 128 characters"),
@@ -201,6 +203,13 @@ def test_a_wrong_schedule_is_refused(app: App, call: Callable[[Any], object], te
 
 def ready(app: App, **options: Any) -> Any:
     return app.ref("h").using(**options).message()
+
+
+def test_late_argument_error_names_the_schedule(app: App) -> None:
+    """Arguments other than scalars are checked when the definition is built."""
+    app.every("1h", name="monthly", args=([1],))(bill)
+    with pytest.raises(InvalidArgument, match=r"^schedule 'monthly': argument 'amount: int'"):
+        app.declared["monthly"]()
 
 
 def test_two_schedules_of_one_name(app: App) -> None:
