@@ -16,7 +16,7 @@ from taskmq.names import check_id
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import AsyncWatch, Store
 from taskmq.transport.outage import RESTART
-from taskmq.twins import StoreUser, twin, twin_of_iterator
+from taskmq.twins import StoreUser, beside, twin, twin_of_iterator, under_async_to_sync
 from taskmq.workflow import cancel_steps, filled, steps_of
 
 R = TypeVar("R")
@@ -148,11 +148,19 @@ class Handle(StoreUser, Generic[R]):
         """
         import asyncio  # not at the top: it would cost every import of taskmq 35 ms
 
+        caller_waits = under_async_to_sync()
+
+        def poll(_: object) -> TaskInfo | None:
+            info = self._known()
+            if caller_waits and info is not None and not info.state.terminal:
+                self._store.watch(self.id, 0.0)  # raises if the task cannot run before the caller's transaction commits
+            return info
+
         end = _end(timeout)
         outage, pauses = _Outage(self.id, end), _pauses(end)
         while True:
             with outage:
-                while (info := await asyncio.to_thread(self._known)) is None or not info.state.terminal:
+                while (info := await beside(poll, None)) is None or not info.state.terminal:
                     pause = next(pauses, None)
                     if pause is None:
                         raise self._timed_out(timeout)

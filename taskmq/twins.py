@@ -56,11 +56,15 @@ async def beside(call: Callable[[Any], R], connection: Any) -> R:
 
     if hasattr(connection, "run_sync"):
         return cast(R, await connection.run_sync(call))
-    asgiref = sys.modules.get("asgiref.sync")
-    if asgiref is not None and getattr(asgiref.AsyncToSync.executors, "current", None) is not None:
-        # Under async_to_sync, the waiting thread may have a Django transaction that this call must join.
-        return cast(R, await asgiref.sync_to_async(call)(connection))
+    if under_async_to_sync():
+        return cast(R, await sys.modules["asgiref.sync"].sync_to_async(call)(connection))
     return await asyncio.to_thread(call, connection)
+
+
+def under_async_to_sync() -> bool:
+    """Return whether a thread waits for this coroutine. Store calls must then join that thread's Django transaction."""
+    asgiref = sys.modules.get("asgiref.sync")
+    return asgiref is not None and getattr(asgiref.AsyncToSync.executors, "current", None) is not None
 
 
 def twin_of_iterator(
@@ -69,10 +73,8 @@ def twin_of_iterator(
     """The twin of a method that yields: for ``async for``."""
 
     async def in_thread(self: S, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
-        import asyncio
-
-        items = getattr(self, method.__name__)(*args, **kwargs)
-        while (item := await asyncio.to_thread(next, items, _END)) is not _END:
+        items = await beside(lambda _: getattr(self, method.__name__)(*args, **kwargs), None)
+        while (item := await beside(lambda _: next(items, _END), None)) is not _END:
             yield item
 
     return _named(in_thread, method)

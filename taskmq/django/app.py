@@ -199,7 +199,11 @@ class DjangoApp(App):
         return handles
 
     def _defer(
-        self, enqueue: Callable[[], list[Handle[Any]]], messages: list[Message], typed: Callable[[TaskInfo], Any]
+        self,
+        enqueue: Callable[[], list[Handle[Any]]],
+        messages: list[Message],
+        typed: Callable[[TaskInfo], Any],
+        steps: Iterable[Message] = (),
     ) -> list[Handle[Any]]:
         handles: list[DeferredHandle[Any]] = [
             DeferredHandle(self._open_store, one.id, one.queue, False, typed) for one in messages
@@ -209,7 +213,7 @@ class DjangoApp(App):
             for handle, stored in zip(handles, enqueue(), strict=True):
                 handle.id, handle.duplicate, handle._source = stored.id, stored.duplicate, stored._source
 
-        deferred = after_commit(connections[self._database], commit, messages)
+        deferred = after_commit(connections[self._database], commit, [*messages, *steps])
         for handle in handles:
             handle.deferred = deferred
         return list(handles)
@@ -221,7 +225,8 @@ class DjangoApp(App):
             receipt, queue = plan.start(self._patient_store, options, self.hooks, self._carriers, workflow)
             return [Handle(self.store, receipt.id, queue, receipt.duplicate)]
 
-        return self._defer(start, [plan._root(workflow, options)], lambda info: decode(info.result))[0]
+        steps = (call.message(workflow, gated=False, guards=()) for call in plan.calls)
+        return self._defer(start, [plan._root(workflow, options)], lambda info: decode(info.result), steps)[0]
 
     def _matching_old_keys(self, message: Message) -> Message:
         """Make the message's idempotency key match a task from a release whose default priority was 0."""

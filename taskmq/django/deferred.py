@@ -12,6 +12,7 @@ from taskmq.errors import TaskMQError, TaskNotFound
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
+from taskmq.workflow import ROOT
 
 R = TypeVar("R")
 
@@ -46,6 +47,13 @@ class DeferredHandle(Handle[R]):
     def info(self) -> TaskInfo:
         """Return the task's current state, which is QUEUED until the commit. Raises TaskNotFound after a rollback."""
         return info_of_message(self.deferred.messages[self.id]) if self.deferred.pending else super().info()
+
+    def steps(self) -> Iterator[TaskInfo]:
+        """Return the steps of a workflow in order. Until the commit, they are all QUEUED."""
+        if not self.deferred.pending:
+            return super().steps()
+        root, *steps = self.deferred.messages.values()
+        return map(info_of_message, steps if root.id == self.id and root.handler == ROOT else ())
 
     def cancel(self) -> TaskState:
         """Cancel the task. Raises TaskMQError before the commit."""

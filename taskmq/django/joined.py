@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
 from taskmq.django.deferred import uncommitted
+from taskmq.policy.steps import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
@@ -41,6 +42,17 @@ class _ServerView(SqlTransport):
         rows = self._engine.within(self._connection, (), lambda session: session.tasks_by_id(missing))
         own = {row["id"]: task_info(row, self.now()) for row in rows}
         return [info or own.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
+
+    def stages(self, workflow: str) -> list[Stage]:
+        def read_uncommitted(session: Session) -> list[Stage]:
+            found: list[Stage] = []
+            number = 0
+            while (stage := session.stage_of(workflow, number)) is not None and stage.first == number:
+                found.append(stage)
+                number = max(stage.last, number) + 1
+            return found
+
+        return super().stages(workflow) or self._engine.within(self._connection, (), read_uncommitted)
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         for task_id, committed in zip(task_ids, super().get(task_ids), strict=True):

@@ -370,6 +370,9 @@ def test_every_way_to_enqueue_joins_the_transaction(
         double = app.task(name="double")(lambda number: 2 * number)
         schedule = app.schedule("yearly", double.message(5), cron="@yearly")
 
+        async def step_ids(workflow: Any) -> list[str]:
+            return [step.id async for step in workflow.asteps()]
+
         def enqueue() -> list[Any]:
             result = tasks.add.enqueue(1)
             result.refresh()
@@ -381,8 +384,12 @@ def test_every_way_to_enqueue_joins_the_transaction(
                 handles[0].result(timeout=5)
             assert app.handle(handles[0].id).state() is TaskState.QUEUED
             assert "has not committed" in app.why(handles[0].id)
-            with pytest.raises(TaskMQError, match=r"before the current transaction commits|never published"):
+            with pytest.raises(TaskMQError, match="before the current transaction commits"):
                 async_to_sync(handles[0].aresult)(timeout=5)
+            steps = [step.id for step in workflow.steps()]
+            assert [app.get(step).handler for step in steps] == ["double", "double"]
+            assert async_to_sync(step_ids)(workflow) == steps
+            assert not list(handles[0].steps())
             if database is sqlite:
                 assert double.enqueue(0).cancel() is TaskState.CANCELLED
             else:
