@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
@@ -207,12 +207,16 @@ class RememberingTransport(AmqpTransport):
         return self._memory.find(params)
 
     def _record_evicted(self) -> None:
-        """Record the tasks that a policy moved to the dead letters. No worker has seen these end."""
+        """Record the tasks that a policy moved to the dead letters. No worker reports their failure."""
         sizes = self._count_dead_letters()
         if sizes != self._dead_letter_counts and any(sizes.values()):
-            evicted = [task for task in self._dead_letters() if task.reason == EVICTED]
-            self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in evicted])
+            self._record_dead_letters(lambda task: task.reason == EVICTED)
         self._dead_letter_counts = sizes
+
+    def _record_dead_letters(self, selects: Callable[[StoredTask], bool]) -> None:
+        """Read all dead letters, and record the selected ones as FAILED in the database."""
+        dead = filter(selects, self._dead_letters())
+        self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in dead])
 
     def _count_dead_letters(self) -> dict[str, int]:
         with self._told():
@@ -232,12 +236,9 @@ class RememberingTransport(AmqpTransport):
         )
         sizes = self._count_dead_letters() if waiting else {}
         if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost_ids):
-            died = [
-                task
-                for task in self._dead_letters()
-                if task.error == DIED and task.id in waiting and task.replays == waiting[task.id].replays
-            ]
-            self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in died])
+            self._record_dead_letters(
+                lambda task: task.error == DIED and task.id in waiting and task.replays == waiting[task.id].replays
+            )
         self._lost_ids, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
 
     def watch(self, task_id: str, timeout: float) -> bool:
