@@ -164,6 +164,7 @@ def test_mutated_request_succeeds_or_names_the_field(target: Target, verb: str) 
         ("publish", {"priority": "high"}, 400, "messages[0].priority"),
         ("find", {"find": {"look": 10**30}}, 400, "find.look"),
         ("find", {"find": {"look": -1}}, 400, "find.look"),
+        ("line", {"line": {"queue": "fuzz", "state": "RUNNING", "after": '[1,"x"]'}}, 400, "line.after"),
         ("get", {"ids": ["a\0"]}, 400, "ids[0]"),
         ("line", {"line": {"queue": "fuzz", "state": "FAILED", "after": f"[{2**63},1]"}}, 400, "line.after"),
     ],
@@ -196,6 +197,24 @@ def test_body_with_too_many_values_is_rejected_before_it_is_decoded(
     assert response.status_code in (400, 413)
     assert response.json()["error"]["field"]
     assert peak < 8 * len(content)
+
+
+def test_long_reason_fits_every_database(target: Target) -> None:
+    task_id = target.run(target.enqueue(), outcome="dead", reason="r" * 256)["task_id"]
+    assert target.admin.task(task_id)["reason"].startswith("r" * 128)
+
+
+def test_workflow_over_its_limits_is_rejected(server: Running) -> None:
+    def start(steps: list[dict[str, Any]]) -> tuple[int, str]:
+        body = {"steps": steps, "value": "0"}
+        response = server.http.post("/v1/workflows", json=body, headers={"Idempotency-Key": new_id()})
+        return response.status_code, response.json()["error"]["field"]
+
+    task, names = {"queue": "initial", "handler": "h"}, [str(number) for number in range(320)]
+    dense = [{"name": name, "task": task, "after": {"ended": names[:at]}} for at, name in enumerate(names)]
+    assert start(dense) == (413, "steps")
+    long_paths = {"name": "1", "task": {**task, "payload": {"k" * 10_000: [[{"$result": "0"}]] * 100}}}
+    assert start([dense[0], long_paths]) == (413, "steps[1].task.payload")
 
 
 def test_brackets_in_strings_do_not_count_as_arrays() -> None:

@@ -404,7 +404,7 @@ def convert(value: Any, kind: type[Any]) -> Any:
 
 def _located(error: msgspec.ValidationError) -> ApiError:
     """Convert a validation error to a 400 that names the field."""
-    what, found, path = str(error).rpartition(_AT)
+    what, found, path = str(error).replace(" - at `key` in `$", _AT).rpartition(_AT)
     what, path = (what, path[:-1].lstrip(".")[:200]) if found else (path, "")
     named, form = _UNKNOWN.match(what), _FORM.match(what)
     if form:

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, ParamSpec, Protocol, TypeVar
 from weakref import WeakValueDictionary
 
+import msgspec
 from sqlalchemy import Connection
 from starlette.types import Receive, Scope, Send
 
@@ -266,7 +267,11 @@ class Endpoint:
             call = Call(self._node, self._workers, identity, path, query, body, fields, *request, token, row, size)
             if time.monotonic() - began > SLOW_REQUEST:
                 await call.reauthenticate()
-            return await route.handler(call)
+            reply = await route.handler(call)
+            if size > MAX_MESSAGE:  # not after an error: a thread that has timed out may still use the body
+                with contextlib.suppress(TimeoutError, RuntimeError):
+                    await call.by_size(_free, [*fields.values(), *msgspec.structs.astuple(body)])
+            return reply
 
     def _memory_for(self, environment_id: str, size: int) -> contextlib.AbstractAsyncContextManager[Any]:
         """Limit how many large bodies of one environment are decoded at once: each can take 25 times its size."""
@@ -319,6 +324,13 @@ def _decode(route: Route, data: bytes | None) -> tuple[dict[str, Any], Any]:
     if route.batch and data is not None:
         check_batch_length(data, route.body)
     return ({}, decode_typed(data, route.body)) if route.library else decode_body(data, route.body)
+
+
+def _free(values: list[Any]) -> None:
+    """Empty the lists of a batch item by item. Freeing millions of objects at once would hold the GIL for too long."""
+    for value in values:
+        while isinstance(value, list) and value:
+            value.pop()
 
 
 def _check_content(headers: Mapping[bytes, bytes]) -> None:

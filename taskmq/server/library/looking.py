@@ -5,12 +5,11 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
+import msgspec
 from msgspec.structs import replace
 
-from taskmq.errors import InvalidArgument
 from taskmq.ids import is_step
 from taskmq.server.authorization import CANCEL, READ, REPLAY
 from taskmq.server.errors import ApiError, denied, invalid
@@ -24,12 +23,12 @@ from taskmq.server.library.names import as_named, queue_of, queues_of, visible_q
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, WorkerInfo
 from taskmq.transport.serving import Search
-from taskmq.wire import verbs
+from taskmq.wire import strict, verbs
 from taskmq.workflow import cancel_steps
 
 
-def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[TaskInfo | None]:
-    """Return tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
+def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
+    """Encode tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
     access = call.access
     lookup = call.node.lookup(call.identity.environment_id, [info for info in infos if info is not None])
 
@@ -39,7 +38,8 @@ def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[TaskInfo | None
         name, worker = info.queue if queue is None else queue.name, lookup.workers.get(info.worker or "")
         return replace(info, queue=name, worker=worker, attempts=attempts)
 
-    return [None if info is None else shown(access.redacted(info)) for info in infos]
+    # One at a time, because the encoder holds the GIL.
+    return [None if info is None else msgspec.Raw(strict.pack(shown(access.redacted(info)))) for info in infos]
 
 
 async def get(call: Call) -> Reply:
@@ -87,15 +87,6 @@ def _position(call: Call, cursor: str | None) -> str | None:
         raise invalid(error.message, "find.after") from None
 
 
-@contextmanager
-def _cursor_in(field: str) -> Iterator[None]:
-    """Name the field if the store rejects a cursor; ``validation.py`` has checked all other arguments."""
-    try:
-        yield
-    except InvalidArgument as error:
-        raise invalid(str(error), field) from None
-
-
 async def line(call: Call) -> Reply:
     """A page of a queue's tasks in one state."""
     wanted: Line = call.body.line
@@ -105,8 +96,7 @@ async def line(call: Call) -> Reply:
 
     def work() -> Reply:
         store = call.node.store_of(call.identity)
-        with _cursor_in("line.after"):
-            found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
+        found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
         return answer({"tasks": _named(call, found.tasks), "cursor": found.cursor})
 
     return await call.on_thread(work)
@@ -184,10 +174,9 @@ async def partitions(call: Call) -> Reply:
     def work() -> Reply:
         found = []
         for queue_id in queues:
-            with _cursor_in("after"):
-                found += call.node.store_of(call.identity).partitions(
-                    queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
-                )
+            found += call.node.store_of(call.identity).partitions(
+                queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
+            )
         workers = call.node.worker_names([info.worker for info in found if info.worker])
         return answer(
             [dataclasses.replace(one, queue=body.queue, worker=workers.get(one.worker or "")) for one in found]

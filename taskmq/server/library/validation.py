@@ -128,20 +128,21 @@ def _cursor(value: str) -> None:
     _text(value, MAX_CURSOR)
 
 
-def _position(value: str) -> None:
-    """Check the cursor of a listing, whose numbers and texts end up in SQL parameters."""
+def _position(value: str, kind: type[msgspec.Struct], tie: type[Any] = int) -> None:
+    """Check the cursor of a listing, whose values become SQL parameters. ``tie`` is the type of ``Moment.tie``."""
     _cursor(value)
-    try:
-        left = [strict.loads(value.encode())]
-    except strict.NotStrict:
-        raise InvalidArgument(f"{short(value)} is no cursor of this listing: begin without one") from None
+    left: list[Any] = [listing.place_of(value, kind)]
     while left:
         part = left.pop()
-        if isinstance(part, list):
-            left += part
+        if isinstance(part, listing.Moment) and not isinstance(part.tie, tie):
+            raise InvalidArgument(f"{short(value)} is no cursor of this listing: begin without one")
+        if isinstance(part, listing.Place) and part.plain is not None:
+            check_int("a priority in the cursor", part.plain[1], 0, 9)
+        if isinstance(part, (msgspec.Struct, tuple)):
+            left += part if isinstance(part, tuple) else msgspec.structs.astuple(part)
         elif isinstance(part, str):
             _text(part)
-        elif type(part) is int:
+        elif part is not None:
             check_int("a number in the cursor", part, -(2**63), 2**63 - 1)
 
 
@@ -324,7 +325,9 @@ def _filter(value: str) -> None:
 def _line(body: verbs.Listing, _: int) -> None:
     wanted = body.line
     _at("line.queue", _name, wanted.queue)
-    _optional("line.after", _position, wanted.after)
+    if wanted.after is not None:
+        kind = listing.Place if wanted.state is TaskState.QUEUED else listing.Moment
+        _at("line.after", _position, wanted.after, kind, str if wanted.state is TaskState.FAILED else int)
     for name in ("handler", "partition"):
         _optional(f"line.{name}", _filter, getattr(wanted, name))
 
@@ -332,7 +335,7 @@ def _line(body: verbs.Listing, _: int) -> None:
 def _partitions(body: verbs.Partitions, _: int) -> None:
     _at("queue", _name, body.queue)
     _each("codes", check_code, body.codes)
-    _optional("after", _position if body.by == "turn" else _cursor, body.after)
+    _optional("after", (lambda value: _position(value, listing.Turn)) if body.by == "turn" else _cursor, body.after)
     _at("limit", listing.check_page, (), False, None, body.limit, "code")
     _at("by", listing.check_page, body.codes, body.stopped, body.after, None, body.by)
 

@@ -130,8 +130,12 @@ class Question(Connection):
                 raise _error(strict.loads(data))
             tasks += _read_tasks(answer.get("tasks", b"[]"))
             if "more" not in answer:
-                whole = {"tasks": msgspec.Raw(b"[%b]" % b",".join(tasks))} if tasks else {}
-                return {name: value for name, value in (answer | whole).items() if name not in _FRAME}
+                if tasks:
+                    packed = await self.node.by_size(
+                        self.session.environment_id, sum(map(len, tasks)), strict.pack, tasks
+                    )
+                    answer["tasks"] = msgspec.Raw(packed)
+                return {name: value for name, value in answer.items() if name not in _FRAME}
             await asyncio.sleep(0)  # a full dispatch has 25 messages of 1 MiB
 
     async def wait(self, claim: messages.Claim, seconds: float) -> Answer:

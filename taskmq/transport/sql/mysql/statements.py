@@ -198,7 +198,8 @@ SUCCEED = (
     f"{_FROM}coalesce(t.retention, 1)>0"
 )
 FINISH = (
-    f"{_INTO_HISTORY}r.state, r.attempts, coalesce(r.attempt_log, t.attempt_log), r.delete_at, r.reason, r.error, "
+    f"{_INTO_HISTORY}r.state, r.attempts, coalesce(r.attempt_log, t.attempt_log), r.delete_at, "
+    "LEFT(r.reason, 128), r.error, "
     f"r.traceback, NULL{_FROM}r.delete_at IS NOT NULL"
 )
 DELETE_TASKS = "DELETE t FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq"

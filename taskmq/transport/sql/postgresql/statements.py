@@ -281,7 +281,8 @@ SUCCEED = _into_history(
 )
 FINISH = _into_history(
     Ending,
-    "r_state, r_attempts, coalesce(r_attempt_log, attempt_log), r_delete_at, r_reason, r_error, r_traceback, NULL",
+    "r_state, r_attempts, coalesce(r_attempt_log, attempt_log), r_delete_at, "
+    "left(r_reason, 128), r_error, r_traceback, NULL",
     "r_delete_at IS NOT NULL",
 )
 
