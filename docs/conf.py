@@ -15,7 +15,7 @@ from store import tables  # the module beside this one
 
 project = "taskmq"
 release = taskmq.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 exclude_patterns = ["README.md"]
 html_theme = "furo"
 html_title = "taskmq"

@@ -121,9 +121,8 @@ def _http() -> Iterator[str]:
             statuses = " ".join(sorted(operation["responses"]))
             yield f"openapi {method} {path} {operation['operationId']} ({parameters}) {statuses}"
     for name, schema in openapi["components"]["schemas"].items():
-        fields = [
-            f"{field}{'' if field in schema.get('required', ()) else '?'}" for field in schema.get("properties", ())
-        ]
+        required = schema.get("required", ())
+        fields = [f"{field}{'' if field in required else '?'}" for field in schema.get("properties", ())]
         yield f"schema {name}: {' '.join(sorted([*fields, *map(str, schema.get('enum', ()))]))}"
 
 

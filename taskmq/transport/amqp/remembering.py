@@ -206,6 +206,10 @@ class RememberingTransport(AmqpTransport):
             self._record_evicted()
         return self._memory.find(params)
 
+    def _report_policies(self) -> None:
+        super()._report_policies()
+        self._record_evicted()
+
     def _record_evicted(self) -> None:
         """Record the tasks that a policy moved to the dead letters. No worker reports their failure."""
         sizes = self._count_dead_letters()

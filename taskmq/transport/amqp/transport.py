@@ -520,10 +520,14 @@ class AmqpTransport(AmqpInspect):
     def maintain(self, params: Maintain) -> Maintained:
         if time.monotonic() - self._policies_checked > POLICY_CHECK_INTERVAL:
             self._policies_checked = time.monotonic()
-            with self._told():
-                for finding in self._check_policies(self._directory.read()):
-                    log.error("%s: %s", finding.text, finding.fix)
+            self._report_policies()
         return Maintained()
+
+    def _report_policies(self) -> None:
+        """Log every policy that would lose tasks."""
+        with self._told():
+            for finding in self._check_policies(self._directory.read()):
+                log.error("%s: %s", finding.text, finding.fix)
 
     def wait(self, params: Wait) -> bool:
         with self._told():
