@@ -1,4 +1,4 @@
-"""The history of a task's failed attempts, kept short enough to carry."""
+"""The bounded history of a task's failed attempts."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from taskmq.state import Attempt
 
 FIRST = 5
 LAST = 32
-"""A server tells a late repetition of a finish by its attempt here, as long as it is one of so many."""
+"""Recent attempts to keep. A server recognizes a repeated finish request only while its attempt is among these."""
 
 
 def decode_log(text: str | bytes | None) -> list[Attempt]:
-    """A stored history; one that something has damaged counts as none, for the task must be able to go on."""
+    """Decode a stored history. Treat a corrupt one as empty, so that the task can still run."""
     try:
         return _decode(text) if text else []
     except msgspec.DecodeError:
@@ -23,7 +23,7 @@ _decode = msgspec.json.Decoder(list[Attempt]).decode
 
 
 def append_attempt(log: list[Attempt], attempt: Attempt) -> None:
-    """Add an attempt. Of a long history the first 5 and the last 32 stay; only the newest keeps its traceback."""
+    """Add an attempt, keeping only the first 5 and the last 32. Only the newest attempt keeps its traceback."""
     if log and log[-1].traceback is not None:
         log[-1] = msgspec.structs.replace(log[-1], traceback=None)
     log.append(attempt)

@@ -1,11 +1,12 @@
-"""The seam between the queue and its stores.
+"""The interface that every store implements.
 
-``Transport`` is what publishing and working need; ``Inspect`` is what operators need. Both are synchronous,
-thread-safe and batch-first; every verb takes one frozen params object, so a new field touches only the stores that
-care. What the verbs mean is fixed by the design page ``model.md``; a store that cannot do something says so in
-``limitations`` and the conformance suite skips exactly what is named there.
+``Transport`` has the operations for producers and workers, and ``Inspect`` has those for operators. Both are
+synchronous, thread-safe and batched. Most operations take one frozen parameter object, so a new field affects only the
+stores that use it. ``docs/model.md`` defines the semantics. A store lists unsupported features in ``limitations``, and
+the conformance suite skips exactly those.
 
-Times are microseconds since the epoch by the store's clock; durations are microseconds.
+Timestamps are microseconds since the Unix epoch by the store's clock. Durations are microseconds unless stated
+otherwise.
 """
 
 from __future__ import annotations
@@ -25,36 +26,36 @@ from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState
 
 PUBLISH_BATCH = 1000
-"""Most messages in one publish (defaults.md)."""
+"""Maximum number of messages in one ``publish`` call (defaults.md)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Capabilities:
-    """What a store can do beyond the model's minimum. App, docs and conformance suite read this record."""
+    """The optional features of a store. The app, the docs and the conformance suite read this record."""
 
     durable: bool
-    """Survives the end of this process."""
+    """Data outlives this process."""
     shared: bool
-    """Several processes can use it at once."""
+    """Several processes can use the store at once."""
     records: bool = True
-    """Shows tasks that run or have ended, with their results."""
+    """Running and finished tasks can be inspected, including their results."""
     waiting: bool = True
-    """Shows tasks that wait."""
+    """Waiting tasks can be inspected."""
     keys: bool = True
-    """Knows idempotency keys."""
+    """Idempotency keys are supported."""
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Publish(msgspec.Struct, frozen=True, kw_only=True):
-    """Store these messages in this order, all or none."""
+    """A request to store messages atomically and in order."""
 
     messages: Sequence[Message]
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):
-    """One published message: its task's id, and whether the key had been published before (then the first id)."""
+    """The result of enqueueing one message. For a duplicate, ``id`` is that of the original task."""
 
     id: str
     duplicate: bool
@@ -64,15 +65,16 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reserve(msgspec.Struct, frozen=True, kw_only=True):
-    """Claim up to ``limit`` tasks of these queues for ``worker``.
+    """A request to claim up to ``limit`` tasks from ``queues`` for ``worker``.
 
-    ``lease``     microseconds, for queues that have no lease of their own
-    ``handlers``  the (handler, version) pairs this claim can run; None: it takes what comes (model.md §8)
-    ``without``   pairs that it leaves to others
-    ``keys``      whether it takes tasks with a concurrency limit
-    ``runs``      whether places that stay empty are filled with the tasks behind claimed ones of ordered partitions
-                  (model.md §6); a claimer must not start such a task before the end of the one ahead of it is stored
-    ``reservation``  a server's claim (serving.py): ``lease`` holds whatever the queue says, and its end blames nobody
+    * ``lease``: the lease in microseconds, for queues that do not set their own.
+    * ``handlers``: the (handler, version) pairs that the worker can run, or None for all (model.md §8).
+    * ``without``: the (handler, version) pairs to exclude.
+    * ``keys``: whether to claim tasks that have a concurrency limit.
+    * ``runs``: whether to fill spare slots with further tasks of the ordered partitions just claimed (model.md §6). The
+      worker must not start such a task until the outcome of its predecessor is stored.
+    * ``reservation``: whether this is a server's claim (serving.py). If so, ``lease`` overrides the queue's setting,
+      and its expiry consumes no attempt.
     """
 
     queues: Sequence[str]
@@ -87,17 +89,17 @@ class Reserve(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def takes_all(self) -> bool:
-        """Whether it can run whatever comes."""
+        """Whether the claim accepts every task."""
         return self.handlers is None and self.keys and not self.without
 
 
 class Reserved(msgspec.Struct, frozen=True, kw_only=True):
-    """What a reserve brought.
+    """The result of a claim.
 
-    ``more``      the claim stopped early; reserve again before waiting
-    ``next_due``  when the next task, blocked partition or lease of these queues falls due, or a rate lets one start;
-                  None: nothing pending, or as many came as were asked for (then nobody is about to sleep).
-                  The rate of a queue that is paused or has nothing in line may be left out: it lets nothing start
+    * ``more``: the claim stopped early, so claim again before waiting.
+    * ``next_due``: when the next task, blocked partition or lease of these queues is due, or when a rate next allows a
+      start. None if nothing is pending, or if the claim was filled and the worker will therefore not sleep. A store may
+      ignore the rate of a queue that is paused or has no ready tasks.
     """
 
     deliveries: list[Delivery]
@@ -109,9 +111,10 @@ class Reserved(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Settlement(msgspec.Struct, frozen=True, gc=False):
-    """One delivery and how it ended.
+    """A delivery and its outcome.
 
-    ``started_ago``: microseconds since its handler was started, by the worker's clock; None when it never was.
+    ``started_ago`` is the number of microseconds since the handler started, by the worker's clock, or None if the
+    handler never started.
     """
 
     delivery: Delivery
@@ -120,26 +123,26 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
-    """End these deliveries, in this order. One lost lease does not stop the others."""
+    """A request to settle deliveries in order. A lost lease does not affect the other items."""
 
     items: Sequence[Settlement]
 
 
 @dataclass(frozen=True, slots=True)
 class Renewal:
-    """One delivery whose lease is to be renewed, whether its handler has been started, and news of its progress."""
+    """A delivery whose lease is to be renewed, with its progress and whether its handler has started."""
 
     delivery: Delivery
     started: bool
     progress: Progress | None = None
-    """None: nothing new since the last renewal."""
+    """None if progress has not changed since the last renewal."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extend:
-    """Renew these leases by each delivery's own ``lease`` from now, and mark which of them are started.
+    """A request to renew leases and mark tasks as started. Each lease is set to now plus the delivery's ``lease``.
 
-    Also the way to mark a last attempt started before its handler runs (model.md §2).
+    Workers also use this to mark a last attempt as started before its handler runs (model.md §2).
     """
 
     items: Sequence[Renewal]
@@ -147,7 +150,7 @@ class Extend:
 
 @dataclass(frozen=True, slots=True)
 class Renewed:
-    """Answer for one renewal: the new lease end, or None if the lease is lost; and whether a cancel is requested."""
+    """The result of a renewal: the new expiry time (None if the lease is lost) and whether a cancel was requested."""
 
     lease_until: int | None
     cancel: bool = False
@@ -158,14 +161,14 @@ class Renewed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Maintain:
-    """Promote what is due, reap ended leases, delete finished tasks whose retention is over: one bounded batch each."""
+    """A request to promote due tasks, reap expired leases and delete records past retention, one batch of each."""
 
     limit: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Maintained:
-    """What one maintain did; ``more``: at least one batch was full, so call again."""
+    """The result of ``maintain``. ``more`` means that at least one batch was full, so call again."""
 
     promoted: int = 0
     reaped: int = 0
@@ -175,9 +178,9 @@ class Maintained:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wait:
-    """Block until work may be there in these queues, at most ``timeout`` seconds.
+    """A request to block for at most ``timeout`` seconds until these queues may have work.
 
-    ``without``  as in the claims that follow: what these leave to others is no work
+    ``without`` is as in ``Reserve``: tasks of these (handler, version) pairs do not count as work.
     """
 
     queues: Sequence[str]
@@ -186,10 +189,12 @@ class Wait:
 
 
 class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How the attempts of one worker at tasks of one queue have ended since it started.
+    """Counts of one worker's attempts in one queue since the worker started.
 
-    ``failed``  those that are tried again; ``dead`` the last ones
-    ``waits``   by priority: how long first attempts waited, from due until started, counted by ``WAITS``
+    * ``failed``: failed attempts that are retried.
+    * ``dead``: failed attempts that were the task's last.
+    * ``waits``: for each priority, a histogram of the time from due to started for first attempts. ``WAITS`` has the
+      bucket bounds.
     """
 
     succeeded: int = 0
@@ -199,14 +204,15 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 WAITS = (5_000, 25_000, 100_000, 500_000, 1_000_000, 5_000_000, 30_000_000, 120_000_000, 600_000_000, 3_600_000_000)
-"""Upper bounds of what ``Totals.waits`` counts, in microseconds. What took longer is its last number."""
+"""Upper bounds of the ``Totals.waits`` buckets, in microseconds. One more bucket counts longer waits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerInfo:
-    """A worker's row in the worker table. ``seen_at`` is set by the store, ``clock`` is the worker's own then.
+    """A worker's row in the worker table.
 
-    ``queues``: names, and patterns such as ``api.*`` (``names.covers``).
+    The store sets ``seen_at``, and ``clock`` is the worker's own time at that heartbeat. ``queues`` contains names and
+    patterns such as ``api.*`` (see ``names.covers``).
     """
 
     id: str
@@ -223,46 +229,49 @@ class WorkerInfo:
     clock: int = 0
     seen_at: int = 0
     schedules: Mapping[str, str] = field(default_factory=dict)
-    """What its code declares: schedule → digest of the version."""
+    """The schedules that the worker's code declares, each with the digest of its version."""
     misfits: Mapping[str, str] = field(default_factory=dict)
-    """Handlers that it could not call with a task's arguments → why; it leaves such tasks to others."""
+    """Handlers whose signature did not match a task's arguments, with the reason. The worker skips such tasks."""
     totals: Mapping[str, Totals] = field(default_factory=dict)
-    """Queue → how its attempts ended. Beyond 200 pairs of queue and handler all others are together, under ``""``."""
+    """Attempt counts by queue. After 200 (queue, handler) pairs, all further ones are counted under ``""``."""
 
 
 class Transport(Protocol):
-    """A store as producers and workers use it.
+    """The store operations that producers and workers use.
 
-    Every verb may raise TransportError (see its subclasses for what did and did not happen) and nothing of the
-    driver's own. ``publish`` also raises IdempotencyConflict and QueueFull, both with nothing stored.
+    Every operation may raise TransportError, whose subclasses say whether the operation took effect. Driver exceptions
+    never propagate.
     """
 
     name: str
     capabilities: Capabilities
     limitations: Mapping[str, str]
-    """Scenario of the conformance suite, or a family of them → why this store cannot do it."""
+    """Unsupported conformance scenarios, or families of scenarios, each with the reason."""
 
     def publish(self, params: Publish) -> list[Receipt]:
-        """Store the messages, all or none; returns a receipt for each, in order.
+        """Store the messages atomically and return a receipt for each, in order.
 
-        A message that is stored already, by its id, is a duplicate of itself: to send again after a lost answer is
-        safe.
+        A message whose id is already stored is reported as a duplicate, so it is safe to resend after a lost response.
+        Raises IdempotencyConflict or QueueFull; in both cases nothing is stored.
         """
         ...
 
     def reserve(self, params: Reserve) -> Reserved:
-        """Claim the next tasks by the claim rule (model.md §5, §6); first promotes and reaps what is due there.
+        """Promote due tasks and reap expired leases in the queues, then claim the next tasks (model.md §5, §6).
 
-        A queue that is not there has none, and is not made.
+        An unknown queue is treated as empty and is not created.
         """
         ...
 
     def settle(self, params: Settle) -> list[bool]:
-        """End deliveries; False where the lease was lost and nothing was changed. Repeating a settle is harmless."""
+        """Store the outcomes of deliveries. Repeating the call is harmless.
+
+        Returns one flag for each item. False means that the lease was lost and nothing was changed.
+        """
         ...
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        """Both, in this order, in as few exchanges as the store can."""
+        """Settle and then claim, in as few round trips as the store allows."""
         ...
 
     def extend(self, params: Extend) -> list[Renewed]:
@@ -270,11 +279,11 @@ class Transport(Protocol):
         ...
 
     def maintain(self, params: Maintain) -> Maintained:
-        """One bounded round of housekeeping over all queues; any process may call it at any time."""
+        """Run one bounded round of maintenance on all queues. Any process may call this at any time."""
         ...
 
     def wait(self, params: Wait) -> bool:
-        """Block until work may be there (True), or the timeout is over or ``wake`` was called (False)."""
+        """Block until work may be available and return True. Return False on timeout or after ``wake``."""
         ...
 
     def wake(self) -> None:
@@ -282,15 +291,15 @@ class Transport(Protocol):
         ...
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
-        """Take or renew the named lease for ``ttl`` microseconds; False while another owner holds it."""
+        """Acquire or renew the named lease for ``ttl`` microseconds. Return False if another owner holds it."""
         ...
 
     def unlock(self, name: str, owner: str) -> None:
-        """Give the named lease back if ``owner`` holds it."""
+        """Release the named lease if ``owner`` holds it."""
         ...
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
-        """Write the worker's row; it is forgotten ``ttl`` microseconds later unless written again."""
+        """Write the worker's row. The row expires after ``ttl`` microseconds unless it is written again."""
         ...
 
     def forget(self, worker_id: str) -> None:
@@ -298,11 +307,14 @@ class Transport(Protocol):
         ...
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
-        """Seed queues never configured before (all with ``overwrite``); returns drift: queue → field names."""
+        """Store the settings of queues that were never configured, or of all given queues with ``overwrite``.
+
+        Returns the names of the settings that differ from the stored ones, by queue.
+        """
         ...
 
     def close(self) -> None:
-        """Release what the store holds open; further verbs raise TransportError."""
+        """Release the store's resources. Later operations raise TransportError."""
         ...
 
 
@@ -311,12 +323,12 @@ class Transport(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Find:
-    """Which tasks to list; every given condition must hold. Newest first; ``after`` is the previous page's cursor.
+    """A query for tasks that match all given conditions, newest first. ``after`` is the previous page's cursor.
 
-    ``look``  the most records that a store needs to read where no index has just those that are meant. A page may have
-              fewer tasks for it, even none, and go on all the same; None: it reads on until the page is full.
-              Among more tasks than that, a store that has no index of their ids may list them in an order of its own,
-              and one that moves on meanwhile twice
+    ``look`` limits the number of records that a store scans when no index matches the conditions. A page may then be
+    short, or even empty, and still have a cursor. With None, the store scans until the page is full. If there are more
+    than ``look`` tasks, a store without an index of ids may use an order of its own, and may list a task twice if the
+    task changes state between pages.
     """
 
     queue: str | None = None
@@ -331,37 +343,43 @@ class Find:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """One page of tasks, and the cursor of the next one (None: this was the last)."""
+    """One page of tasks and the cursor of the next page, which is None on the last page."""
 
     tasks: list[TaskInfo]
     cursor: str | None = None
 
 
 MOST_SHOWN = 200
-"""Most tasks that one ``line`` returns, unless they are brief."""
+"""Maximum number of tasks that ``line`` returns, unless ``brief`` is set."""
 MOST_LOOKED_AT = 5000
-"""Most records that one ``line`` reads."""
+"""Maximum number of records that one ``line`` call reads."""
 MOST_COUNTED = 10_000
-"""What a look counts rather than knows, it counts so far."""
+"""The cap on counts that a store has to compute by scanning."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Line:
-    """Which tasks of one queue to list, all in one state and in its own order; every given condition must hold.
+    """A query for the tasks of one queue in one state that match all given conditions.
 
-    ``state``      ``QUEUED``: as claims take them, a partition by its head; what cannot be claimed now – parked tasks,
-                   partitions that stand still or have a worker – is not among them. Last come those that have fallen
-                   due since a claim last looked.
-                   ``SCHEDULED``, ``RETRYING``, ``WAITING``: soonest due first. ``RUNNING``: next end of a lease first.
-                   ``FAILED``: latest death first. Those that ended otherwise have no order, and are refused
-    ``partition``  a code. Of the tasks that are QUEUED this is its whole line, whether it stands still or not
-    ``after``      the cursor of the page before
-    ``limit``      most tasks to return: 200, or as many as are looked at if they are ``brief``
-    ``look``       most records to read, 5,000. A page may have fewer tasks for it, even none, and go on all the same
-    ``brief``      without arguments and what is stored beside them, results, attempts and tracebacks
-    ``backwards``  from the other end. Not of those that are QUEUED
+    The order depends on ``state``:
 
-    Raises InvalidArgument for what is outside of that.
+    * ``QUEUED``: claim order, with each partition represented by its head. Tasks that cannot be claimed now are
+      omitted: parked tasks, and partitions that are stopped or held by a worker. Tasks that became due after the last
+      claim come last.
+    * ``SCHEDULED``, ``RETRYING`` and ``WAITING``: earliest due time first.
+    * ``RUNNING``: earliest lease expiry first.
+    * ``FAILED``: most recent failure first. The other terminal states have no order and are rejected.
+
+    The other options are:
+
+    * ``partition``: a partition code. With ``QUEUED``, list all of its ready tasks, even if it is stopped.
+    * ``after``: the cursor of the previous page.
+    * ``limit``: the page size, at most 200, or at most ``look`` with ``brief``.
+    * ``look``: the number of records to scan, at most 5,000. A page may be short or empty and still have a cursor.
+    * ``brief``: omit arguments and the other envelope fields, results, attempts and tracebacks.
+    * ``backwards``: reverse the order. Not allowed with ``QUEUED``.
+
+    Raises InvalidArgument for any other value or combination.
     """
 
     queue: str
@@ -376,23 +394,21 @@ class Line:
 
     def __post_init__(self) -> None:
         if self.state.terminal and self.state is not TaskState.FAILED:
-            raise InvalidArgument(
-                f"tasks that are {self.state} stand in no order: find them by their ids, or with find"
-            )
+            raise InvalidArgument(f"cannot list {self.state} tasks in queue order; use get() or find()")
         if self.backwards and self.state is TaskState.QUEUED:
-            raise InvalidArgument("a line has one direction: backwards goes with tasks that are not QUEUED")
+            raise InvalidArgument("cannot list QUEUED tasks backwards; omit backwards or choose another state")
         _check_between("look", self.look, MOST_LOOKED_AT)
         _check_between("limit", self.limit, self.look if self.brief else MOST_SHOWN)
 
 
-def _check_between(name: str, value: int, most: int) -> None:
-    if not 1 <= value <= most:
-        raise InvalidArgument(f"{name} {value} is not between 1 and {most}")
+def _check_between(name: str, value: int, maximum: int) -> None:
+    if not 1 <= value <= maximum:
+        raise InvalidArgument(f"{name} {value} is not between 1 and {maximum}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueStats:
-    """A queue as it stands. Ages are microseconds; None where there is nothing to measure."""
+    """A snapshot of a queue. Ages are in microseconds, or None if there is nothing to measure."""
 
     name: str
     config: QueueConfig
@@ -407,22 +423,26 @@ class QueueStats:
     """Unfinished tasks by handler."""
     partitions: int = 0
     oldest_ready_age: int | None = None
-    """How long the oldest has been ready of the tasks that are next: of each priority, the first unpartitioned one of
-    each handler, and the head of the next partition. Tasks whose delay or lease has ended count from then, also
-    while no worker has looked at the queue."""
+    """The longest time that any task at the front of the queue has been ready.
+
+    For each priority, this covers the first unpartitioned task of each handler and the head of the next partition. A
+    task whose delay or lease has expired counts from that time, even if no worker has polled the queue since.
+    """
     oldest: Mapping[int, int] = field(default_factory=dict)
-    """The same by priority. An aging queue has one line for all of them, so there it has only what is first in that."""
+    """The same age by priority. An aging queue has one ready list for all priorities, so only its front is covered."""
     lagging: bool = False
-    """More than 10,000 have fallen due since a worker last looked, or wait for a retry in line, and were not counted to
-    their end. ``ready`` and ``by_priority`` are then at least what they say, but for such retries."""
+    """Whether counting stopped at 10,000 tasks that became due since the last claim or await a retry in a ready list.
+
+    If so, ``ready`` and ``by_priority`` are lower bounds, except that they may include such retries.
+    """
     served: float = 0.0
     next_start_at: int | None = None
-    """Under a rate: when the next start is allowed; None: now."""
+    """When the queue's rate next allows a start, or None if it allows one now."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionInfo:
-    """A partition with something in line, running or blocked."""
+    """A partition that has ready or running tasks, or is blocked."""
 
     queue: str
     code: str
@@ -434,23 +454,27 @@ class PartitionInfo:
     blocked_until: int | None = None
     paused: bool = False
     held_by: str | None = None
-    """The task id whose death stopped the partition (``on_dead="hold"``)."""
+    """The id of the dead task that stopped the partition (``on_dead="hold"``)."""
     worker: str | None = None
-    """Who holds an ordered partition."""
+    """The worker that holds an ordered partition."""
     head: str | None = None
-    """The task that the others wait for: a dead one that holds it, the first that runs of an ordered one, or the first
-    in line."""
+    """The task that the others wait for.
+
+    This is the dead task that holds the partition, else the first running task of an ordered partition, else the first
+    ready task.
+    """
     since: int | None = None
-    """When that task was first due, or when it died."""
+    """When the head was first due, or when it failed."""
     turn: str | None = None
-    """In a list by turn its place there, which is the ``after`` of the next page."""
+    """The partition's position in a listing by turn. Pass it as ``after`` to get the next page."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitInfo:
-    """A limit's key: tasks in workers' hands, and tasks that claims have parked because it was full.
+    """The state of a limit key: the number of claimed tasks, and of tasks parked because the key was full.
 
-    ``booked_until``  when all tokens are back that starts have taken by their rates (policy/pace.py); None: they are
+    ``booked_until`` is when all rate tokens taken so far will have been replenished (policy/pace.py), or None if they
+    already are.
     """
 
     key: str
@@ -458,17 +482,19 @@ class LimitInfo:
     parked: int
     booked_until: int | None = None
     windows: tuple[Window, ...] = ()
-    """The recent starts of its rates that are sliding windows, sorted."""
+    """The recent starts under the key's sliding-window rates, sorted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """Something an operator should know, as ``taskmq doctor`` shows it.
+    """A problem that ``taskmq doctor`` reports.
 
-    ``check``  the name of the check that found it, ``durability``
-    ``level``  ``error``: tasks are lost or do not run; ``warning``: they may be, or it is not what was meant
-    ``text``   what is wrong, ``fix`` what to do about it
-    ``queue``  the queue to look at, where the check names one
+    * ``check``: the name of the check that found the problem, such as ``durability``.
+    * ``level``: ``error`` if tasks are lost or do not run; ``warning`` if that may happen or a setting looks
+      unintended.
+    * ``text``: a description of the problem.
+    * ``fix``: how to fix the problem.
+    * ``queue``: the affected queue, if any.
     """
 
     check: str
@@ -480,42 +506,42 @@ class Finding:
 
 @runtime_checkable
 class Transactional(Protocol):
-    """A store in a database in which users have transactions of their own."""
+    """A store that can enqueue tasks in the caller's database transaction."""
 
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
-        """Store the messages in the open transaction of this connection: they exist if and only if it commits.
+        """Store the messages in the open transaction of ``connection``, so that they exist if and only if it commits.
 
-        Neither commits nor rolls back; waiting workers are woken after the commit. Raises InvalidArgument for a
-        connection that is none of this store's database or has no transaction; else what ``publish`` raises, with the
-        transaction as it was.
+        This method neither commits nor rolls back. Waiting workers wake up after the commit. Raises InvalidArgument if
+        the connection belongs to another database or has no open transaction. It can also raise the same exceptions as
+        ``publish``, which leave the transaction unchanged.
         """
         ...
 
 
 @runtime_checkable
 class QuickCheckup(Protocol):
-    """A store whose ``checkup`` may read everything that it holds."""
+    """A store whose full ``checkup`` may read all of its data."""
 
     def quick_checkup(self) -> list[Finding]:
-        """The part of it that does not grow with the store."""
+        """Run only the checks whose cost does not grow with the size of the store."""
         ...
 
 
 @runtime_checkable
 class AsyncWatch(Protocol):
-    """A store that knows better than to sleep while a coroutine waits for a task."""
+    """A store that lets a coroutine wait for a task more efficiently than by polling."""
 
-    async def awatch(self, task_id: str, timeout: float) -> None:  # noqa: ASYNC109  # the twin of watch
-        """Return when it is time to look at the task again, at the latest after ``timeout`` seconds."""
+    async def awatch(self, task_id: str, timeout: float) -> None:  # noqa: ASYNC109  # async variant of watch
+        """Return when the task should be read again, or after ``timeout`` seconds at the latest."""
         ...
 
 
 class Start(msgspec.Struct, frozen=True, kw_only=True):
-    """Store a workflow, or a piece of it: all or none.
+    """A request to store a workflow, or one piece of a workflow, atomically.
 
-    ``messages``  steps; if the first one is a root whose key is taken, nothing is stored
-    ``stages``    those that none of the pieces before had; the root's comes first
-    ``more``      further pieces, to be stored in the same transaction of a user's
+    * ``messages``: the steps. If the first is a root whose key is already taken, nothing is stored.
+    * ``stages``: the stages that no earlier piece contained, beginning with the root's.
+    * ``more``: further pieces to store in the same transaction of the caller.
     """
 
     workflow: str
@@ -526,25 +552,25 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
 
 @runtime_checkable
 class Workflows(Protocol):
-    """A store that lets a step run when those that it waits for have ended, in the transaction that ends the last one.
+    """A store that makes a step due in the same transaction that finishes its last dependency.
 
-    What ends is counted by ``policy/steps.py``. Stores of other distributions need not have it.
+    ``policy/steps.py`` counts the finished steps. This protocol is optional for third-party stores.
     """
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
-        """Store steps and their stages; ``connection`` as in ``publish_within``, for stores that have that."""
+        """Store steps and their stages. ``connection`` is as in ``publish_within``, if the store supports that."""
         ...
 
     def stages(self, workflow: str) -> list[Stage]:
-        """The stages of a workflow as they stand, the root's first; none of one that is not there."""
+        """Return the current stages of a workflow, the root's first, or an empty list for an unknown workflow."""
         ...
 
     def open_steps(self, workflow: str) -> bool:
-        """Let go what may run and is held back all the same, because somebody died; True: there may be more."""
+        """Release runnable steps that a crashed process left waiting. Return True if there may be more."""
         ...
 
     def stale_workflows(self, limit: int) -> list[str]:
-        """Workflows that somebody should look at; he who asks is the one who does, and others find them later again."""
+        """Return workflows that are due for a check, which the caller must do, and postpone their next check."""
         ...
 
     def forget_workflow(self, workflow: str) -> None:
@@ -554,7 +580,7 @@ class Workflows(Protocol):
 
 @runtime_checkable
 class Unblocking(Protocol):
-    """A store with ``Workflows`` that can continue a workflow although its counts say that it must wait.
+    """A store with ``Workflows`` that can continue a workflow whose counts say that it must wait.
 
     Without these methods, steps behind a blocked step never run, and deadlocks are reported but not resolved. The
     writes may be repeated, and do nothing if the workflow does not exist.
@@ -585,34 +611,37 @@ Order = Literal["code", "turn"]
 
 
 class Inspect(Protocol):
-    """A store as operators use it. Every verb may raise TransportError."""
+    """The store operations that operators use. Every operation may raise TransportError."""
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """The tasks of these ids, None for those that are not there."""
+        """Return the tasks with these ids, in order, with None for each unknown id."""
         ...
 
     def find(self, params: Find) -> Found:
-        """One page of tasks."""
+        """Return one page of matching tasks."""
         ...
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        """Cancel what waits, ask what runs to stop; returns the state each is in now (None: not there)."""
+        """Cancel waiting tasks and ask running ones to stop. Return each task's state, or None if it is unknown."""
         ...
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-        """Queue dead letters again with a new budget, into ``queue`` or their own; False for what is not dead."""
+        """Requeue dead letters with a new retry budget, in ``queue`` or in their original queue.
+
+        Returns one flag for each id, which is False if the task is not a dead letter.
+        """
         ...
 
     def purge(self, task_ids: Sequence[str]) -> int:
-        """Delete ended tasks' records now, and the keys that live as long as they; returns how many there were."""
+        """Delete the records of finished tasks, and the keys that expire with them. Return the number deleted."""
         ...
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        """The named queues, or all, ordered by name."""
+        """Return statistics for the named queues, or for all queues, ordered by name."""
         ...
 
     def line(self, params: Line) -> Found:
-        """One page of one queue's tasks in one state, in their own order, read from an index of them."""
+        """Return one page of a queue's tasks in one state, read from an index in the order that ``Line`` describes."""
         ...
 
     def partitions(
@@ -625,55 +654,55 @@ class Inspect(Protocol):
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        """The live partitions of a queue, or those of these codes, ordered by code.
+        """Return the live partitions of a queue, or only those in ``codes``, ordered by code.
 
-        ``stopped``  only those that are paused, held by a dead task or blocked until some time
-        ``limit``    a page of so many, up to 200; ``waiting`` is then counted up to 10,000 only
-        ``after``    the last one of the page before: its ``code``, or its ``turn``
-        ``by``       ``turn``: only those that can be claimed from, in the order in which their turns come
+        * ``stopped``: return only partitions that are paused, held by a dead task or temporarily blocked.
+        * ``limit``: the page size, at most 200. With a limit, ``waiting`` is counted only up to 10,000.
+        * ``after``: the ``code`` or ``turn`` of the last partition on the previous page.
+        * ``by``: with ``"turn"``, return only claimable partitions, in the order in which they will be served.
 
-        Raises InvalidArgument for options that do not go together.
+        Raises InvalidArgument for incompatible options.
         """
         ...
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        """The limits by key that have tasks running or parked, or tokens taken, or those of these keys, by key."""
+        """Return the limit keys that have running or parked tasks or used tokens, or only ``keys``, ordered by key."""
         ...
 
     def watch(self, task_id: str, timeout: float) -> bool:
-        """Block until the task has ended or is gone (True), at most ``timeout`` seconds (False).
+        """Block until the task has finished or been deleted and return True. Return False after ``timeout`` seconds.
 
-        Woken by an event where the store can, else it looks after 10 ms, then less and less often, up to 250 ms.
+        A store without notifications polls, at an interval that grows from 10 ms to 250 ms.
         """
         ...
 
     def now(self) -> int:
-        """The store's clock."""
+        """Return the current time by the store's clock."""
         ...
 
     def checkup(self) -> list[Finding]:
-        """What is wrong with the store itself: its settings, its durability, its files. For ``taskmq doctor``."""
+        """Return problems with the store's settings, durability and files, for ``taskmq doctor``."""
         ...
 
     def workers(self) -> list[WorkerInfo]:
-        """The live workers, ordered by id."""
+        """Return the live workers, ordered by id."""
         ...
 
     def keep_sample(self, slot: int, data: str) -> None:
-        """Keep a text of up to 64 KiB in this slot, 0 to 9,999, instead of the one before. For samples of a dashboard.
+        """Store a dashboard sample of up to 64 KiB in a slot from 0 to 9,999, replacing the previous sample.
 
-        Raises InvalidArgument for more.
+        Raises InvalidArgument if the slot or the size is out of range.
         """
         ...
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
-        """What was kept in each of these slots, up to 1,000 of them."""
+        """Return the sample in each of up to 1,000 slots, with None for an empty slot."""
         ...
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
-        """Change these fields of a queue's settings, and no others, in one step; the settings as they are now.
+        """Atomically change only the given settings of a queue, and return its new settings.
 
-        Raises InvalidArgument for a value that is wrong.
+        Raises InvalidArgument for an invalid value.
         """
         ...
 
@@ -682,27 +711,30 @@ class Inspect(Protocol):
         ...
 
     def delete_queue(self, queue: str) -> bool:
-        """Forget a queue, its history and keys; False, and nothing done, while it has unfinished tasks."""
+        """Delete a queue with its history and keys. Do nothing and return False if it has unfinished tasks."""
         ...
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        """Stop or resume claims from a partition, whether it has tasks now or not."""
+        """Stop or resume claims from a partition, even one that currently has no tasks."""
         ...
 
     def release_partition(self, queue: str, code: str) -> bool:
-        """Try the dead head of a held partition again, in its place and with a new budget; False if none is held."""
+        """Retry the dead head of a held partition, in its original position and with a new retry budget.
+
+        Returns False if the partition is not held.
+        """
         ...
 
     def skip_head(self, queue: str, code: str) -> bool:
-        """Let an ordered partition go on without its head.
+        """Let an ordered partition continue without its head.
 
-        A held one is freed and its head stays dead; a waiting head (blocked or not) becomes dead, ``reason="skipped"``.
-        False, and nothing done, when there is no head or it runs.
+        A held partition is released and its head stays dead. A waiting head, blocked or not, becomes a dead letter with
+        ``reason="skipped"``. Does nothing and returns False if there is no head or the head is running.
         """
         ...
 
     def flush(self) -> None:
-        """Delete everything of this namespace: queues, tasks, history, keys. For tests and operators."""
+        """Delete all queues, tasks, history and keys of this namespace. Intended for tests and operators."""
         ...
 
 
@@ -711,7 +743,7 @@ class Inspect(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SchemaStatus:
-    """Which schema a database has (None: none), which one this version needs, and the steps from one to the other."""
+    """A database's schema version (None if it has no schema), the required version, and the steps between them."""
 
     found: int | None
     needed: int
@@ -719,24 +751,24 @@ class SchemaStatus:
 
 
 class Schema(Protocol):
-    """The schema of a database that is migrated by hand. Every verb may raise ConfigError or TransportError."""
+    """A database schema that is migrated explicitly. Every operation may raise ConfigError or TransportError."""
 
     def status(self) -> SchemaStatus:
-        """What is there and what is needed."""
+        """Return the current and required schema versions."""
         ...
 
     def up(self) -> list[str]:
-        """Bring it up to date; what was done."""
+        """Apply the pending migrations and return their descriptions."""
         ...
 
     def down(self, to: int) -> None:
-        """Undo the steps above this version, with all that is in their tables; 0 removes everything."""
+        """Revert the migrations above version ``to``, deleting the data in their tables. 0 removes everything."""
         ...
 
     def sql(self, found: int | None = None) -> list[str]:
-        """The statements of ``up`` from this version; None: from nothing."""
+        """Return the statements that ``up`` would run from version ``found``, or from an empty database for None."""
         ...
 
 
 class Store(Transport, Inspect, Protocol):
-    """A complete store: both protocols. What the registry opens and the conformance suite runs on."""
+    """A complete store, as the registry opens it and the conformance suite tests it."""

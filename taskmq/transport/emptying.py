@@ -1,6 +1,6 @@
-"""What a store may have so that a queue is emptied without listing its tasks: ``QueueControl.purge``.
+"""An optional store protocol that lets ``QueueControl.purge`` empty a queue without listing its tasks.
 
-A store without it is asked for the tasks, page by page, and to cancel them.
+With other stores, ``purge`` lists the tasks page by page and cancels them.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ from typing import Protocol, runtime_checkable
 
 @runtime_checkable
 class Emptying(Protocol):
-    """The verb may raise TransportError."""
+    """A store that can cancel tasks in bulk. The operation may raise TransportError."""
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
-        """Cancel what waits in a queue, or in one partition of it, for whatever; how many tasks there were.
+        """Cancel every waiting task of a queue or partition, whatever it waits for, and return the count.
 
-        Running tasks go on, and so does what is published meanwhile. Nobody waits for more than a batch of them.
+        Running tasks and tasks enqueued during the call are unaffected. Other clients are blocked for one batch at
+        most.
         """
         ...

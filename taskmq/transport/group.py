@@ -1,21 +1,18 @@
-"""Calls that come together are made together. Essay: leader and follower.
+"""Group commit: combine concurrent calls into one, using the leader/follower pattern.
 
-Where each call has a price of its own – a commit that waits for the disk, a round trip, a lock – concurrent callers
-should pay it once. Whoever finds nobody at work becomes the *leader*: it takes everybody who is waiting, makes one
-call for all of them, hands out the answers, and names the first of those who came meanwhile its successor. A lone
-caller pays nothing for it, and there is no thread to start, to stop or to lose in a fork; while a call is under way
-the next group forms by itself, so groups grow with the load.
+When each call has a fixed cost, such as a disk flush, a round trip or a lock, concurrent callers should pay it only
+once. A caller that finds no call in progress becomes the *leader*. The leader makes one call for all waiting callers,
+distributes the results, and passes leadership to the first caller that arrived in the meantime. A single caller has no
+overhead, and there is no thread to start, stop or lose in a fork. The next group forms while a call is in progress, so
+groups grow with the load.
 
-A *long* call is made alone: whoever asks for a little would pay for all that somebody else asks for. After it comes the
-first short one in line, with those like it, and then whoever has waited longest. So a short call waits for one long
-one at most, and no long one for ever.
+A *long* call runs alone, so that small requests do not pay for a large one. It is followed by the first waiting short
+call, grouped with other short calls, and then by the caller that has waited longest. A short call therefore waits for
+at most one long call, and long calls never starve.
 
-An interrupt – Ctrl-C, an alarm whose handler raises – may hit the main thread anywhere in here, and must stay its own:
-who is interrupted while it waits leaves the line, and hands the lead on if it has just got it; who is interrupted while
-it leads puts the others back in line, so that the next leader makes their call.
-
-Measured for SQLite with 16 callers: a dedicated writer thread is as fast but costs a lone caller a hop (0.12 → 0.14
-ms); a plain lock that the releaser can take again makes groups of two.
+An interrupt (Ctrl-C, or a signal handler that raises) can occur anywhere in the main thread and must not affect other
+callers. An interrupted follower leaves the waiting list, and passes leadership on if it has just received it. An
+interrupted leader puts its followers back on the list for the next leader.
 """
 
 from __future__ import annotations
@@ -33,7 +30,7 @@ R = TypeVar("R")
 
 
 class Call(Generic[T, R]):
-    """One caller's wish, and what became of it. Who makes the call gives an ``answer`` or sets ``error``."""
+    """One caller's request and its result. The leader calls ``answer`` or sets ``error``."""
 
     __slots__ = ("done", "error", "long", "result", "settled", "wake", "wish")
 
@@ -41,23 +38,23 @@ class Call(Generic[T, R]):
         self.wish = wish
         self.long = long
         self.wake: threading.Lock | None = None
-        """What its caller waits on, if it has to."""
+        """The lock that the caller blocks on, if it has to wait."""
         self.done = False
         self.settled = False
         self.result: R
         self.error: BaseException | None = None
 
     def answer(self, result: R) -> None:
-        """Give the caller this result."""
+        """Set the result of the call."""
         self.result = result
         self.settled = True
 
 
 class Group(Generic[T, R]):
-    """Makes calls together: ``together`` is given up to ``limit`` calls at a time and answers each of them.
+    """Combines concurrent calls. ``together`` receives up to ``limit`` calls at a time and must answer each one.
 
-    A TaskMQError that ``together`` raises is raised to every caller of the group who has no answer yet; anything else
-    concerns the leader alone.
+    A TaskMQError from ``together`` is raised in every caller of the group that has no result yet. Any other exception
+    is raised only in the leader.
     """
 
     def __init__(self, together: Callable[[Sequence[Call[T, R]]], None], limit: int = 64) -> None:
@@ -66,13 +63,13 @@ class Group(Generic[T, R]):
         renew_in_forks(self, Group._forget_callers)
 
     def _forget_callers(self) -> None:
-        """Forget all callers: those of a process that was forked are not here."""
+        """Reset the state. After a fork, the parent's calling threads no longer exist."""
         self._mutex = threading.Lock()
         self._waiting: list[Call[T, R]] = []
         self._leader: Call[T, R] | None = None
 
     def call(self, wish: T, long: bool = False) -> R:
-        """Have the wish done, alone or with others, and return its result; raises its error."""
+        """Run the request, alone or in a group, and return its result or raise its error."""
         call: Call[T, R] = Call(wish, long)
         try:
             with self._mutex:
@@ -81,7 +78,7 @@ class Group(Generic[T, R]):
                 else:
                     call.wake = _held_lock()
                     self._waiting.append(call)
-            if call.wake is None:  # nobody was at work, so nobody waited
+            if call.wake is None:  # no call was in progress, so there are no followers
                 try:
                     self._together((call,))
                 except TaskMQError as error:
@@ -89,7 +86,7 @@ class Group(Generic[T, R]):
                         call.error = error
                 self._leave(call)
             else:
-                call.wake.acquire()  # until it is done, or this caller's turn to lead
+                call.wake.acquire()  # blocks until the call is done or this caller becomes the leader
                 if not call.done:
                     self._lead(call)
         except BaseException:
@@ -100,7 +97,7 @@ class Group(Generic[T, R]):
         return call.result
 
     def waiting(self) -> int:
-        """How many callers wait for the group that is under way."""
+        """Return the number of callers that are waiting for the current group to finish."""
         return len(self._waiting)
 
     def _lead(self, me: Call[T, R]) -> None:
@@ -109,8 +106,8 @@ class Group(Generic[T, R]):
             with self._mutex:
                 group = self._waiting
                 if len(group) > 1:
-                    alike = [me] if me.long else [call for call in group if not call.long]
-                    group = alike[: self._limit]
+                    batch = [me] if me.long else [call for call in group if not call.long]
+                    group = batch[: self._limit]
                 self._waiting = [call for call in self._waiting if call not in group]
             self._together(group)
         except TaskMQError as error:
@@ -126,16 +123,16 @@ class Group(Generic[T, R]):
             self._pass_on(me, group)
 
     def _pass_on(self, me: Call[T, R], group: Sequence[Call[T, R]]) -> None:
-        """Hand the lead to the next one and wake the group; begun again when an interrupt comes in between."""
+        """Pass leadership on and wake the group. If interrupted, start over and re-raise afterwards."""
         interrupt: BaseException | None = None
         while True:
             try:
                 with self._mutex:
                     if self._leader is me:
                         self._leader = self._next(me) if self._waiting else None
-                    heir = self._leader
-                for call in group if heir is None else [*group, heir]:
-                    call.done = call.done or call is not heir
+                    successor = self._leader
+                for call in group if successor is None else [*group, successor]:
+                    call.done = call.done or call is not successor
                     _wake(call)
                 break
             except BaseException as error:
@@ -144,23 +141,23 @@ class Group(Generic[T, R]):
             raise interrupt
 
     def _next(self, last: Call[T, R]) -> Call[T, R]:
-        """Who of those that wait leads after this one."""
+        """Return the waiting call that leads after ``last``."""
         short = (call for call in self._waiting if last.long and not call.long)
         return next(short, self._waiting[0])
 
     def _leave(self, call: Call[T, R]) -> None:
-        """A caller that was alone or is interrupted leaves; if it has the lead, the next one gets it.
+        """Remove a call that ran alone or was interrupted, and pass leadership on if it was the leader.
 
-        It may be called again after an interrupt: a leader that is woken twice does not notice.
+        It is safe to call this again after an interrupt, because waking a leader twice has no effect.
         """
         with self._mutex:
             if call in self._waiting:
                 self._waiting.remove(call)
             if self._leader is call:
                 self._leader = self._next(call) if self._waiting else None
-            heir = self._leader
-        if heir is not None:
-            _wake(heir)
+            successor = self._leader
+        if successor is not None:
+            _wake(successor)
 
 
 def _held_lock() -> threading.Lock:
@@ -172,7 +169,7 @@ def _held_lock() -> threading.Lock:
 def _wake(call: Call[T, R]) -> None:
     if call.wake is None:  # it never waited
         return
-    with suppress(RuntimeError):  # it has been woken already
+    with suppress(RuntimeError):  # already woken
         call.wake.release()
 
 

@@ -1,10 +1,10 @@
-"""Publishing with idempotency keys: when a refusal is none, and what differs when it is one.
+"""Enqueueing with idempotency keys: distinguish duplicates from conflicts, and report what differs.
 
-With a key a store keeps a digest of all that was published, headers, tags and timeout included, although these do not
-count: publishers of earlier versions compare nothing else, and have to know the keys of later ones. So a store refuses
-at first where only they differ. Then they are looked up in the task that has the key, and the publish is sent again
-with the digest that it would have with them (``Message.same``). The store compares again, so whatever happens in
-between is seen.
+With each key, a store keeps a digest of the whole message. The digest includes the labels (headers, tags and timeout)
+although they are not content, because earlier versions compare only this digest and must recognize keys that later
+versions wrote. A store therefore first rejects a message that differs only in its labels. This module then reads the
+labels of the task that holds the key, and resends the message with the digest that it would have with those labels
+(``Message.same``). The store compares again, so concurrent changes are detected.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from taskmq.transport.base import Inspect, Receipt
 _CONTENT = "different content"
 
 Digest = Callable[[Message, TaskInfo], str | None]
-"""The digest that a message would have with the labels of this task; None: that cannot be said."""
+"""Returns the digest that a message would have with the labels of a task, or None if it cannot be computed."""
 
 
 def refusal(taken: Sequence[tuple[Message, str]]) -> IdempotencyConflict:
-    """What a store raises for messages whose keys other tasks have, given by their ids."""
+    """Return the error for messages whose keys are taken. Each message is paired with the id of the key's holder."""
     message, task_id = taken[0]
     return IdempotencyConflict(
         f"key {message.key!r} of queue {message.queue!r} is taken by task {task_id} with {_CONTENT}",
@@ -43,7 +43,7 @@ def _digest(message: Message, task: TaskInfo) -> str | None:
 
 
 def labels(task: TaskInfo) -> Labels:
-    """Those of a stored task."""
+    """Return the headers, tags and timeout of a stored task."""
     return Labels(task.headers, task.tags, task.timeout)
 
 
@@ -53,7 +53,7 @@ def publish(
     send: Callable[[Sequence[Message]], list[Receipt]],
     digest: Digest = _digest,
 ) -> list[Receipt]:
-    """``send`` these messages; raises IdempotencyConflict only where more than labels differ, and says what."""
+    """Call ``send`` with the messages. Raise IdempotencyConflict only if more than their labels differ."""
     own: set[str] = set()
     while True:
         try:
@@ -68,9 +68,9 @@ def publish(
 def _recognised(
     store: Inspect, messages: Sequence[Message], conflict: IdempotencyConflict, digest: Digest
 ) -> list[Message]:
-    """The messages again, with digests by which the store knows them; raises the conflict if it is one."""
+    """Return the messages with added digests that the store will recognize, or raise ``conflict`` if it is real."""
     batch = {message.id: message for message in messages}
-    holders = conflict.holders or {  # a store of another distribution may name the first one only
+    holders = conflict.holders or {  # a third-party store may report only the first holder
         message.id: conflict.task_id for message in messages if message.key == conflict.key
     }
     seen, conflict.tasks = conflict.tasks, {}
@@ -87,24 +87,25 @@ def _recognised(
 
 
 def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: TaskInfo | Message | None) -> None:
-    """Let a conflict say what differs between the message and the task that has its key; None: that cannot be read."""
+    """Add to ``conflict`` how the message differs from the key's holder. ``task`` is None if that is unreadable."""
     conflict.key, conflict.task_id = message.key or "", holder
     before, content, after = str(conflict).partition(_CONTENT)
     if task is None:
-        told = "; what differs is not known, for that task cannot be read any more"
+        detail = "; what differs is not known, for that task cannot be read any more"
     else:
         conflict.differs = differences(message, task)
-        told = f" ({', '.join(conflict.differs)})"
-    conflict.args = (f"{before}{content}{told}{after}",)
+        detail = f" ({', '.join(conflict.differs)})"
+    conflict.args = (f"{before}{content}{detail}{after}",)
 
 
 def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
-    """The names of what differs, as far as a record shows it; ``options`` stands for the rest."""
+    """Return the names of the fields that differ. ``options`` stands for fields that the record does not show."""
     mine, other = _facts(message), _facts(task)
     found = [name for name in mine if name in other and mine[name] != other[name]]
     if codec.decode(message.body).returned is not None:
         return tuple(found) or ("steps",)
-    if isinstance(task, TaskInfo) and not task.epoch and not task.replays:  # else its time may be that of a retry
+    # otherwise available_at may come from a retry
+    if isinstance(task, TaskInfo) and not task.epoch and not task.replays:
         begin = task.created_at
         wanted = begin if message.run_after is None else max(begin, message.run_after.at(begin))
         if wanted != task.available_at:
@@ -114,7 +115,8 @@ def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
 
 def _facts(task: TaskInfo | Message) -> dict[str, Any]:
     facts: dict[str, Any] = {"handler": task.handler}
-    if isinstance(task, Message) or task.misfit is None:  # a misfit is filed under another version
+    # a task with a signature mismatch is stored under another version
+    if isinstance(task, Message) or task.misfit is None:
         facts["version"] = task.version
     if isinstance(task, TaskInfo):
         args, kwargs, code = task.args, task.kwargs, task.partition

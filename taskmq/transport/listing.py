@@ -1,8 +1,7 @@
-"""Listings in the order of an index: what all stores do alike to answer ``Inspect.line`` and ``partitions``.
+"""Shared pagination for ``Inspect.line`` and ``Inspect.partitions``.
 
-A store gives entries in order, read as far as they are asked for. Here they become a page, whose cursor says where the
-next one begins; and from lines and turns comes the order in which claims would take tasks. That order is the claim
-rule itself (``policy/claim.py``), run over what a look has read, with nothing written back.
+A store yields entries lazily in index order, and this module turns them into a page with a cursor. To list ready tasks
+in claim order, it runs the claim rule (``policy/claim.py``) over the entries read, without writing anything back.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ E = TypeVar("E")
 
 
 class Moment(msgspec.Struct, frozen=True, array_like=True):
-    """Where a listing by time goes on: behind this time, and behind this one of those that have it."""
+    """The cursor of a listing by time: the last timestamp returned and its tie-breaker."""
 
     at: int
     tie: int | str
 
 
 class Turn(msgspec.Struct, frozen=True, array_like=True):
-    """A partition's place among those whose turn comes: three numbers and its code."""
+    """A partition's position in the serving order: three sort values and its code."""
 
     first: int
     second: int
@@ -40,9 +39,9 @@ class Turn(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True):
-    """Where a line goes on: behind this task without a partition, this partition and this overdue task.
+    """The cursor of a listing in claim order: the last unpartitioned task, partition and overdue task returned.
 
-    ``v`` ``tag``: the queue's virtual time, and the tag of its tasks without a partition, as the page left them
+    ``v`` is the queue's virtual time and ``tag`` is the tag of its unpartitioned tasks, both as of the end of the page.
     """
 
     plain: tuple[int, int, int] | None = None
@@ -56,26 +55,26 @@ P = TypeVar("P", bound=msgspec.Struct)
 
 
 def cursor(place: msgspec.Struct) -> str:
-    """The place as users carry it from page to page."""
+    """Encode a position as a cursor string."""
     return msgspec.json.encode(place).decode()
 
 
 def place_of(text: str | None, kind: type[P]) -> P | None:
-    """The place that a cursor means; raises InvalidArgument for what is no cursor of this listing."""
+    """Decode a cursor. Raise InvalidArgument if it does not belong to this kind of listing."""
     try:
         return None if text is None else msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, UnicodeEncodeError):
-        raise InvalidArgument(f"{short(text)} is no cursor of this listing: begin without one") from None
+        raise InvalidArgument(f"{short(text)} is not a valid cursor for this listing; start without a cursor") from None
 
 
 def page(
     entries: Iterable[tuple[msgspec.Struct, E]], fits: Callable[[E], bool], params: Line | Find
 ) -> tuple[list[E], str | None]:
-    """What of these fits, as many as the page takes, and the cursor if it was not all."""
+    """Return one page of the entries that satisfy ``fits``, and a cursor if entries remain."""
     found: list[E] = []
     last = None
-    for looked, (place, entry) in enumerate(entries):
-        if len(found) == params.limit or looked == params.look:
+    for scanned, (place, entry) in enumerate(entries):
+        if len(found) == params.limit or scanned == params.look:
             return found, None if last is None else cursor(last)
         last = place
         if fits(entry):
@@ -86,10 +85,10 @@ def page(
 def in_turn(
     start: Place, flows: Iterator[claim.Flow], line: Iterator[Key], *, v: int, tag: int, aging: bool, partitioned: bool
 ) -> Iterator[tuple[Place, Key]]:
-    """The tasks of a queue in the order in which claims would take them, a partition by its head.
+    """Yield a queue's tasks in claim order, with each partition represented by its head.
 
-    ``flows`` ``line``  its partitions (``head_of``) and the tasks without one, from ``start`` on
-    ``v`` ``tag``       as the queue has them now
+    ``flows`` yields the partitions (see ``head_of``) and ``line`` the unpartitioned tasks, both beginning at ``start``.
+    ``v`` and ``tag`` are the queue's current values.
     """
     unpartitioned = claim.Flow("", keys=[], read=lambda k: list(islice(line, k)), tag=max(start.tag, tag))
     queue = claim.Queue(
@@ -112,12 +111,12 @@ def in_turn(
 
 
 def head_of(turn: Turn, key: Key, aging: bool) -> claim.Flow:
-    """A partition as far as it stands in a line: its head."""
+    """Return a view of a partition that contains only its head."""
     return claim.Flow(turn.code, keys=[key], read=None, tag=0 if aging else turn.second, ordered=True, ref=turn)
 
 
 def brief(info: TaskInfo) -> TaskInfo:
-    """The task without what may be large."""
+    """Return the task without its potentially large fields."""
     return msgspec.structs.replace(
         info,
         **dict.fromkeys(("timeout", "tick", "returned", "misfit", "result", "traceback")),
@@ -130,27 +129,27 @@ def brief(info: TaskInfo) -> TaskInfo:
 
 
 def check_page(codes: Any, stopped: bool, after: str | None, limit: int | None, by: Order) -> None:
-    """Refuse options of ``partitions`` that do not go together, or are outside of their range."""
+    """Raise InvalidArgument if the options of ``partitions`` are incompatible or out of range."""
     if by not in ("code", "turn"):
-        raise InvalidArgument(f"by {short(by)} is neither code nor turn")
+        raise InvalidArgument(f"by must be 'code' or 'turn', not {short(by)}")
     if limit is not None and not 1 <= limit <= MOST_SHOWN:
         raise InvalidArgument(f"limit {limit} is not between 1 and {MOST_SHOWN}")
     if codes and (after is not None or by == "turn"):
-        raise InvalidArgument("partitions that are named by their codes come by code, and all at once")
+        raise InvalidArgument("codes cannot be combined with after or by='turn'")
     if stopped and by == "turn":
-        raise InvalidArgument("a partition that is stopped has no turn: list it by code")
+        raise InvalidArgument("stopped partitions cannot be listed by turn; use by='code'")
 
 
 SLOTS, LONGEST_SAMPLE, SAMPLES_AT_ONCE = 10_000, 65_536, 1000
-"""What ``keep_sample`` and ``samples`` take (base.py)."""
+"""Limits of ``keep_sample`` and ``samples`` (base.py)."""
 
 
 def check_samples(slots: Sequence[int], data: str = "") -> None:
-    """Refuse slots that there are not, too many of them, and texts that are too long."""
+    """Raise InvalidArgument if there are too many slots, a slot is out of range, or the data is too long."""
     if len(slots) > SAMPLES_AT_ONCE:
-        raise InvalidArgument(f"{len(slots)} slots are more than {SAMPLES_AT_ONCE} at once")
+        raise InvalidArgument(f"cannot read {len(slots)} slots at once; the maximum is {SAMPLES_AT_ONCE}")
     for slot in slots:
         if not 0 <= slot < SLOTS:
             raise InvalidArgument(f"slot {slot} is not between 0 and {SLOTS - 1}")
     if len(data.encode()) > LONGEST_SAMPLE:
-        raise InvalidArgument(f"{len(data.encode())} bytes are more than a slot keeps, {LONGEST_SAMPLE}")
+        raise InvalidArgument(f"a sample of {len(data.encode())} bytes exceeds the maximum of {LONGEST_SAMPLE}")

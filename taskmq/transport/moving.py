@@ -1,7 +1,7 @@
-"""What a store must have so that its tasks can move to another one: ``cli/moving.py``.
+"""The store protocol for moving tasks to another store (``cli/moving.py``).
 
-A task that moves is published at its new store under the same id, and ``publish`` there keeps what its ``Origin`` says.
-Then ``let_go`` ends it here. A store of another distribution need not have this.
+A task is enqueued in the target store under the same id, and ``publish`` there preserves its ``Origin``. ``let_go``
+then finishes the task in the source store. This protocol is optional for third-party stores.
 """
 
 from __future__ import annotations
@@ -16,44 +16,48 @@ from taskmq.message import Message
 from taskmq.transport.base import Store
 
 BATCH = 400
-"""Tasks that are read, published and let go together; some managed servers take no more in a command."""
+"""Number of tasks moved together. Some managed servers accept no more in one command."""
 MOVED = "moved"
-"""``reason`` of a task that was let go."""
+"""The ``reason`` of a moved task in the source store."""
 WHERE = "another store has it now"
-"""Its ``error``."""
+"""The ``error`` of a moved task in the source store."""
 
 
 class Moving(Protocol):
-    """Both verbs may raise TransportError."""
+    """The operations that move tasks out of a store. Both may raise TransportError."""
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
-        """The tasks of these queues that wait, for whatever, so many at a time; of a queue in order of acceptance.
+        """Yield all waiting tasks of these queues in batches, in acceptance order within each queue.
 
-        Each as a message that makes it again at another store.
+        Each task is returned as a message that recreates it in another store.
         """
         ...
 
     def let_go(self, task_ids: Sequence[str]) -> int:
-        """End those of these tasks that wait, CANCELLED with ``reason="moved"``; how many there were.
+        """Mark these tasks as CANCELLED with ``reason="moved"`` if they are waiting, and return the count.
 
-        Nothing happens to the others: those that run go on.
+        Other tasks are unaffected, so running tasks continue.
         """
         ...
 
 
 class MovingStore(Store, Moving, Protocol):
-    """A store that tasks can leave, and come to."""
+    """A store that can be the source or target of a move."""
 
 
 def moving(store: Store) -> MovingStore:
-    """The store as one that tasks can leave and come to; raises ConfigError where it is none."""
+    """Return the store as a ``MovingStore``, or raise ConfigError if it does not support moving."""
     if not hasattr(store, "let_go"):
         raise ConfigError(f"the store {store.name} cannot move its tasks: upgrade it, or name its database")
     return cast(MovingStore, store)
 
 
 def key_fields(key: str | None, life: int, until: int | None, now: int) -> dict[str, Any]:
-    """What a message says of its key. ``life``: 0 as long as the task's record, 1 until its end, 2 ``until`` then."""
+    """Return the idempotency fields for a moved message.
+
+    ``life`` is 0 if the key lives as long as the task's record, 1 if it lives until the task finishes, and 2 if it
+    expires at ``until``.
+    """
     if key is None or (until is not None and until <= now):
         return {}
     own: dict[int, dict[str, Any]] = {1: {"key_until": "finished"}, 2: {"key_ttl": (until or now) - now}}
@@ -61,5 +65,5 @@ def key_fields(key: str | None, life: int, until: int | None, now: int) -> dict[
 
 
 def tags_of(text: str | None) -> tuple[str, ...]:
-    """Tags as stores keep them."""
+    """Decode tags from their stored JSON form."""
     return tuple(msgspec.json.decode(text, type=list[str])) if text else ()

@@ -1,5 +1,6 @@
-"""What passes without a change to this program: a server that was only restarted is back in a moment, and what it
-refuses may be permitted. Who can wait asks again.
+"""Handling of store errors that can clear without restarting this program.
+
+A restarted server returns shortly, and an operator can grant a missing permission, so callers that can wait retry.
 """
 
 from __future__ import annotations
@@ -18,61 +19,62 @@ from taskmq.transport.base import Receipt, Store
 T = TypeVar("T")
 
 RESTART = 10.0
-"""Seconds in which a server is back that was only restarted."""
+"""Seconds to allow for a server restart."""
 FIRST_PAUSE, LAST_PAUSE = 0.02, 0.5
-"""Seconds between two tries to reach it."""
+"""Minimum and maximum seconds between connection attempts."""
 
 
 SILENT = 5.0
-"""Seconds after which a host that does not even confirm what it was sent is gone; one that is only busy does."""
+"""Seconds without a TCP acknowledgement after which a host counts as down. A busy host still acknowledges."""
 ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": round(SILENT * 1000)}
-"""So that firewalls do not forget a connection that idles, and a host that is gone is noticed."""
+"""Keepalive settings that stop firewalls from dropping idle connections and detect dead hosts."""
 
 
 def keep_alive() -> dict[int, int]:
-    """The options of a TCP connection to a server, as far as this system knows them."""
+    """Return the TCP keepalive options that this platform supports."""
     return {getattr(socket, name): value for name, value in ALIVE.items() if hasattr(socket, name)}
 
 
 class ServerAway(TransportUnavailable):
-    """The server cannot be reached, a connection has ended, or a failover is under way: it may be back soon."""
+    """The server is unreachable, the connection was closed, or a failover is in progress. It may recover soon."""
 
 
 class Mendable(ConfigError):
-    """The store refuses this program until an operator has mended something there: a password, a right, a schema.
+    """A configuration error that an operator can fix in the store, such as a password, a permission or the schema.
 
-    So it is an outage for who may wait. Any other ConfigError means that the program must be started in another way.
+    Callers that can wait treat it as an outage. Any other ConfigError requires restarting the program with different
+    settings.
     """
 
 
 def check_writable(store: Store) -> None:
-    """Take a named lease and give it back; raises what keeps this program from writing."""
-    own = new_id()  # not a worker's name: with a long namespace it would be too long for some stores
+    """Acquire and release a named lease, to raise any error that prevents this program from writing."""
+    own = new_id()  # a worker's name plus a long namespace would be too long for some stores
     store.lock(own, own, 1_000_000)
     store.unlock(own, own)
 
 
 def until_back(work: Callable[[], T], patience: float) -> T:
-    """Do it again and again while the server is away, for so many seconds after it was first."""
-    pauses = None
+    """Call ``work``, retrying for up to ``patience`` seconds after it first raises ServerAway."""
+    backoff = None
     while True:
         try:
             return work()
         except ServerAway:
-            pauses = pauses or _Pauses(patience)
-            if not pauses.take():
+            backoff = backoff or _Pauses(patience)
+            if not backoff.take():
                 raise
 
 
 class _Pauses:
-    """Growing pauses between tries, for so many seconds from now."""
+    """Exponential backoff with jitter and an overall timeout."""
 
     def __init__(self, patience: float) -> None:
         self._end = time.monotonic() + patience
         self._pause = FIRST_PAUSE
 
     def take(self) -> bool:
-        """Sleep until the next try; False: the time is over."""
+        """Sleep until the next attempt. Return False, without sleeping, if the timeout would be exceeded."""
         if time.monotonic() + self._pause > self._end:
             return False
         time.sleep(self._pause * random.uniform(0.5, 1.0))
@@ -81,9 +83,13 @@ class _Pauses:
 
 
 def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message], patience: float) -> list[Receipt]:
-    """Publish, again if need be: what is stored already is known by its id, unless nothing is kept of it."""
-    doubt: OutcomeUnknown | None = None
-    pauses = None
+    """Enqueue the messages, retrying for up to ``patience`` seconds.
+
+    Resending is safe because the store recognizes stored messages by id. With a retention of 0 the record may already
+    be gone, so an unknown outcome is raised instead.
+    """
+    unknown: OutcomeUnknown | None = None
+    backoff = None
     while True:
         try:
             receipts = store()
@@ -92,14 +98,14 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
             if isinstance(error, OutcomeUnknown):
                 if any(message.retention == 0 for message in messages):
                     raise
-                doubt = doubt or error
-            pauses = pauses or _Pauses(patience)
-            if isinstance(error, OutcomeUnknown | ServerAway) and pauses.take():
+                unknown = unknown or error
+            backoff = backoff or _Pauses(patience)
+            if isinstance(error, OutcomeUnknown | ServerAway) and backoff.take():
                 continue
-            if doubt is None or doubt is error:
+            if unknown is None or unknown is error:
                 raise
-            raise doubt from error  # that nothing was stored is true of the last try only
-    if doubt is None:
+            raise unknown from error  # only the last attempt is known to have stored nothing
+    if unknown is None:
         return receipts
     own = {message.id for message in messages}
     return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts]

@@ -1,4 +1,4 @@
-"""URL scheme → store. The only file that names the stores, as strings: a driver is imported when its URL is opened."""
+"""Map URL schemes to stores. Stores are named only here, as strings, so a driver is imported on first use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MYSQL = ("mysql", "mariadb", "mysql+mysqldb", "mariadb+mysqldb")
 _REDIS = ("redis", "rediss", "unix", "valkey", "redis+sentinel", "rediss+sentinel")
 BROKERS = ("amqp", "amqps")
 SERVERS = ("http", "https")
-"""Schemes of taskmq's own server, whose store needs credentials."""
+"""Schemes of the taskmq server, which needs credentials."""
 _STORES = {
     "memory": "taskmq.transport.memory:open_url",
     "sqlite": "taskmq.transport.sql.sqlite.connection:open_url",
@@ -38,14 +38,15 @@ _EXTRAS = {
     **dict.fromkeys(BROKERS, "amqp"),
     **dict.fromkeys(SERVERS, "client"),
 }
-"""Scheme → the extra of this distribution that brings the store's driver."""
+"""The package extra that installs the driver for each scheme."""
 ENTRY_POINTS = "taskmq.transports"
 
 
 def open_store(url: str, *, namespace: str = "default", clock: Clock | None = None, credentials: Any = None) -> Store:
-    """The store of this URL. ``clock`` overrides the store's clock, for tests; ``credentials``: for a server.
+    """Open and return the store at ``url``.
 
-    Raises ConfigError for an unknown scheme, a malformed URL or a missing extra, TransportError when it cannot open.
+    ``clock`` overrides the store's clock in tests. ``credentials`` is used only for a taskmq server. Raises ConfigError
+    for an unknown scheme, a malformed URL or a missing extra, and TransportError if the store cannot be opened.
     """
     scheme = scheme_of(url) if isinstance(url, str) else ""
     factory = _STORES.get(scheme) or _entry_point(scheme)
@@ -59,16 +60,16 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
 
 
 def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
-    """The schema of the database of this URL, to be migrated. ``plan`` makes that of other tables than the store's.
+    """Return the schema of the database at ``url``, for migration. ``plan`` selects tables other than the store's.
 
-    Raises ConfigError for a store that has none, a malformed URL or a missing extra.
+    Raises ConfigError for a store without a schema, a malformed URL or a missing extra.
     """
     scheme = scheme_of(url)
     factory = _SCHEMAS.get(scheme)
     if factory is None:
         known = ", ".join(f"{name}://" for name in sorted(_SCHEMAS) if "+" not in name)
         raise ConfigError(
-            f"{without_secrets(url)!r} needs no migration: the store makes what it needs when it is opened; "
+            f"{without_secrets(url)!r} needs no migration: the store is set up automatically when it is opened; "
             f"only {known} is migrated"
         )
     check_url(url)
@@ -85,12 +86,12 @@ def open_broker_migrator(url: str, namespace: str) -> Any:
 
 
 def open_database(url: str) -> Any:
-    """The database of this URL for tables of others: a ``taskmq.transport.sql.database.Database``."""
+    """Return a ``taskmq.transport.sql.database.Database`` for ``url``, to access tables other than the store's."""
     return _imported(scheme_of(url), "taskmq.transport.sql.database:Database")(url)
 
 
 def _imported(scheme: str, name: str) -> Callable[..., Any]:
-    """A store's function; raises ConfigError when its extra is missing."""
+    """Import a store's factory. Raise ConfigError if the extra that it needs is not installed."""
     module, _, function = name.partition(":")
     try:
         return cast(Callable[..., Any], getattr(importlib.import_module(module), function))
@@ -104,7 +105,7 @@ def _imported(scheme: str, name: str) -> Callable[..., Any]:
 
 
 def _entry_point(scheme: str) -> str | None:
-    """A store that another distribution brings, through the entry-point group ``taskmq.transports``."""
+    """Return the factory that the entry-point group ``taskmq.transports`` has for a scheme, or None."""
     if not scheme:
         return None
     from importlib.metadata import entry_points

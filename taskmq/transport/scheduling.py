@@ -1,8 +1,8 @@
-"""What schedules need of a store: a row for each, and one way to change it.
+"""The store protocol for schedules: one row for each schedule, changed by compare-and-swap.
 
-A store keeps a schedule as texts that only ``taskmq.scheduler`` reads. Whoever has decided something about it writes it
-back with the revision that was read, and the tasks that follow from it; a store takes both, or neither because somebody
-else was faster. That is all there is against doubled ticks: no leader, no lock.
+A store keeps a schedule as opaque strings that only ``taskmq.scheduler`` reads. A scheduler writes the row back with
+the revision that it read, together with the tasks to enqueue. The store accepts both, or neither if another process
+changed the row first. This alone prevents duplicate ticks; no leader or lock is needed.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ from taskmq.transport.base import Transport
 
 
 class ScheduleRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A schedule as a store keeps it.
+    """A stored schedule.
 
-    ``queue``     where its tasks go
-    ``revision``  a number that no other writing of it has, below 2**53; who writes it chooses it
-    ``due_at``    when somebody is to look at it; None: nobody need
-    ``versions``  what it is; ``state`` how it stands
+    * ``queue``: the queue of the schedule's tasks.
+    * ``revision``: a number below 2**53, chosen by the writer and unique to each write.
+    * ``due_at``: when a scheduler must next evaluate the row, or None for never.
+    * ``versions``: the encoded definitions.
+    * ``state``: the encoded current state.
     """
 
     name: str
@@ -35,9 +36,10 @@ class ScheduleRow(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WriteSchedule(msgspec.Struct, frozen=True, kw_only=True):
-    """Put ``row`` where the revision ``seen`` is (None: no row of this name), and publish the messages with it.
+    """A request to replace the row at revision ``seen`` with ``row`` and enqueue ``messages`` atomically.
 
-    ``row`` None: delete it. ``row.versions`` empty: they stay as they are. ``queue``: that of the row which was seen.
+    ``seen=None`` requires that no row has this name. ``row=None`` deletes the row. An empty ``row.versions`` keeps the
+    stored versions. ``queue`` is the queue of the row that was read.
     """
 
     name: str
@@ -48,8 +50,9 @@ class WriteSchedule(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LookForDue(msgspec.Struct, frozen=True, kw_only=True):
-    """Schedules that were due ``late`` microseconds ago, the earliest first; and those due later than ``horizon`` from
-    now, which nobody writes: the clock was wrong then.
+    """A query for the schedules that are at least ``late`` microseconds overdue, earliest first.
+
+    It also matches rows due more than ``horizon`` from now, which can only have been written while the clock was wrong.
     """
 
     late: int = 0
@@ -58,7 +61,7 @@ class LookForDue(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DueSchedules(msgspec.Struct, frozen=True, kw_only=True):
-    """What was found at ``now``, and when the next schedule falls due, if one does."""
+    """The schedules due at ``now``, and when the next one becomes due, if any."""
 
     now: int
     rows: Sequence[ScheduleRow]
@@ -66,36 +69,36 @@ class DueSchedules(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Scheduling(Protocol):
-    """A store that keeps schedules. Every verb may raise TransportError."""
+    """A store that keeps schedules. Every operation may raise TransportError."""
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Do these writes of different schedules; False where the revision was another one, and nothing was done.
+        """Apply writes to distinct schedules. Return False for each write skipped because the revision differed.
 
-        Each is done or not done as a whole. Raises QueueFull; then any of them may have been done, and each is to be
-        tried by itself.
+        Each write is atomic. If QueueFull is raised, any of the writes may have been applied, and the caller must retry
+        them one by one.
         """
         ...
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
-        """The schedules of these names, or all, ordered by name."""
+        """Return the named schedules, or all schedules, ordered by name."""
         ...
 
     def schedule_names(self) -> list[str]:
-        """The names of all schedules, in order."""
+        """Return the sorted names of all schedules."""
         ...
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
-        """What somebody must look at now; writes nothing."""
+        """Return the schedules that must be evaluated now, without changing anything."""
         ...
 
 
 def keeps_schedules(store: Transport) -> bool:
-    """Whether this store has them: one of another distribution may be older than they are."""
+    """Return whether the store supports schedules. An older third-party store may not."""
     return hasattr(store, "write_schedules")
 
 
 def scheduling(store: Transport) -> Scheduling:
-    """The store as a keeper of schedules; raises ConfigError where it is none."""
+    """Return the store as ``Scheduling``, or raise ConfigError if it does not support schedules."""
     if not keeps_schedules(store):
         why = store.limitations.get("schedules", "upgrade it, or use another one for them")
         raise ConfigError(f"the store {store.name} keeps no schedules: {why}")

@@ -1,11 +1,11 @@
-"""What a server needs of a store beyond ``Transport`` and ``Inspect``: two leases, repeatable steps, exact lookups.
+"""The store operations that the server needs in addition to ``Transport`` and ``Inspect``.
 
-A library's worker holds a lease from the claim on. Behind a server a claim is a *reservation* (``Reserve`` with
-``reservation=True``): short, blameless when it ends, and no right to run. ``Begin`` turns it into a lease and counts as
-the start. Every step names the session that holds the task, beside the epoch: the session is the ``worker`` of the
-claim, so a step may come over any connection, from any process.
+A library worker holds a lease from the time of the claim. A server's claim is instead a *reservation* (``Reserve`` with
+``reservation=True``): it is short, its expiry consumes no attempt, and it does not permit running the task. ``Begin``
+turns it into a lease and counts as the start. Steps can be repeated. Each step names the epoch and the session that
+holds the task. The session is the ``worker`` of the claim, so a step may arrive on any connection, in any process.
 
-Times and durations are microseconds, as everywhere at the seam.
+Timestamps and durations are in microseconds.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from taskmq.transport.base import Find, Found, Reserve, Reserved, Store
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """The worker is about to run it. ``timeout``: its lease never reaches beyond so long after this start."""
+    """The worker is about to run the task. The lease never extends more than ``timeout`` past this start."""
 
     task_id: str
     epoch: int
@@ -36,9 +36,10 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """How its execution ended. ``digest`` tells a repetition from another outcome; it is kept with the history.
+    """The outcome of an attempt. ``digest`` is kept in the history to distinguish a repeat from another outcome.
 
-    A Retry of what has no attempt left ends it. ``progress``: its last word, if no renewal may have brought it.
+    A Retry finishes a task that has no attempts left. ``progress`` is the final progress, in case no renewal carried
+    it.
     """
 
     task_id: str
@@ -50,7 +51,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class HandBack:
-    """It was never started: back in its place, unblamed."""
+    """Return a task that never started to its position in the queue, without consuming an attempt."""
 
     task_id: str
     epoch: int
@@ -58,7 +59,7 @@ class HandBack:
 
 @dataclass(frozen=True, slots=True)
 class Forfeit:
-    """The worker says that it does not run it: its lease counts as over now."""
+    """The worker reports that it is not running the task, so the lease expires immediately."""
 
     task_id: str
     epoch: int
@@ -66,12 +67,12 @@ class Forfeit:
 
 Step = Begin | End | HandBack | Forfeit
 Call = tuple[str, Sequence[Step]]
-"""A session, and what it wants done."""
+"""A session and the steps that it requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """It may run, as this attempt. ``repeated``: it had been started in this epoch already."""
+    """The task may run as this attempt. ``repeated`` means that it was already started in this epoch."""
 
     attempt: int
     lease_until: int
@@ -81,7 +82,7 @@ class Begun:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """It is out of the session's hands, in this state. ``released``: the rest of its run, handed back with it."""
+    """The session no longer holds the task. ``released`` lists the rest of its run, which was handed back."""
 
     state: TaskState
     available_at: int | None = None
@@ -90,11 +91,11 @@ class Ended:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Nothing was changed.
+    """A rejected step. Nothing was changed.
 
-    ``lost``         this session and epoch do not hold it
-    ``not_started``  it is reserved only
-    ``not_next``     an earlier task of its run is not settled
+    * ``lost``: this session and epoch do not hold the task.
+    * ``not_started``: the task is only reserved.
+    * ``not_next``: an earlier task of the same run is not settled.
     """
 
     why: Literal["lost", "not_started", "not_next"]
@@ -103,7 +104,7 @@ class Refusal:
 StepResult = Begun | Ended | Refusal
 
 Exchanged = tuple[list[list[StepResult]], list[Reserved]]
-"""The answer to each step of each call, and to each claim."""
+"""The result of each step of each call, and of each claim."""
 
 # ── renewing ──
 
@@ -121,7 +122,10 @@ class Keep:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """``lease_until`` None: lost. ``over``: its ``timeout`` or deadline is reached; the lease was not renewed."""
+    """The result of a renewal. ``lease_until`` is None if the lease is lost.
+
+    ``over`` is set if the task reached its timeout or deadline, in which case the lease was not renewed.
+    """
 
     lease_until: int | None
     started: bool = False
@@ -131,7 +135,7 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A task in a session's hands."""
+    """A task that a session holds."""
 
     task_id: str
     epoch: int
@@ -141,12 +145,12 @@ class Held:
     lease_until: int
 
 
-# ── looking ──
+# ── queries ──
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Search(Find):
-    """``Find`` with more conditions. ``queues``: any of these; ``oldest_first`` turns the order."""
+    """``Find`` with more conditions. ``queues`` matches any of the names, and ``oldest_first`` reverses the order."""
 
     queues: Sequence[str] | None = None
     priority: int | None = None
@@ -158,7 +162,7 @@ class Search(Find):
 
 @dataclass(frozen=True, slots=True)
 class Keyed:
-    """Who has an idempotency key."""
+    """The task that holds an idempotency key, and the digest of its content."""
 
     task_id: str
     digest: str
@@ -166,7 +170,7 @@ class Keyed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Revival:
-    """An ended task to be queued again. ``expected``: only if it was replayed so often before."""
+    """A request to requeue a finished task. If ``expected`` is set, the task's replay count must equal it."""
 
     task_id: str
     available_at: int | None = None
@@ -174,10 +178,12 @@ class Revival:
 
 
 class QuotaReached(QueueFull):
-    """The application may not have, or not submit, so many tasks; nothing was stored.
+    """The tasks would exceed one of the application's quotas. Nothing was stored.
 
-    ``limit``  the quota's name     ``most``  what it lets in at once
-    ``wait``   microseconds until they fit; None: nobody knows     ``never``  they never will, together
+    * ``limit``: the name of the quota.
+    * ``most``: the largest number of tasks that the quota admits at once.
+    * ``wait``: microseconds until the tasks fit, or None if unknown.
+    * ``never``: whether the batch is too large ever to fit.
     """
 
     def __init__(
@@ -191,81 +197,82 @@ class QuotaReached(QueueFull):
 
 
 class Serving(Protocol):
-    """The third protocol of a store; see the module's docstring. Every verb may raise TransportError."""
+    """The store operations that the server uses. Every operation may raise TransportError."""
 
     def beside(self, namespace: str) -> ServingStore:
-        """The store of another namespace, over the same connections. Whoever closes one of them closes all."""
+        """Return the store of another namespace that shares these connections. Closing one store closes all."""
         ...
 
     def due_places(self) -> set[str]:
-        """Namespaces, of all there are, in which something has fallen due, or may while nobody says so."""
+        """Return all namespaces in which something is due, or may become due without a notification."""
         ...
 
     def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
-        """Do these steps of one session, in this order, in one transaction; a refusal stops none of the others."""
+        """Apply one session's steps in order, in one transaction. A rejected step does not affect the others."""
         ...
 
     def steps_of_all(self, calls: Sequence[Call]) -> list[list[StepResult]]:
-        """The same for several sessions, in one transaction for all of them."""
+        """Apply the steps of several sessions in one transaction."""
         ...
 
     def exchange(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Exchanged:
-        """The same, and then these claims, still in that transaction: what the steps free is there for them."""
+        """Apply the steps and then the claims in one transaction, so that the claims see what the steps released."""
         ...
 
     def keep(self, session: str, items: Sequence[Keep], *, reserve: int, longest: int) -> list[Kept]:
-        """Renew what a session holds: what is started by its lease, what is reserved by ``reserve``.
+        """Renew a session's tasks: started tasks by their lease, and reserved tasks by ``reserve``.
 
-        A reservation never reaches beyond ``longest`` after its claim, a lease never beyond the task's deadline.
+        A reservation never extends more than ``longest`` past its claim, and a lease never extends past the task's
+        deadline.
         """
         ...
 
     def held(self, session: str) -> list[Held]:
-        """What a session holds."""
+        """Return the tasks that a session holds."""
         ...
 
     def withdraw(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        """Cancel what waits or is reserved, ask what runs to stop; the state each is in now (None: not there)."""
+        """Cancel waiting and reserved tasks and ask running ones to stop. Return each state, or None if unknown."""
         ...
 
     def revive(self, wish: Revival) -> TaskInfo | None:
-        """Queue an ended task again with a new budget; None, and nothing done, where its state forbids it."""
+        """Requeue a finished task with a new retry budget. Do nothing and return None if its state forbids that."""
         ...
 
     def search(self, params: Search) -> Found:
-        """One page of tasks."""
+        """Return one page of matching tasks."""
         ...
 
     def queues_with(self, handler: str) -> list[str]:
-        """Queues in which a task of this handler may be claimable, for whoever looks after few of them."""
+        """Return the queues that may have a claimable task of this handler, so that a caller can poll only those."""
         ...
 
     def configure_latest(self, queue: str, settings: Callable[[], QueueConfig | None]) -> None:
-        """Give a queue the settings that are asked for while it is locked; None: leave it as it is."""
+        """Lock a queue, call ``settings`` and store the result. A result of None leaves the queue unchanged."""
         ...
 
     def close_queue(self, queue: str) -> None:
-        """Take nothing more into this queue until it is configured again: a publish raises QueueFull, of nothing."""
+        """Make enqueueing raise QueueFull, as for a limit of 0, until the queue is configured again."""
         ...
 
     def heed(self, quotas: Collection[str]) -> None:
-        """From now on keep to these quotas of the application that the namespace belongs to.
+        """Start enforcing these quotas of the application that owns the namespace.
 
-        Publishes beyond them raise QuotaReached; claims for a reservation bring less, or nothing.
+        Enqueueing beyond a quota raises QuotaReached. Claims for a reservation return fewer tasks, or none.
         """
         ...
 
     def allowances(self) -> tuple[Allowance, Allowance]:
-        """What the application may submit and start, heeded or not, and what it has in all its namespaces."""
+        """Return the application's submit and start quotas, enforced or not, with usage over all its namespaces."""
         ...
 
     def keyed(self, queue: str, keys: Sequence[str]) -> dict[str, Keyed]:
-        """Those of these idempotency keys that are taken."""
+        """Return the holders of those idempotency keys that are taken."""
         ...
 
 
 class ServingStore(Store, Serving, Protocol):
-    """A store that a server can stand on."""
+    """A store that supports everything the server needs."""
 
 
 __all__ = [

@@ -1,7 +1,8 @@
-"""Queue settings as every store treats them. Apps and operators both set them, and the later word holds.
+"""Rules for queue settings that all stores share. Both apps and operators set them, and the later change wins.
 
-An operator's word is marked in the store. What an app's code changes takes effect when a worker starts, except for
-settings that are marked; those are reported, and the mark goes when both agree again or the app's are applied by force.
+The store marks each setting that an operator changes. Changes in an app's code take effect when a worker starts, except
+for marked settings, which are only reported. A mark is cleared when the two values agree again or the app's settings
+are applied by force.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from taskmq.transport.reordering import ORDER_SETTINGS, without_blocking_reorder
 
 
 class StoredConfig(NamedTuple):
-    """Settings in a store. ``marked``: those that operators have set; None: an older version wrote them."""
+    """Stored queue settings. ``marked`` names those set by operators, or is None if an older version wrote them."""
 
     config: QueueConfig
     marked: frozenset[str] | None = frozenset()
@@ -38,23 +39,23 @@ class Difference(NamedTuple):
 
 
 class FollowsApps(Protocol):
-    """A store that marks what operators set. One of another distribution may not."""
+    """A store that marks the settings that operators change. Optional for third-party stores."""
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
-        """Set these queues as the app has them, except for what operators have set since; what differed before."""
+        """Apply the app's queue settings, except those that operators have changed, and return the differences."""
         ...
 
 
 class NamesQueues(Protocol):
-    """A store that names its queues without counting what is in them. One of another distribution may not."""
+    """A store that can list its queues without counting their tasks. Optional for third-party stores."""
 
     def queue_names(self) -> list[str]:
-        """The names of all queues, in an order that stays."""
+        """Return the names of all queues in a stable order."""
         ...
 
 
 def queue_names(store: Store) -> list[str]:
-    """The names of all queues, in an order that stays."""
+    """Return the names of all queues in a stable order."""
     if hasattr(store, "queue_names"):
         return cast(NamesQueues, store).queue_names()
     return [stats.name for stats in store.stats()]
@@ -107,20 +108,20 @@ def follow(
 
 
 def change(known: StoredConfig, changes: Mapping[str, Any]) -> StoredConfig:
-    """The settings after an operator's change."""
+    """Return the settings after an operator's change."""
     marked = None if known.marked is None else known.marked.union(changes)
     return StoredConfig(replace(known.config, **changes), marked)
 
 
 def config_drift(wanted: QueueConfig, stored: QueueConfig, paused: bool) -> list[str]:
-    """The settings in which a stored queue differs from what the app asks for."""
+    """Return the names of the settings in which the stored queue differs from the app's."""
     names = [field.name for field in fields(QueueConfig) if field.name != "paused"]
     drift = [name for name in names if getattr(wanted, name) != getattr(stored, name)]
     return [*drift, "paused"] if wanted.paused != paused else drift
 
 
 def check_room(queue: str, max_queued: int | None, queued: int, more: int) -> None:
-    """Raise QueueFull when ``more`` tasks do not fit into a queue where ``queued`` wait or are due later."""
+    """Raise QueueFull if ``more`` tasks do not fit in a queue that has ``queued`` ready or scheduled tasks."""
     if more and max_queued is not None and queued + more > max_queued:
         raise QueueFull(
             f"queue {queue!r} has {counted(queued, 'task')} waiting and takes {max_queued:,} (max_queued): "

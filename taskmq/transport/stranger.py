@@ -1,8 +1,8 @@
-"""Another kind of server where a URL's should be: a mistyped port, a scheme from another line of the notes.
+"""Detect that a URL points to the wrong type of server, for example because of a mistyped port or scheme.
 
-Drivers are of no help there. Some servers wait for the client to speak first and some do not, so a driver and a
-stranger can wait for one another until both give up, and what a driver makes of a stranger's words is about bytes. So
-who meets a server for the first time, and cannot talk to it, asks here who that is.
+Drivers do not report this clearly. In some protocols the client sends first and in others the server does, so a driver
+and the wrong server can both wait until they time out, or the driver reports unexpected bytes. When the first
+connection to a server fails, the stores use this module to identify the server.
 """
 
 from __future__ import annotations
@@ -21,60 +21,60 @@ T = TypeVar("T")
 Address = tuple[str, int]
 
 LISTENED = 0.5
-"""Seconds to wait for a stranger's words."""
+"""Seconds to wait for a response to a probe."""
 
 MYSQL, POSTGRESQL, REDIS = "MySQL or MariaDB", "PostgreSQL", "Redis or Valkey without TLS"
 WEB, TLS = "a web server", "a server with TLS"
 
 _PLAIN_REQUEST = b"GET / HTTP/1.0\r\n\r\n"
 _TLS_REQUEST = struct.pack("!ii", 8, 80877103)
-"""PostgreSQL's: it answers with one letter."""
+"""PostgreSQL's SSLRequest, to which the server responds with one letter."""
 
 
 def who_answers(address: Address) -> str:
-    """What kind of server answers there; empty where nobody does, or nobody that is known here."""
+    """Return the type of server at this address, or an empty string if there is none or it is not recognized."""
     with suppress(OSError):
-        answer = _said(address, b"") or _said(address, _PLAIN_REQUEST)
-        if answer[4:5] in (b"\x0a", b"\xff"):  # the protocol's version, or why there will be no talk
+        response = _said(address, b"") or _said(address, _PLAIN_REQUEST)
+        if response[4:5] in (b"\x0a", b"\xff"):  # MySQL's protocol version, or an error packet
             return MYSQL
-        if answer.startswith(b"HTTP/"):
+        if response.startswith(b"HTTP/"):
             return WEB
-        if answer[:1] in (b"-", b"+"):
+        if response[:1] in (b"-", b"+"):
             return REDIS
-        if not answer and _said(address, _TLS_REQUEST) in (b"S", b"N"):
+        if not response and _said(address, _TLS_REQUEST) in (b"S", b"N"):
             return POSTGRESQL
         if _speaks_tls(address):
             return TLS
     return ""
 
 
-def _said(address: Address, words: bytes) -> bytes:
-    """The first bytes that it answers to these words; raises OSError when there is nobody."""
-    with socket.create_connection(address, LISTENED) as line:
-        line.sendall(words)
+def _said(address: Address, request: bytes) -> bytes:
+    """Send a request and return the first bytes of the response. Raise OSError if the connection fails."""
+    with socket.create_connection(address, LISTENED) as sock:
+        sock.sendall(request)
         with suppress(OSError):
-            return line.recv(64)
+            return sock.recv(64)
     return b""
 
 
 def _speaks_tls(address: Address) -> bool:
-    """Whether it agrees on a way to encrypt; nothing is told or believed."""
+    """Return True if a TLS handshake succeeds. No data is exchanged, so the certificate is not verified."""
     import ssl
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with socket.create_connection(address, LISTENED) as line, context.wrap_socket(line):
+    with socket.create_connection(address, LISTENED) as sock, context.wrap_socket(sock):
         return True
 
 
 def is_silent(address: Address, patience: float) -> bool:
-    """Whether a PostgreSQL server that is there says nothing to a newcomer. To refuse him is an answer, too."""
+    """Return whether a PostgreSQL server fails to respond to a new connection in time. A refusal is a response."""
     end = monotonic() + patience
     try:
-        with socket.create_connection(address, patience) as line:
-            line.sendall(_TLS_REQUEST)
-            line.settimeout(max(0.001, end - monotonic()))
-            line.recv(1)
+        with socket.create_connection(address, patience) as sock:
+            sock.sendall(_TLS_REQUEST)
+            sock.settimeout(max(0.001, end - monotonic()))
+            sock.recv(1)
     except TimeoutError:
         return True
     except OSError:
@@ -83,7 +83,7 @@ def is_silent(address: Address, patience: float) -> bool:
 
 
 def refuse_strangers(shown: str, kind: str, addresses: Sequence[Address]) -> bool:
-    """Raise ConfigError if a server of another kind answers at one of these addresses. Whether the right one does."""
+    """Raise ConfigError if an address has another type of server. Return whether the expected type responded."""
     found = ""
     for address in addresses:
         found = who_answers(address)
@@ -94,9 +94,10 @@ def refuse_strangers(shown: str, kind: str, addresses: Sequence[Address]) -> boo
 
 
 class Door:
-    """Where the URL of a database server leads.
+    """Checks the type of server at a database URL when the first connection fails.
 
-    ``known``: its server has spoken, if only to refuse. It is not asked again, for MySQL shuts out who does so often.
+    ``known`` is set once the server has responded, even with a refusal. The server is then not probed again, because
+    MySQL blocks hosts that abort too many handshakes.
     """
 
     def __init__(self, shown: str, kind: str, addresses: Sequence[Address]) -> None:
@@ -104,14 +105,14 @@ class Door:
         self.known = False
 
     def enter(self, connect: Callable[[], T]) -> T:
-        """What ``connect`` makes. Raises ConfigError if a stranger lives there."""
+        """Return the result of ``connect``. Raise ConfigError if it fails because the server is of the wrong type."""
         try:
-            made = connect()
+            connection = connect()
         except ServerAway:
             self.known = self.known or refuse_strangers(*self._about)
             raise
         self.known = True
-        return made
+        return connection
 
 
 __all__ = ["MYSQL", "POSTGRESQL", "REDIS", "TLS", "WEB", "Door", "is_silent", "refuse_strangers", "who_answers"]

@@ -135,7 +135,7 @@ def _position(value: str, kind: type[msgspec.Struct], tie: type[Any] = int) -> N
     while left:
         part = left.pop()
         if isinstance(part, listing.Moment) and not isinstance(part.tie, tie):
-            raise InvalidArgument(f"{short(value)} is no cursor of this listing: begin without one")
+            raise InvalidArgument(f"{short(value)} is not a valid cursor for this listing; start without a cursor")
         if isinstance(part, listing.Place) and part.plain is not None:
             check_int("a priority in the cursor", part.plain[1], 0, 9)
         if isinstance(part, (msgspec.Struct, tuple)):

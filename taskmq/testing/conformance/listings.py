@@ -147,9 +147,9 @@ def line_refuses_what_is_no_cursor(kit: Kit) -> None:
     """A cursor of another listing, or none at all, is refused by name; a queue that is not there is empty (base.py)."""
     kit.publish("A", "B")
     for state, cursor in ((QUEUED, "x"), (FAILED, "[1]"), (TaskState.SCHEDULED, "{}")):
-        with pytest.raises(InvalidArgument, match="is no cursor of this listing"):
+        with pytest.raises(InvalidArgument, match="is not a valid cursor for this listing"):
             kit.store.line(Line(queue="q", state=state, after=cursor))
-    with pytest.raises(InvalidArgument, match="is no cursor of this listing"):
+    with pytest.raises(InvalidArgument, match="is not a valid cursor for this listing"):
         kit.store.partitions("q", by="turn", after="x")
     assert [kit.store.line(Line(queue="nobody", state=state)).tasks for state in (QUEUED, FAILED)] == [[], []]
 

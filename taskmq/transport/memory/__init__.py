@@ -1,4 +1,4 @@
-"""The store in this process: the readable reference model that every other store is compared with."""
+"""The in-process store, and the reference implementation that the other stores are tested against."""
 
 from taskmq.transport.memory.transport import MemoryTransport, open_url
 

@@ -1,4 +1,4 @@
-"""The state of the memory store and the moves that both of its faces make: always under its lock."""
+"""The state of the memory store and helpers shared by its operations. Callers must hold the store's lock."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ class MemoryCore:
         self._ledgers: dict[str, Ledger] = {}
         self._samples: dict[int, str] = {}
         self._looks: dict[str, int] = {}
-        """When to look at a workflow."""
+        """The time of each workflow's next check."""
         self._ends: list[tuple[str, bool]] = []
-        """Steps that this verb has ended, and whether with success."""
+        """The steps that the current operation has finished, and whether each succeeded."""
         self._seq = count(1)
         self._batch = count(1)
 
@@ -78,7 +78,7 @@ class MemoryCore:
         self._ended.add((task.delete_at, task.id))
         if task.delete_at <= now:
             self._delete(task)
-        self._work.notify_all()  # somebody may watch it
+        self._work.notify_all()  # wake callers of watch()
 
     def _delete(self, task: TaskRecord) -> None:
         del self._tasks[task.id]
@@ -86,7 +86,7 @@ class MemoryCore:
         self._free_key(task, delete=True)
 
     def _free_key(self, task: TaskRecord, delete: bool = False) -> None:
-        """Free its key; a key with a life of its own outlives the record."""
+        """Release the task's idempotency key. A key with a ``key_ttl`` outlives the record."""
         at = (task.queue.name, task.message.key or "")
         stored = self._keys.get(at)
         if stored is not None and stored[0] == task.id and not (delete and task.message.key_ttl is not None):

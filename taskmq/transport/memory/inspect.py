@@ -1,4 +1,4 @@
-"""The memory store as operators see it."""
+"""The operator API of the memory store."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class MemoryInspect(MemoryWorkflows):
             return Found(tasks=[brief(info) for info in infos] if params.brief else infos, cursor=after)
 
     def _claimable(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Place, TaskRecord]]:
-        """As claims take them, and then what is due and has not entered its line yet."""
+        """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
         start = place_of(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             flow = queue.flows.get(params.partition)
@@ -127,7 +127,7 @@ class MemoryInspect(MemoryWorkflows):
         return in_turn(start, flows, line, v=queue.v, tag=queue.plain.tag, aging=aging, partitioned=partitioned)
 
     def _by_time(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Moment, TaskRecord]]:
-        """Those of a state by the time that counts there."""
+        """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
         start = place_of(params.after, Moment)
         if params.state is TaskState.FAILED:
             tasks = [task for task in self._tasks.values() if task.queue is queue and task.state is params.state]
@@ -238,7 +238,7 @@ class MemoryInspect(MemoryWorkflows):
         return True
 
     def _take_key(self, task: TaskRecord, now: int) -> None:
-        """One key, one task: the revived one has its key again, unless another task has taken it meanwhile."""
+        """Give a replayed task its idempotency key back, unless another task has taken the key since."""
         message = task.message
         if message.key is None or message.key_ttl is not None:
             return
@@ -248,7 +248,7 @@ class MemoryInspect(MemoryWorkflows):
 
     @staticmethod
     def _holds(task: TaskRecord) -> bool:
-        """Whether its partition stopped because it is dead."""
+        """Return whether this dead task is holding its partition."""
         flow = task.queue.flows.get(task.code)
         return flow is not None and flow.held_by == task.id
 
@@ -259,7 +259,7 @@ class MemoryInspect(MemoryWorkflows):
         task.queue.update_eligibility(flow)
 
     def _revive(self, task: TaskRecord, seq: int, available_at: int) -> None:
-        """Out of the dead letters and into its line, with a new budget."""
+        """Move a dead letter back to its ready list with a new retry budget."""
         self._count_again(task)
         self._ended.remove((task.delete_at or 0, task.id))
         task.seq = seq
@@ -393,7 +393,7 @@ class MemoryInspect(MemoryWorkflows):
             return self._now()
 
     def checkup(self) -> list[Finding]:
-        """Nothing can be wrong with a dict."""
+        """Return no findings, because the memory store has no settings or files to check."""
         return []
 
     def keep_sample(self, slot: int, data: str) -> None:

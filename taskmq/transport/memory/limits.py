@@ -1,4 +1,4 @@
-"""The memory store's concurrency limits: the keys, and the parked tasks in order. The rule is ``policy/limits.py``."""
+"""Limit keys and their parked tasks in the memory store. The rules are in ``policy/limits.py``."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ QueueHandler = tuple[str, Spec]
 
 
 class Line(NamedTuple):
-    """Where a task of a limit is parked. ``order``: that of the lines in which tasks return; no two have the same."""
+    """Identifies a list of parked tasks. ``order`` is unique and sets the order in which lists return their tasks."""
 
     order: tuple[str, str, int, str, Spec]
     limit: Limit
 
     @classmethod
     def of(cls, limit: Limit, queue: str, spec: Spec) -> Line:
-        """The line of this limit for a handler of a queue."""
+        """Return the list for this limit, queue and handler."""
         return cls((terms(limit), limit.key, limit.n or 0, queue, spec), limit)
 
     @property
@@ -47,7 +47,7 @@ class Line(NamedTuple):
 
 
 class Waiting:
-    """The parked tasks of one line, each with the tag of its turn."""
+    """The parked tasks of one list, each with its fairness tag."""
 
     def __init__(self) -> None:
         self._order: SortedList[tuple[int, int, int, int, str]] = SortedList()
@@ -62,18 +62,18 @@ class Waiting:
         return bool(self._tags)
 
     def last(self, code: str) -> int | None:
-        """The greatest tag of a partition."""
+        """Return the largest tag of a partition, or None if it has no parked tasks."""
         return self._of[code][-1] if code in self._of else None
 
     def add(self, key: Key, tag: int, code: str) -> None:
-        """A task is parked."""
+        """Add a parked task."""
         self._tags[key[2]] = (key, tag, code)
         self._order.add((key[0], key[1], tag, key[2], code))
         self._keys.setdefault(code, SortedList()).add(key)
         self._of.setdefault(code, SortedList()).add(tag)
 
     def remove(self, seq: int) -> int:
-        """A task is parked no more; its tag."""
+        """Remove a parked task and return its tag."""
         key, tag, code = self._tags.pop(seq)
         self._order.remove((key[0], key[1], tag, seq, code))
         self._keys[code].remove(key)
@@ -83,7 +83,7 @@ class Waiting:
         return tag
 
     def first(self) -> Key:
-        """The task that returns next: its partition's first, which gets the tag of the turn."""
+        """Return the next task to unpark: the first task of the partition with the next turn, which gets that tag."""
         *_, seq, code = self._order[0]
         key, tag, _ = self._tags[seq]
         best: Key = self._keys[code][0]
@@ -96,20 +96,20 @@ class Waiting:
 
 
 class Limits:
-    """All keys of the store. ``now``: the time of the verb that looks."""
+    """All limit keys of the store. ``now`` is the time of the current operation."""
 
     def __init__(self) -> None:
         self.now = 0
         self._keys: dict[str, LimitedKey[QueueHandler]] = {}
         self._waiting: dict[Line, Waiting] = {}
         self._owing: dict[str, SortedDict[Line, None]] = {}
-        """Queue → its lines that are owed a return."""
+        """For each queue, the lists that are owed an unparking."""
         self._opening: dict[str, SortedList[tuple[int, Line]]] = {}
-        """Queue → its lines for which a token comes, by that time."""
+        """For each queue, the lists that await a rate token, ordered by the time when it becomes available."""
         self._opens: dict[Line, int] = {}
-        """The times in it."""
+        """Each list's timestamp in ``_opening``."""
         self._booked: SortedDict[tuple[int, str], None] = SortedDict()
-        """(booked until, key) of keys that may have nothing else."""
+        """(booked until, key) for keys that may be kept only for their rate state."""
 
     def _key(self, key: str) -> LimitedKey[QueueHandler]:
         known = self._keys.setdefault(key, LimitedKey())
@@ -117,34 +117,34 @@ class Limits:
         return known
 
     def free(self, limit: Limit) -> int:
-        """How many tasks with this limit may start."""
+        """Return how many tasks with this limit may start."""
         return (self._key(limit.key) if limit.key in self._keys else LimitedKey[QueueHandler]()).free(limit)
 
     def start(self, limit: Limit) -> None:
-        """A slot is taken."""
+        """Take a slot."""
         self._key(limit.key).start(limit)
         self._noted(limit.key)
 
     def release(self, limit: Limit) -> None:
-        """A slot is given back."""
+        """Release a slot."""
         self._key(limit.key).release()
         self._noted(limit.key)
 
     def missed(self, line: Line) -> None:
-        """A task that stood in line for a free slot cannot take it."""
+        """Record that a ready task cannot use the free slot that it was counted for."""
         if line.key in self._keys:
             self._key(line.key).missed(line.place, line.limit)
             self._noted(line.key)
 
     def park(self, line: Line, key: Key, code: str, weight: int, *, turns: bool) -> None:
-        """A task waits for a slot; ``turns``: partitions take turns at them."""
+        """Park a task until a slot is free. With ``turns``, partitions take turns at the slots."""
         parked = self._key(line.key).park(line.place, line.limit)
         waiting = self._waiting.setdefault(line, Waiting())
         waiting.add(key, parked.tag(waiting.last(code), weight) if turns else 0, code)
         self._noted(line.key)
 
     def unpark(self, line: Line, seq: int) -> None:
-        """A parked task returns to its line, or has ended."""
+        """Remove a parked task that returns to its ready list or has finished."""
         waiting = self._waiting[line]
         tag = waiting.remove(seq)
         self._key(line.key).unpark(line.place, line.limit, tag)
@@ -160,7 +160,7 @@ class Limits:
         self._waiting[line].add(key, 0, code)
 
     def open(self, queue: str, most: int) -> int:
-        """Count the tokens that have come for lines of this queue; for how many lines, at most so many."""
+        """Credit newly available tokens to at most ``most`` lists of this queue, and return the number of lists."""
         opening = self._opening.get(queue, ())
         lines = [line for _, line in takewhile(lambda entry: entry[0] <= self.now, islice(opening, most))]
         for line in lines:
@@ -169,22 +169,22 @@ class Limits:
         return len(lines)
 
     def opens_at(self, queue: str) -> int | None:
-        """When the next token comes for a parked task of this queue."""
+        """Return when the next token becomes available for a parked task of this queue."""
         return self._opening[queue][0][0] if self._opening.get(queue) else None
 
     def owing(self, queue: str) -> list[Line]:
-        """The lines that are owed a return, by terms, key, n and handler."""
+        """Return the lists that are owed an unparking, ordered by terms, key, n and handler."""
         return list(self._owing.get(queue, ()))
 
     def first_owed(self, line: Line) -> Key | None:
-        """The next task that is to return to its line, if one is owed."""
+        """Return the next task to unpark from this list, or None if none is owed."""
         if line.key not in self._keys or not self._key(line.key).owed(line.place, line.limit):
             self._settled(line)
             return None
         return self._waiting[line].first()
 
     def returned(self, line: Line) -> None:
-        """One that was owed stands in line and can start."""
+        """Record that an unparked task is back in its ready list and can start."""
         if line.key in self._keys:
             self._key(line.key).returned(line.place, line.limit)
 
@@ -193,7 +193,7 @@ class Limits:
             self._owing[line.queue].pop(line, None)
 
     def _expect(self, line: Line, at: int | None) -> None:
-        """The next token for this line comes then."""
+        """Set or clear the time of this list's next token."""
         known = self._opens.pop(line, None)
         if known is not None:
             self._opening[line.queue].remove((known, line))
@@ -202,7 +202,7 @@ class Limits:
             self._opening.setdefault(line.queue, SortedList()).add((at, line))
 
     def _noted(self, key: str) -> None:
-        """Keep the indexes of who is owed and what comes, and forget a key that nothing keeps."""
+        """Update the indexes after a change to a key, and delete the key if it is unused."""
         known = self._key(key)
         for ((queue, spec), limit), parked in known.lines.items():
             line = Line.of(limit, queue, spec)
@@ -216,14 +216,14 @@ class Limits:
             del self._keys[key]
 
     def forget(self) -> None:
-        """Forget keys that nothing but their starts has kept, and whose tokens are all back."""
+        """Delete the keys that were kept only for their rate state and whose tokens are all replenished."""
         while self._booked and (first := self._booked.peekitem(0)[0])[0] <= self.now:
             del self._booked[first]
             if first[1] in self._keys:
                 self._noted(first[1])
 
     def infos(self, keys: Iterable[str]) -> list[LimitInfo]:
-        """These keys, or all, ordered."""
+        """Return information about these keys, or all keys, in order."""
         self.forget()
         return [
             LimitInfo(

@@ -1,4 +1,4 @@
-"""How tasks leave the memory store for another one."""
+"""Moving tasks from the memory store to another store."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What the memory store keeps: tasks, flows and queues, and the few moves that keep a queue's lines in order.
+"""The memory store's task, partition and queue records, and the methods that keep the ready lists in order.
 
-Everything here is plain bookkeeping under the store's one lock; the rules themselves are in ``taskmq.policy``.
+This is bookkeeping done under the store's single lock. The rules are in ``taskmq.policy``.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from taskmq.transport.memory.lines import Lines, Spec
 from taskmq.transport.settings import StoredConfig
 
 BATCH = 200
-"""Most tasks that one verb promotes, reaps, expires or returns in a queue."""
+"""Maximum number of tasks in a queue that one operation promotes, reaps, expires or unparks."""
 
 
 Turn = tuple[int, int, int, str]
-"""A flow's place among those of its queue, and its code."""
+"""A partition's position in its queue's serving order, and its code."""
 T = TypeVar("T", Key, Turn)
 
 
 class TaskRecord:
-    """One task for its whole life. ``place`` says where it is now; ``state`` is what a user sees of an ended one."""
+    """A task. ``place`` is where the store currently keeps it, and ``state`` is set once it has finished."""
 
     __slots__ = (
         "attempt_log",
@@ -114,25 +114,25 @@ class TaskRecord:
 
     @property
     def code(self) -> str:
-        """The code of its flow; "" when it has no partition."""
+        """The task's partition code, or an empty string if it has no partition."""
         return self.message.partition.code if self.message.partition else claim.UNPARTITIONED
 
     def key(self) -> tuple[int, int, int]:
-        """Where it stands in its line."""
+        """Return the task's sort key in its ready list."""
         return sort_key(self.queue.aging_us, self.message.priority, self.available_at, self.seq)
 
     def retention(self, state: TaskState) -> int:
-        """Microseconds to keep the record once it has ended."""
+        """Return how many microseconds to keep the record after the task finishes in this state."""
         if self.message.retention is not None:
             return self.message.retention
         return DEFAULT_RETENTION_OK if state is TaskState.SUCCEEDED else DEFAULT_RETENTION_BAD
 
     def ready_at(self) -> int:
-        """Since when it may start."""
+        """Return the earliest time at which the task may start."""
         return self.available_at if self.retry_at is None else self.retry_at
 
     def visible_state(self, now: int) -> TaskState:
-        """The state that users see."""
+        """Return the state that users see."""
         if self.state is not None:
             return self.state
         if self.place == self.RUNNING:
@@ -141,7 +141,7 @@ class TaskRecord:
 
 
 class FlowRecord:
-    """A partition with something in line, running, retrying or blocked; or the unpartitioned tasks of a queue."""
+    """A partition that is blocked or has ready, running or retrying tasks, or the unpartitioned tasks of a queue."""
 
     __slots__ = (
         "aside",
@@ -170,44 +170,44 @@ class FlowRecord:
         self.line: Lines[Key] = Lines()
         self.running: SortedList[Key] = SortedList()
         self.aside = 0
-        """Its tasks that wait outside the line: for a retry, or parked."""
+        """The number of tasks that are outside the ready list because they await a retry or are parked."""
         self.parked: SortedList[Key] = SortedList()
-        """Parked tasks of an ordered partition: nothing behind the first of them may start."""
+        """The parked tasks of an ordered partition. No task behind the first of them may start."""
         self.blocked_until: int | None = None
         self.blocked_seq = 0
         self.held_by: str | None = None
         self.paused = False
         self.live = False
-        """Whether it has an eligible head, that is, whether it has joined."""
+        """Whether the partition has an eligible head and has therefore joined the serving order."""
         self.turn: tuple[Turn, Spec] | None = None
-        """Its entry in the queue's turns."""
+        """The partition's entry in ``QueueRecord.turns``."""
 
     def eligible(self) -> bool:
-        """Whether its head may be claimed now."""
+        """Return whether the head may be claimed now."""
         if self.stopped() or (self.ordered and self.running) or self.room() == 0:
             return False
         head = self.head()
         return head is not None and not (self.parked and self.parked[0] < head)
 
     def head(self) -> Key | None:
-        """The first in line."""
+        """Return the key of the first ready task, if any."""
         return next(self.line.walk(), None)
 
     def room(self) -> int | None:
-        """How many more of its tasks may run; None: any number."""
+        """Return how many more tasks may run, or None if there is no limit."""
         return None if self.max_running is None else max(0, self.max_running - len(self.running))
 
     def empty(self) -> bool:
-        """Whether nothing keeps it: then it is forgotten, tag included."""
+        """Return whether the partition is unused and can be deleted, including its tag."""
         return not (self.line or self.running or self.aside or self.stopped())
 
     def stopped(self) -> bool:
-        """Whether something keeps all of its tasks from being claimed: a pause, a dead head, a delay."""
+        """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
         return self.blocked_until is not None or self.held_by is not None or self.paused
 
 
 class QueueRecord:
-    """A queue: its settings, its flows, and what falls due in it."""
+    """A queue with its settings, partitions and timers."""
 
     def __init__(self, name: str, limits: Limits) -> None:
         self.name = name
@@ -222,9 +222,9 @@ class QueueRecord:
         self.j = 0
         self.running = 0
         self.limited = False
-        """It has seen a task with a limit."""
+        """Whether the queue has ever had a task with a limit."""
         self.level: int | None = None
-        """Of the rate's bucket (policy/rate.py) at ``level_at``; None: full."""
+        """The level of the rate's bucket (policy/rate.py) at ``level_at``, or None if it is full."""
         self.level_at = 0
         self.plain = FlowRecord(claim.UNPARTITIONED)
         self.flows: dict[str, FlowRecord] = {}
@@ -233,14 +233,14 @@ class QueueRecord:
         self.tasks: dict[int, TaskRecord] = {}
         """Unfinished tasks by seq."""
         self.due: SortedList[tuple[int, int, str | None]] = SortedList()
-        """(due time, seq, None for a task or the code of a blocked flow)."""
+        """(due time, seq, None for a task or the code of a blocked partition)."""
         self.leases: SortedList[tuple[int, int]] = SortedList()
         """(lease end, seq)."""
         self.expiring: SortedList[tuple[int, int]] = SortedList()
         """(expires at, seq) of waiting tasks."""
 
     def configure(self, config: QueueConfig, marked: frozenset[str] | None = frozenset()) -> None:
-        """Take over settings, ``marked`` by operators. A new rate starts with a full bucket."""
+        """Apply settings. ``marked`` names those set by operators. A new rate starts with a full bucket."""
         self.marked = marked or frozenset()
         if config.rate != self.config.rate:
             self.level = None
@@ -261,7 +261,7 @@ class QueueRecord:
                 flow.line.add(task.key(), task.spec)
             flow.running = SortedList(self.tasks[key[2]].key() for key in flow.running)
             flow.parked = SortedList(self.tasks[key[2]].key() for key in flow.parked)
-            flow.tag, flow.live = 0, flow.live or flow.eligible()  # nobody joins behind another
+            flow.tag, flow.live = 0, flow.live or flow.eligible()  # all partitions restart with the same tag
             self.update_eligibility(flow)
         for task in self.tasks.values():
             if task.place == task.PARKED:
@@ -272,18 +272,18 @@ class QueueRecord:
         self.look_for_missed()
 
     def known(self) -> StoredConfig:
-        """The settings with what operators have set."""
+        """Return the settings and the names of those that operators have set."""
         marked = self.marked if self.paused == self.config.paused else self.marked | {"paused"}
         return StoredConfig(self.settings(), marked)
 
     def settings(self) -> QueueConfig:
-        """The settings as they stand, with an operator's pause."""
+        """Return the current settings, including an operator's pause."""
         return replace(self.config, paused=self.paused)
 
-    # ── gates ──
+    # ── limits ──
 
     def room(self, now: int) -> int | None:
-        """How many of its tasks may start now; None: any number."""
+        """Return how many tasks may start now, or None if there is no limit."""
         rooms = []
         if self.config.max_running is not None:
             rooms.append(max(0, self.config.max_running - self.running))
@@ -292,12 +292,12 @@ class QueueRecord:
         return min(rooms, default=None)
 
     def count_starts(self, started: int, now: int) -> None:
-        """Take what these starts cost from the rate's bucket."""
+        """Take the tokens for these starts from the rate's bucket."""
         if self._rate is not None:
             self.level, self.level_at = rate.take(self._rate, self.level, self.level_at, now, started)
 
     def next_start_at(self, now: int) -> int | None:
-        """When the rate lets the next task start; None: now."""
+        """Return when the rate next allows a start, or None if it allows one now."""
         if self._rate is None:
             return None
         return rate.next_token_at(self._rate, self.level, self.level_at, now)
@@ -306,10 +306,10 @@ class QueueRecord:
     def _rate(self) -> Rate | None:
         return self.config.rate if isinstance(self.config.rate, Rate) else None
 
-    # ── flows ──
+    # ── partitions ──
 
     def next_in_turn(self) -> Iterator[TaskRecord]:
-        """For each priority the next unpartitioned task of each handler, and the next partition's head.
+        """Yield, for each priority, the next unpartitioned task of each handler and the next partition's head.
 
         An aging queue has one order for all priorities.
         """
@@ -339,7 +339,7 @@ class QueueRecord:
                 yield entry
 
     def flow(self, code: str) -> FlowRecord:
-        """The flow of this code, born if need be. The first partition makes the unpartitioned tasks a flow, too."""
+        """Get or create a partition. Once a queue has one, its unpartitioned tasks take turns like a partition."""
         if code == claim.UNPARTITIONED:
             return self.plain
         flow = self.flows.get(code)
@@ -350,7 +350,7 @@ class QueueRecord:
         return flow
 
     def update_eligibility(self, flow: FlowRecord) -> None:
-        """Bring a flow's standing up to date after any change: joined, moved, out, or forgotten."""
+        """After a change to a partition, add, move or remove its entry in the serving order, or delete it if empty."""
         eligible = flow.eligible()
         if eligible and not flow.live and self.flows and not self.aging_us:
             turns.join(self, flow)
@@ -374,18 +374,18 @@ class QueueRecord:
         return (first, second, third, flow.code) if self.aging_us else (first, flow.tag, 0, flow.code), head.spec
 
     def head(self, flow: FlowRecord) -> TaskRecord:
-        """The first task of a line that is not empty."""
+        """Return the first task of a partition's ready list, which must not be empty."""
         return self.tasks[next(flow.line.walk())[2]]
 
     def look_for_missed(self) -> None:
-        """At the end of a verb: flows that it stopped or filled cannot use the slots their first tasks stood for."""
+        """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         for flow in stopped:
             for key in islice(flow.line.walk(), LOOK if self.limited and not flow.live else 0):
                 self._missed(self.tasks[key[2]])
 
     def _missed(self, task: TaskRecord) -> None:
-        """A task in line cannot take the slot of its limit that it stood for."""
+        """Record that a ready task cannot use the limit slot that it was counted for."""
         if task.limit is not None:
             self.limits.missed(self._parked_line(task))
 
@@ -393,10 +393,10 @@ class QueueRecord:
         assert task.limit is not None
         return Line.of(task.limit, self.name, task.spec)
 
-    # ── lines ──
+    # ── ready lists ──
 
     def enter(self, task: TaskRecord) -> None:
-        """A task becomes claimable: it enters its line where its key puts it."""
+        """Make a task claimable by inserting it in its ready list, or park it if its limit is full."""
         flow = task.flow = self.flow(task.code)
         partition = task.message.partition
         if partition is not None:
@@ -407,12 +407,12 @@ class QueueRecord:
             self.park(task)
         else:
             if flow.ordered and flow.live and task.key() < (head := self.head(flow)).key():
-                self._missed(head)  # more urgent: the head waits behind it, and its slot is for others
+                self._missed(head)  # the more urgent task displaces the head, whose slot goes to other tasks
             self.stand(task, flow)
         self.update_eligibility(flow)
 
     def stand(self, task: TaskRecord, flow: FlowRecord) -> None:
-        """Stand in line, without any change to the flow's standing yet."""
+        """Insert a task in its ready list without updating the partition's eligibility."""
         task.flow = flow
         task.place = task.WAITING
         task.worker = task.started_at = None
@@ -420,14 +420,14 @@ class QueueRecord:
         self._watch_expiry(task)
 
     def wait_until(self, task: TaskRecord, due: int) -> None:
-        """Wait outside the line."""
+        """Keep a task out of the ready list until ``due``."""
         task.place = task.DUE
         task.worker = task.started_at = None
         self.due.add((due, task.seq, None))
         self._watch_expiry(task)
 
     def park(self, task: TaskRecord) -> None:
-        """Wait outside the line for a slot of its limit; an ordered partition waits with it."""
+        """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
         flow = task.flow
         assert flow is not None
         task.place = task.PARKED
@@ -439,7 +439,7 @@ class QueueRecord:
         self._watch_expiry(task)
 
     def unpark(self, task: TaskRecord) -> None:
-        """Wait for a slot no more."""
+        """Remove a task from the parked tasks."""
         flow = task.flow
         assert flow is not None
         flow.aside -= 1
@@ -448,7 +448,7 @@ class QueueRecord:
         self.limits.unpark(self._parked_line(task), task.seq)
 
     def return_parked(self, limit: int) -> int:
-        """Put parked tasks that are owed a return back in their places, by their limits' keys; how many moved."""
+        """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
         moved, opened = 0, self.limits.open(self.name, limit)
         for line in self.limits.owing(self.name):
             while moved < limit and (key := self.limits.first_owed(line)) is not None:
@@ -459,13 +459,13 @@ class QueueRecord:
                 self.stand(task, flow)
                 self.update_eligibility(flow)
                 moved += 1
-                # Where it cannot take the slot, the next one returns, too.
+                # If this task cannot use the slot, the next one is unparked as well.
                 if flow.live and not (flow.ordered and flow.head() != key):
                     self.limits.returned(line)
         return max(moved, opened)
 
     def block(self, flow: FlowRecord, until: int, seq: int) -> None:
-        """Stop a flow until then; the later of two ends holds."""
+        """Block a partition until the given time, unless it is already blocked for longer."""
         if flow.blocked_until is not None and flow.blocked_until >= until:
             return
         self.unblock(flow)
@@ -473,13 +473,13 @@ class QueueRecord:
         self.due.add((until, seq, flow.code))
 
     def unblock(self, flow: FlowRecord) -> None:
-        """Free a blocked flow before its time."""
+        """Unblock a partition early."""
         if flow.blocked_until is not None:
             self.due.remove((flow.blocked_until, flow.blocked_seq, flow.code))
             flow.blocked_until = None
 
     def leave(self, task: TaskRecord) -> None:
-        """Take a waiting task out of wherever it waits."""
+        """Remove a waiting task from whichever list holds it."""
         if task.expires_at is not None:
             self.expiring.remove((task.expires_at, task.seq))
         flow = task.flow
@@ -493,27 +493,27 @@ class QueueRecord:
                 flow.aside -= 1
 
     def drop(self, task: TaskRecord) -> None:
-        """Take a waiting task out for good: it is cancelled, expired or skipped."""
-        stood, flow = task.place == task.WAITING, task.flow
+        """Permanently remove a waiting task that is cancelled, expired or skipped."""
+        was_ready, flow = task.place == task.WAITING, task.flow
         self.leave(task)
-        if stood:
+        if was_ready:
             self._missed(task)
         if flow is not None and flow.ordered and flow.blocked_until is not None and flow.blocked_seq == task.seq:
-            self.unblock(flow)  # its delay ends with it
+            self.unblock(flow)  # the block was this task's delay
 
     def _watch_expiry(self, task: TaskRecord) -> None:
         if task.expires_at is not None:
             self.expiring.add((task.expires_at, task.seq))
 
     def runs_behind(self, task: TaskRecord) -> Iterator[TaskRecord]:
-        """The running tasks of an ordered partition that stand behind this one, last first."""
+        """Yield the running tasks behind this one in an ordered partition, last first."""
         flow = task.flow
         if flow is not None and flow.ordered:
             for key in reversed(list(flow.running.irange(task.key(), inclusive=(False, False)))):
                 yield self.tasks[key[2]]
 
     def promote(self, now: int, limit: int) -> int:
-        """Let what is due by now enter its line or free its flow, in order of due time, then seq."""
+        """Make due tasks ready and unblock due partitions, ordered by due time and then seq. Return the count."""
         done = 0
         while self.due and self.due[0][0] <= now and done < limit:
             _, seq, code = self.due.pop(0)

@@ -1,8 +1,8 @@
-"""The memory store: the model, verb by verb, under one lock.
+"""The memory store: a direct implementation of the model under one lock.
 
-It is the executable specification: every other store must give its answers. So it does one thing after another,
-asks ``taskmq.policy`` for every rule, and has no cleverness. It is also a real store for tests and small scripts;
-its sorted lists keep every verb O(log n).
+It is the executable specification, and every other store must return the same results. It therefore works sequentially,
+takes every rule from ``taskmq.policy`` and avoids optimizations. It is also a usable store for tests and small scripts:
+sorted lists keep its operations O(log n).
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             return receipts
 
     def _check_keys(self, messages: Iterable[Message], now: int) -> tuple[list[Message], list[Receipt]]:
-        """Which messages are new. Nothing is stored before the whole batch has passed."""
+        """Return the new messages and a receipt for every message. Nothing is stored until the whole batch passes."""
         accepted: list[Message] = []
         receipts: list[Receipt] = []
         in_batch: dict[tuple[str, str], tuple[str, list[str]]] = {}
@@ -98,7 +98,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         return accepted, receipts
 
     def _check_room(self, messages: Iterable[Message]) -> None:
-        """Raise QueueFull where a queue's waiting tasks would be more than its ``max_queued``."""
+        """Raise QueueFull if a queue would have more than ``max_queued`` waiting tasks."""
         for name, more in Counter(message.queue for message in messages).items():
             queue = self._queue(name)
             check_room(name, queue.config.max_queued, len(queue.tasks) - queue.running, more)
@@ -106,7 +106,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     def _holder(
         self, message: Message, in_batch: Mapping[tuple[str, str], tuple[str, list[str]]], now: int
     ) -> tuple[str | None, bool]:
-        """The task that holds this message's key, if any, and whether it has the same content."""
+        """Return the id of the task that holds this message's key, if any, and whether it has the same content."""
         if message.id in self._tasks:
             return message.id, True
         if message.key is None:
@@ -135,7 +135,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     # ── schedules ──
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Write what is still as it was seen, and publish what follows from it."""
+        """Apply the writes whose revision still matches, and enqueue their messages."""
         with self._lock:
             self._now()
             done = [self._revision(write.name) == write.seen for write in writes]
@@ -177,7 +177,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         if connection is not None:
-            raise InvalidArgument("connection is for stores in a SQL database; memory has no transactions of yours")
+            raise InvalidArgument("connection= requires a SQL store; memory cannot join your transaction")
         with self._lock:
             now = self._now()
             _, receipts = self._check_keys(params.messages, now)
@@ -196,16 +196,16 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         with self._lock:
             now = self._now()
             queues = [self._queues[name] for name in sorted(set(params.queues)) if name in self._queues]
-            more = crowded = False
+            more = backlogged = False
             for queue in queues:
                 more |= self._promote(queue, now) >= BATCH
                 more |= self._reap(queue, now, BATCH) >= BATCH
-                if crowded := self._expire(queue, now, BATCH) == BATCH:
+                if backlogged := self._expire(queue, now, BATCH) == BATCH:
                     break
             self._count_ends(now)
             for queue in queues:
                 queue.look_for_missed()
-            if crowded:
+            if backlogged:
                 return Reserved(deliveries=[], more=True)
             for queue in queues:
                 more |= queue.return_parked(PARK) >= PARK
@@ -247,7 +247,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
     @staticmethod
     def _claim_flow(flow: FlowRecord, runs: Runs | None) -> claim.Flow:
         line = flow.line.walk(runs)
-        if flow.parked:  # nothing behind a parked task of an ordered partition may start
+        if flow.parked:  # no task behind a parked task of an ordered partition may start
             line = takewhile(lambda key: key < flow.parked[0], line)
         return claim.Flow(
             flow.code,
@@ -306,7 +306,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
 
     @staticmethod
     def _write_back(candidate: claim.Queue, now: int) -> None:
-        """Store what the claim left: service, virtual time, and the standing of the flows that gave or parked tasks."""
+        """Store a claim's effects: service count, virtual time, and the partitions whose tasks it took or parked."""
         queue: QueueRecord = candidate.ref
         queue.served, queue.v = candidate.served, candidate.v
         queue.count_starts(candidate.taken, now)
@@ -320,17 +320,17 @@ class MemoryTransport(MemorySettle, MemoryMoving):
                 view.ref.tag = view.tag
                 queue.update_eligibility(view.ref)
 
-    # ── both ──
+    # ── settle and reserve ──
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        """Both, under one lock."""
+        """Settle and then claim, without releasing the lock in between."""
         with self._lock:
             return self.settle(settle), self.reserve(reserve)
 
     # ── housekeeping ──
 
     def _expire(self, queue: QueueRecord, now: int, limit: int) -> int:
-        """End waiting tasks that were not started in time; they take no turn."""
+        """Expire waiting tasks that did not start in time. They use no turn."""
         done = 0
         while queue.expiring and queue.expiring[0][0] <= now and done < limit:
             task = queue.tasks[queue.expiring[0][1]]
@@ -363,7 +363,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=more or deleted >= limit)
 
     def _next_due(self, queues: Iterable[QueueRecord], now: int) -> int | None:
-        """When something falls due, or a rate lets the next task start."""
+        """Return when the next timer is due or a rate next allows a start."""
         known = list(queues)
         times: list[int | None] = [line[0][0] for queue in known for line in (queue.due, queue.leases) if line]
         times += [at for queue in known for at in (queue.next_start_at(now), self._limits.opens_at(queue.name))]
@@ -385,7 +385,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             return True
 
     def _time_to_due(self, names: Iterable[str]) -> float:
-        """Seconds until something of these queues falls due, by the clock; at least one millisecond."""
+        """Return the seconds until the next timer of these queues is due, at least one millisecond."""
         now = self._now()
         due = self._next_due((self._queues[name] for name in names if name in self._queues), now)
         return math.inf if due is None else max(0.001, (due - now) / 1e6)
@@ -466,14 +466,14 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         return differences
 
     def close(self) -> None:
-        """Forget nothing, but answer no more: the data live as long as this object."""
+        """Reject further operations. The data stays in memory as long as this object exists."""
         with self._work:
             self._closed = True
             self._work.notify_all()
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> MemoryTransport:
-    """``memory://``: a new, empty store for every call."""
+    """Return a new, empty store for ``memory://``."""
     parts = urlsplit(url)
     if parts.netloc or parts.path.strip("/") or parse_qsl(parts.query):
         raise ConfigError(f"{without_secrets(url)!r}: a memory store has no name and no options; write memory://")

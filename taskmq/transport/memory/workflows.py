@@ -1,4 +1,4 @@
-"""Workflows in the memory store: ends of steps are counted, and what they let go becomes due, in the same verb."""
+"""Workflows in the memory store. The operation that finishes a step also makes the dependent steps due."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from taskmq.transport.memory.records import TaskRecord
 
 
 class MemoryWorkflows(MemoryCore):
-    """``Workflows`` over a ledger each; how they start is in transport.py."""
+    """``Workflows`` with one ledger for each workflow. ``start_steps`` is in transport.py."""
 
     def stages(self, workflow: str) -> list[Stage]:
         with self._lock:
@@ -21,7 +21,7 @@ class MemoryWorkflows(MemoryCore):
             return [copy(stage) for stage in self._ledgers[workflow].stages] if workflow in self._ledgers else []
 
     def open_steps(self, workflow: str) -> bool:
-        """Nobody dies in the middle of a verb."""
+        """Return False, because an operation on this store cannot be left half done by a crash."""
         return False
 
     def stale_workflows(self, limit: int) -> list[str]:
@@ -67,28 +67,28 @@ class MemoryWorkflows(MemoryCore):
             if workflow in self._looks:
                 self._looks[workflow] = min(self._looks[workflow], now + delay)
 
-    # ── what the verbs tell ──
+    # ── helpers for other operations ──
 
     def _count_ends(self, now: int) -> None:
-        """At the end of a verb: count the steps that it ended, and let go who has waited for them."""
+        """Count the steps that the current operation finished, and release the steps that waited for them."""
         ends, self._ends = self._ends, []
-        for task_id, good in ends:
+        for task_id, succeeded in ends:
             workflow, number = workflow_of(task_id), number_of(task_id)
             ledger = self._ledgers.get(workflow)
             if ledger is None:
                 continue
             if number == 0:
-                self._looks[workflow] = now  # what has not ended with it
+                self._looks[workflow] = now  # maintenance handles the steps that outlive the root
                 continue
-            if ledger.blocks(number, good):
+            if ledger.blocks(number, succeeded):
                 self._looks[workflow] = now
-            for stage in ledger.end(number, good):
+            for stage in ledger.end(number, succeeded):
                 self._open_all(workflow, stage.first, stage.last, now)
             if not ledger.root.waits:
                 self._open(ledger.root.root or "", now)
 
     def _let_go(self, workflow: str, now: int) -> bool:
-        """A task begins to wait for the steps that it has returned; whether any of them can run."""
+        """Release the steps that a handler returned, and return whether any of them can run."""
         ledger = self._ledgers.get(workflow)
         if ledger is None:
             return False
@@ -96,7 +96,7 @@ class MemoryWorkflows(MemoryCore):
         return ledger.root.waits > 0
 
     def _count_again(self, task: TaskRecord) -> None:
-        """A dead letter is queued again."""
+        """Update the ledger for a dead step that is requeued."""
         ledger = self._ledgers.get(workflow_of(task.id)) if is_step(task.id) else None
         if ledger is not None and number_of(task.id):
             ledger.revive(number_of(task.id))
@@ -106,12 +106,12 @@ class MemoryWorkflows(MemoryCore):
             self._open(step_id(workflow, number), now)
 
     def _open(self, task_id: str, now: int) -> None:
-        """The task is due, after its own delay."""
+        """Make a waiting step due after its own delay."""
         task = self._tasks.get(task_id)
         if task is None or task.place == task.ENDED or max(task.available_at, task.retry_at or 0) < UNKNOWN:
             return
         queue, flow = task.queue, task.flow
-        if task.place != task.DUE:  # in line, in an ordered partition that waits with it
+        if task.place != task.DUE:  # the task is in the ready list of an ordered partition that it blocks
             assert flow is not None
             task.retry_at = now
             queue.unblock(flow)
