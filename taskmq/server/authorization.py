@@ -126,11 +126,11 @@ class Authorizer:
             return task
 
     def may_read_workflow(self, task: TaskInfo) -> bool:
-        """Return whether the token may read all steps that a task waits for, and those beside it. Blocking."""
+        """Return whether the token may read all steps that a task waits for, and its sibling steps. Blocking."""
         if self.allows_all(READ):
             return True
-        beside = self._steps(workflow_of(task.id)) if is_step(task.id) else ()
-        return all(self.allows(READ, step.queue) for step in beside) and self.allows_steps(READ, task)
+        siblings = self._steps(workflow_of(task.id)) if is_step(task.id) else ()
+        return all(self.allows(READ, step.queue) for step in siblings) and self.allows_steps(READ, task)
 
     def allows_steps(self, scopes: Scopes, task: TaskInfo) -> bool:
         """Return whether the token has one of these scopes for all steps that a task waits for. Blocking."""

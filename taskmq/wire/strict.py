@@ -76,7 +76,7 @@ def _check_containers(data: bytes) -> None:
         count += outside.count(b"[") + outside.count(b"{")
         in_string ^= len(parts) % 2 == 0
         if count > MAX_CONTAINERS:
-            raise NotStrict(f"more than {MAX_CONTAINERS:,} arrays and objects: send fewer tasks at once", "body")
+            raise NotStrict(f"more than {MAX_CONTAINERS:,} arrays and objects: split the request", "body")
 
 
 def check_depth(value: Any, field: str | None, most: int = MAX_DEPTH) -> None:

@@ -224,6 +224,16 @@ def test_tokens_are_made_replaced_and_ended(migrated: Path) -> None:
     assert run(migrated, "admin", "audit", "--limit", "1")[1].count("\n") == 2
 
 
+def test_rotated_token_keeps_its_expiry(migrated: Path) -> None:
+    first, second = migrated / "first.json", migrated / "second.json"
+    assert run(migrated, "admin", "bootstrap", *PLACE, "--expires", "1h", "--output", str(first))[0] == 0
+    old = json.loads(first.read_text())["token_id"]
+    assert run(migrated, "admin", "token", "rotate", old, "--overlap", "1d", "--output", str(second))[0] == 0
+    lines = run(migrated, "admin", "token", "list", "--json")[1].splitlines()
+    before, after = (json.loads(line)["expires_at"] for line in lines)
+    assert before == after is not None
+
+
 def test_applications_namespaces_and_environments_are_made_once(migrated: Path) -> None:
     """What exists is refused, and so is what would belong to an application that does not."""
     code, out, _ = run(migrated, "admin", "application", "create", "payer")

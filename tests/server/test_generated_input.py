@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import random
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.server.kit import Running
+from tests.server import places
+from tests.server.kit import Running, running
 from tests.sizes import size
 
 ODD: list[Any] = [
@@ -16,6 +18,14 @@ ODD: list[Any] = [
     "a" * 129, "2030-01-01T00:00:00Z", "9999-12-31T23:59:59.999999Z", "2030-02-30T00:00:00Z", [], [None], {}, {"x": 1},
     "SUCCEEDED", "../..", "%00", "🦉",
 ]  # fmt: skip
+
+
+@pytest.fixture(scope="module", params=size(places.KINDS[:1], places.KINDS))
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+    """Run a server on each database: PostgreSQL and MariaDB reject values that SQLite stores."""
+    path = tmp_path_factory.mktemp("generated")
+    with running(path, database_url=places.database(request.param, path), request_rate=1e6, request_burst=10**6) as one:
+        yield one
 
 
 def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random, depth: int = 0) -> Any:

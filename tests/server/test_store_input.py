@@ -7,6 +7,7 @@ import json
 import random
 import tracemalloc
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import httpx2
@@ -197,6 +198,35 @@ def test_body_with_too_many_values_is_rejected_before_it_is_decoded(
     assert response.status_code in (400, 413)
     assert response.json()["error"]["field"]
     assert peak < 8 * len(content)
+
+
+@pytest.mark.parametrize("path", ["/v1/tasks", "/v1/schedules", "/v1/workflows"])
+def test_mutated_task_on_a_public_route_is_never_a_server_error(target: Target, path: str) -> None:
+    rng, later = random.Random(path), (datetime.now(UTC) + timedelta(days=400)).isoformat()
+    task = target.fields("public") | {
+        "partition": "p", "partition_weight": 2, "resource_key": "k", "resource_max_running": 1, "expires_ms": 10**11,
+        "resource_rate": {"count": 1, "period_ms": 1000, "burst": 1}, "timeout_ms": 1000, "handler_version": "v2",
+    }  # fmt: skip
+    trigger = {"type": "cron", "expression": "0 0 1 1 *", "timezone": "UTC"}
+    body = {
+        "/v1/tasks": task | {"available_at": later, "deadline": "2100-01-01T00:00:00Z", "key_ttl_ms": 1},
+        "/v1/schedules": {
+            "definition": {"task": task, "trigger": trigger, "start_at": "2020-01-01T00:00:00Z", "end_at": later}
+        },
+        "/v1/workflows": {"steps": [{"name": "a", "task": task | {"delay_ms": 1}}], "value": "a"},
+    }[path]
+
+    def post(body: Any) -> httpx2.Response:
+        named = body | {"name": new_id()} if path == "/v1/schedules" else body
+        return target.admin.http.post(path, content=json.dumps(named), headers={**JSON, "Idempotency-Key": new_id()})
+
+    assert post(body).status_code == 201
+    for field in paths(body):
+        for value in rng.sample(VALUES, size(2, len(VALUES))):
+            response = post(mutated(body, field, value))
+            assert response.status_code < 500, (field, value, response.text)
+            assert response.status_code != 400 or response.json()["error"].get("field"), (field, value, response.text)
+    assert target.admin.http.get("/v1/tasks").status_code == 200
 
 
 def test_long_reason_fits_every_database(target: Target) -> None:

@@ -66,3 +66,16 @@ def test_a_session_ends_with_its_token(server: Running) -> None:
     other = httpx2.Client(base_url=server.url, cookies={name: f"{server.token[4:20]}{session[16:]}"})
     with other:
         assert other.get("/ui").status_code == 401
+
+
+def test_narrowed_token_sees_no_cached_queue(server: Running) -> None:
+    queue_id = server.submit("one")["queue_id"]
+    server.http.post("/v1/queues", json={"name": "payroll"})
+    token, _ = server.grant(Grant("tasks:read"))
+    with signed_in(server, token) as client, server.client(token) as api:
+        assert "payroll" in client.get("/ui").text
+        with server.database.write() as connection:
+            found = directory.find_token(connection, token[4:20])
+            assert found is not None
+            directory.narrow_token(connection, found, [Grant("tasks:read", [queue_id])])
+        until(lambda: "payroll" not in api.get("/v1/queues").text and "payroll" not in client.get("/ui").text)

@@ -179,6 +179,9 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     assert (door.access(kim), door.access(lee)) == (Access("kim", act=True), Access("lee", act=False))
     file.write_text(file.read_text().partition("\n")[2])
     assert door.access(kim) is None
+    assert door.access(lee) is not None
+    add_user(file, "lee", "another password", read_only=True)
+    assert door.access(lee) is None, "a session ends with its password"
 
 
 def test_a_proxy_names_people(dashboard: Dashboard) -> None:

@@ -368,7 +368,7 @@ def check_batch_length(data: bytes, kind: Any) -> None:
         if "at most length" in str(error) and field == "items":
             raise too_large("batch items", MAX_BATCH, field) from None
         if "at most length" in str(error):
-            raise invalid(f"more than {MAX_BATCH:,} items: send fewer at once", field) from None
+            raise invalid(f"more than {MAX_BATCH:,} items: split the request", field) from None
 
 
 def decode_body(data: bytes | None, kind: type[Any] | None) -> tuple[dict[str, Any], Any]:

@@ -50,7 +50,7 @@ SLOW_REQUEST = 0.5
 MAX_LARGE_BODIES = 2
 """Requests over 1 MiB that one environment may have in progress on one path; further ones wait."""
 CHUNK = 256 * 1024
-"""Bytes of a response that are written at once, so that a large one does not block the event loop."""
+"""Bytes of a response in one write, so that a large one does not block the event loop."""
 _REQUEST_ID = re.compile(rb"[A-Za-z0-9_-]{1,64}\Z")
 _CONTENT_TYPE = re.compile(r'application/json\s*(;\s*charset\s*=\s*"?utf-8"?\s*)?\Z', re.IGNORECASE)
 
@@ -274,7 +274,7 @@ class Endpoint:
             return reply
 
     def _memory_for(self, environment_id: str, size: int) -> contextlib.AbstractAsyncContextManager[Any]:
-        """Limit how many large bodies of one environment are decoded at once: each can take 25 times its size."""
+        """Limit how many large bodies of one environment are in memory: each can take 25 times its size."""
         if size <= MAX_MESSAGE:
             return contextlib.nullcontext()
         return self._large_bodies.setdefault(environment_id, asyncio.Semaphore(MAX_LARGE_BODIES))
@@ -327,7 +327,7 @@ def _decode(route: Route, data: bytes | None) -> tuple[dict[str, Any], Any]:
 
 
 def _free(values: list[Any]) -> None:
-    """Empty the lists of a batch item by item. Freeing millions of objects at once would hold the GIL for too long."""
+    """Empty the lists of a batch item by item. Freeing millions of objects in one call holds the GIL for too long."""
     for value in values:
         while isinstance(value, list) and value:
             value.pop()

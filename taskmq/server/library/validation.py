@@ -1,6 +1,6 @@
 """Validate the requests below ``/v1/store/``, which are as untrusted as those of the public routes.
 
-Their types are the library's own and carry no limits. Each verb needs an entry in ``VALIDATORS``, or the server does
+Their types are the library's own and carry no limits. Each route needs an entry in ``VALIDATORS``, or the server does
 not start. A validator gets the body and the payload limit, and raises an ApiError that names the field.
 """
 
@@ -42,7 +42,7 @@ MAX_VERSION = 64
 MAX_WORKER_NAME = 111
 """Characters; the id of the worker's token is stored in front of the name."""
 MAX_ENVELOPE_OVERHEAD = 64 * 1024
-"""Bytes of a task's body beside its arguments: options, and headers and tags however they are escaped."""
+"""Bytes of a task's body other than its arguments: options, and headers and tags however they are escaped."""
 MAX_DIGESTS = 16
 MAX_CURSOR = 2048
 MAX_NOTE = 256

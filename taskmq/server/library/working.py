@@ -35,6 +35,7 @@ from taskmq.wire import strict, verbs
 LONGEST_WAIT = 20.0
 MAX_ERROR_BYTES = 16_384
 """Of an error or a traceback; more than the library's workers send."""
+MAX_REASON_BYTES = 256
 ENCODE_ON_LOOP = 1_048_576
 """Bytes of claimed tasks up to which the response is encoded on the event loop."""
 LOOK = 1.0
@@ -113,8 +114,8 @@ def _checked(call: Call, outcome: Outcome) -> Outcome:
     if isinstance(outcome, (Retry, Dead)):
         message = outcome.error and cut(outcome.error, MAX_ERROR_BYTES)
         traceback = outcome.traceback and cut_front(outcome.traceback, MAX_ERROR_BYTES)
-        return replace(outcome, error=message, traceback=traceback)
-    return outcome
+        outcome = replace(outcome, error=message, traceback=traceback)
+    return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
 
 
 def _check_left(call: Call, held: Held, outcome: Leave, field: str) -> None:

@@ -9,11 +9,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq import scheduler, schedules
+from taskmq.errors import InvalidArgument
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Schedule, Version
 from taskmq.scheduler import Stored
 from taskmq.server.authorization import MANAGE_SCHEDULE, READ, SUBMIT
-from taskmq.server.errors import ApiError, not_found
+from taskmq.server.errors import ApiError, invalid, not_found
 from taskmq.server.http.bodies import ScheduleDefinition
 from taskmq.server.http.definitions import (
     firing_object,
@@ -223,6 +224,14 @@ async def firings(call: Call) -> Reply:
 # ── changing ──
 
 
+def _defined(schedule: Schedule | None, name: str, definition: Definition, now: int) -> Schedule | None:
+    """Apply a definition; raise ApiError if it would never fire."""
+    try:
+        return schedules.defined(schedule, name, definition, now)
+    except InvalidArgument as error:
+        raise invalid(str(error), "definition.trigger") from None
+
+
 async def create(call: Call) -> Reply:
     """Make a schedule, or find the same one."""
     name, definition = call.body.name, await _definition(call)
@@ -233,7 +242,7 @@ async def create(call: Call) -> Reply:
         nonlocal is_new
         is_new = found is None
         if found is None:
-            new = schedules.defined(None, name, definition, now)
+            new = _defined(None, name, definition, now)
             return new and (policy.pause(new, now, True) if call.body.paused else new)
         if found.state.declared or found.versions[-1].digest != definition.digest():
             details = {"schedule_id": schedule_id(call.identity.environment_id, name)}
@@ -257,7 +266,7 @@ async def add_version(call: Call) -> Reply:
         if found.state.declared:
             details = {"state": "declared"}
             raise ApiError("FAILED_PRECONDITION", "the schedule is declared in a worker's code", details=details)
-        changed = schedules.defined(found, name, definition, now)
+        changed = _defined(found, name, definition, now)
         is_new = changed is not None
         return changed
 
@@ -343,7 +352,10 @@ async def run(call: Call) -> Reply:
 
     def work() -> Reply:
         name = found.schedule.name
-        message = scheduler.made_by_hand(name, schedules.version_in_force(store, found.schedule), store.now(), at)
+        try:
+            message = scheduler.made_by_hand(name, schedules.version_in_force(store, found.schedule), store.now(), at)
+        except InvalidArgument as error:
+            raise invalid(str(error), "at") from None
         _check_scopes(call, (*MANAGE_SCHEDULE, *SUBMIT), message.queue)
         made = None if at is None else scheduler.task_of(found.schedule, at)
         if made is not None:
