@@ -106,7 +106,7 @@ WRONG: dict[str, tuple[Callable[[Shop], Any], str]] = {
     ),
     "a connection": (
         lambda shop: shop.app.start(shop.fetch.step(1), connection=object()),
-        "connection is for stores in a SQL database",
+        "connection= requires a SQL store",
     ),
     "too many followers": (
         lambda shop: shop.app.start(_fan(shop)),

@@ -35,7 +35,7 @@ class RedisWorkflows(RedisInspect):
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         """Store steps and their stages."""
         if connection is not None:
-            raise InvalidArgument("connection is for stores in a SQL database; redis has no transactions of yours")
+            raise InvalidArgument("connection= requires a SQL store; Redis cannot join your transaction")
         root = params.messages[0]
         keyed = ("", "", "") if root.key is None else (root.queue, root.key, " ".join(root.digests()))
         stages = [word for stage in params.stages for word in stage_words(stage)]

@@ -42,7 +42,7 @@ class ClusterWorkflows(RedisTransport):
         last. If those are in several queues, they are stored as WAITING and released by one write.
         """
         if connection is not None:
-            raise InvalidArgument("connection is for stores in a SQL database; redis has no transactions of yours")
+            raise InvalidArgument("connection= requires a SQL store; Redis cannot join your transaction")
         messages = list(params.messages)
         found: dict[str, Receipt] = {}
         self._add_stages(params)
