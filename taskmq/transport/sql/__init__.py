@@ -1,7 +1,11 @@
-"""The queue in a relational database: one schema and one claim rule; only the text of frequent statements differs.
+"""The SQL stores. They share one schema and one claim rule, and differ only in the SQL of frequent statements.
 
-``transport``   each verb is one short transaction      ``verbs``       what a verb decides and writes
-``engine`` ``session``   what an engine must bring      ``rows``        what passes between verbs and engine
-``schema``      tables and migrations                   ``statements``  SQL that the engines share
-``sqlite`` ``postgresql`` ``mysql``                     ``servers``     what the two database servers have in common
+* ``transport``: runs each operation as one short transaction.
+* ``verbs``: the logic of each operation.
+* ``engine`` and ``session``: the interfaces that each database implements.
+* ``rows``: the records that pass between operations and engines.
+* ``schema``: tables and migrations.
+* ``statements``: SQL that the engines share.
+* ``sqlite``, ``postgresql`` and ``mysql``: the engines.
+* ``servers``: code shared by PostgreSQL and MySQL.
 """

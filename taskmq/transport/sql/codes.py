@@ -1,4 +1,4 @@
-"""The small numbers that columns carry, apart from ``tables`` so that using a database needs no SQLAlchemy."""
+"""Constants stored in columns. They are separate from ``tables`` so that using a database needs no SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -9,52 +9,54 @@ SCHEMA_VERSION = 2
 ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples")
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)
-"""Those that only SQLite has."""
+"""Added tables that only SQLite has."""
 ADDED_INDEXES = ("ix_taskmq_history_died", "ix_taskmq_flows_stopped", "ix_taskmq_tasks_again")
-"""Indexes that it may lack, for operators' listings: without them these take longer. Not every engine needs each."""
+"""Listing indexes that an older database may lack, which only makes listings slower. Not every engine needs all."""
 SHORTLIST_INDEXES = ("ix_taskmq_tasks_urgent", "ix_taskmq_tasks_moment", "ix_taskmq_flows_moment")
-"""Those that a database server may lack, for claims from very many busy queues (statements/shortlist.py)."""
+"""Indexes for claims from many busy queues (statements/shortlist.py), which an older server database may lack."""
 
 STOPPED = "held_by IS NOT NULL OR paused=1 OR blocked_until IS NOT NULL"
-"""Of a partition: nothing of it can be claimed. An index holds just these, for queries that say it in these words."""
+"""The condition for a stopped partition. A partial index covers queries that use exactly this text."""
 
-# state of an unfinished task
+# states of an unfinished task
 DUE, READY, RUNNING, PARKED = 0, 1, 2, 3
 
-# what SHORTLIST_INDEXES hold on PostgreSQL
+# expressions that SHORTLIST_INDEXES use on PostgreSQL
 URGENT = f"state={READY} AND s1<{MAX_PRIORITY}"
-"""Of a task: it is in the line of a strict queue, above priority 0."""
+"""The condition for a ready task above priority 0 in a strict queue."""
 MOMENT = "least(due_at, expires_at)"
-"""When a waiting task falls due or expires."""
+"""When a waiting task becomes due or expires."""
 BLOCK_END = "(blocked_until+0)"
-"""When a partition's delay ends. The sum keeps statements for one queue off this index."""
+"""When a partition's block ends. The ``+0`` stops single-queue statements from using this index."""
 
-# what a queue has seen: tasks with limits by key, and such with rates
+# values of a queue's ``limited`` column: it has had tasks with limit keys, or also with key rates
 LIMITED, RATED = 1, 2
 
 AT_ONCE = 0
-"""``due_at`` of a task that enters its line at the next look, before all that fell due: by any clock it is due."""
+"""The ``due_at`` of a task to promote at the next opportunity, before all other due tasks and by any clock."""
 
-# state of an ended one
+# states of a finished task
 ENDED = {4: TaskState.SUCCEEDED, 5: TaskState.FAILED, 6: TaskState.CANCELLED, 7: TaskState.EXPIRED}
 CODE_OF = {state: code for code, state in ENDED.items()}
 SUCCEEDED, FAILED, CANCELLED, EXPIRED = ENDED
 
-# what taskmq_counts counts: unfinished tasks by where they are, and dead letters; a parked task counts as ready
+# kinds in taskmq_counts: unfinished tasks by state, and dead letters; a parked task counts as ready
 COUNT_SCHEDULED, COUNT_READY, COUNT_RUNNING, COUNT_RETRYING, COUNT_DEAD = 0, 1, 2, 3, 5
 
 COUNT_QUEUED = (COUNT_SCHEDULED, COUNT_READY, COUNT_RETRYING)
-"""What ``max_queued`` bounds."""
+"""The kinds that count towards ``max_queued``."""
 
 # how long an idempotency key lives
 KEY_WITH_RECORD, KEY_UNTIL_END, KEY_WITH_TTL = 0, 1, 2
 
 
 def reservation_of(now: int) -> int:
-    """The ``batch`` of a task that is reserved only: below 0, so that nobody is blamed when it ends (leases.py)."""
+    """Return the ``batch`` value of a reserved task. It is negative, so expiry consumes no attempt (leases.py)."""
     return -now
 
 
 BATCH, SHARED_BATCH = 100, 500
-"""Most tasks that one verb promotes, reaps or expires in a queue: on SQLite more holds the writer too long; where many
-write at the same time a batch is dearer to begin."""
+"""Maximum number of tasks in a queue that one operation promotes, reaps or expires.
+
+On SQLite a larger batch would hold the write lock too long. On a database server each batch has a higher fixed cost.
+"""

@@ -1,4 +1,4 @@
-"""A queue's settings as its row keeps them: columns for what statements need, and all of them as JSON."""
+"""Queue settings in the queue's row: all of them as JSON, plus columns for those that statements use."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _decode_settings = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 def config_columns(stored: StoredConfig) -> dict[str, Any]:
-    """What is stored of settings, by column; flags as 0 and 1."""
+    """Return the column values for these settings, with booleans as 0 and 1."""
     config, marked = stored
     marks = {} if marked is None else {_MARKED: sorted(marked)}
     return {
@@ -39,12 +39,12 @@ QUEUE_CONFIGS = "SELECT name, config, paused FROM taskmq_queues WHERE namespace=
 
 
 def stored_configs(rows: Sequence[Sequence[Any]]) -> dict[str, StoredConfig]:
-    """The answer to ``QUEUE_CONFIGS``, without queues that nobody has configured."""
+    """Decode the result of ``QUEUE_CONFIGS``, omitting queues that were never configured."""
     return {name: stored_config(config, bool(paused)) for name, config, paused in rows if config is not None}
 
 
 def stored_config(text: str, paused: bool) -> StoredConfig:
-    """Stored settings with what operators have set. A pause is a column of its own."""
+    """Decode stored settings and operators' marks. ``paused`` comes from its own column."""
     config = decode_config(text)
     try:
         marked = frozenset(_decode_settings(text)[_MARKED])
@@ -54,7 +54,7 @@ def stored_config(text: str, paused: bool) -> StoredConfig:
 
 
 def decode_config(text: str) -> QueueConfig:
-    """Stored settings. Fields that this version does not know are dropped; damaged settings count as none."""
+    """Decode stored settings, ignoring unknown fields. Return the defaults if the settings are corrupt."""
     try:
         stored = _decode_settings(text)
         values = {name: value for name, value in stored.items() if name in _SETTINGS}
@@ -67,7 +67,7 @@ def decode_config(text: str) -> QueueConfig:
 
 @lru_cache(256)
 def stored_rate(text: str | None) -> Rate | None:
-    """The rate as the queue's row has it; one that something has damaged counts as none."""
+    """Decode the rate in a queue's row. Treat a corrupt value as no rate."""
     try:
         return None if text is None else msgspec.json.decode(text, type=Rate)
     except msgspec.DecodeError:

@@ -1,4 +1,4 @@
-"""Any SQL database that a store's URL names, opened with SQLAlchemy, for tables that are not the store's own."""
+"""SQLAlchemy access to the database at a store URL, for tables other than the store's."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sqlalchemy.pool import QueuePool
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.urls import check_url, without_secrets
 
-# SQLAlchemy's "mysql" finds out which of the two it talks to; its "mariadb" refuses a MySQL.
+# SQLAlchemy's "mysql" dialect detects MySQL or MariaDB, whereas its "mariadb" dialect rejects MySQL.
 _DIALECTS = {
     "postgresql": "postgresql+psycopg",
     "mysql": "mysql+pymysql",
@@ -25,12 +25,12 @@ _DIALECTS = {
 
 
 def _open(url: str) -> Engine:
-    """An engine; raises ConfigError for a URL that names no SQL database."""
+    """Return an engine. Raise ConfigError if the URL does not name a SQL database."""
     check_url(url)
     parts = urlsplit(url)
     if parts.scheme not in ("sqlite", *_DIALECTS):
         known = ", ".join(f"{scheme}://" for scheme in ("sqlite", *_DIALECTS) if "+" not in scheme)
-        raise ConfigError(f"{without_secrets(url)!r} is no SQL database; there are {known}")
+        raise ConfigError(f"{without_secrets(url)!r} is not a SQL database; use one of {known}")
     try:
         if parts.scheme == "sqlite":
             return _open_sqlite(url)
@@ -49,7 +49,7 @@ def _open(url: str) -> Engine:
 
 
 def _postgresql(url: str) -> Callable[[], Any]:
-    """Connections as the store opens them: it knows which of the URL's options are the driver's."""
+    """Return a connection factory that interprets the URL's options as the store does."""
     import psycopg
 
     from taskmq.transport.sql.postgresql.connection import plain_connection
@@ -106,7 +106,7 @@ def _open_sqlite(url: str) -> Engine:
 
 
 class Database:
-    """Transactions on these tables. Driver errors leave as those of the store, but for IntegrityError."""
+    """Runs transactions. Driver errors other than IntegrityError are converted to taskmq errors."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -114,7 +114,7 @@ class Database:
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
-        """A transaction that changes something."""
+        """Open a write transaction."""
         with map_errors(), self.engine.connect() as connection:
             connection = connection.execution_options(write=True)
             with connection.begin():
@@ -122,7 +122,7 @@ class Database:
 
     @contextmanager
     def read(self) -> Iterator[Connection]:
-        """A transaction that only reads."""
+        """Open a read-only transaction."""
         with map_errors(), self.engine.connect() as connection, connection.begin():
             yield connection
 
@@ -133,7 +133,7 @@ class Database:
 
 @contextmanager
 def map_errors() -> Iterator[None]:
-    """Errors of the driver in the words of taskmq."""
+    """Convert driver errors to taskmq errors."""
     try:
         yield
     except OperationalError as error:
@@ -142,8 +142,8 @@ def map_errors() -> Iterator[None]:
         raise
     except DBAPIError as error:
         if error.connection_invalidated:
-            raise TransportUnavailable(f"the database went away: {error.orig}") from error
-        raise TransportError(f"the database refused: {error.orig}") from error
+            raise TransportUnavailable(f"the connection to the database was lost: {error.orig}") from error
+        raise TransportError(f"the database rejected a statement: {error.orig}") from error
 
 
 __all__ = ["Database", "map_errors"]

@@ -1,4 +1,4 @@
-"""What a SQL engine is to the store: transactions, reads, and how it waits. Its statements are in ``session.py``."""
+"""The interface of a SQL engine: transactions, reads and waiting. ``session.py`` declares its statements."""
 
 from __future__ import annotations
 
@@ -33,54 +33,54 @@ T = TypeVar("T")
 
 
 class Queries(Protocol):
-    """Reads for operators, from what is committed; nothing is decided on them."""
+    """Read-only queries on committed data, without locks. Operations do not rely on them for correctness."""
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        """The settings of those of these queues that somebody has configured."""
+        """Return the settings of those of these queues that have been configured."""
         ...
 
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        """Rows as ``inspect.task_info`` takes them."""
+        """Return these tasks as rows for ``inspect.task_info``."""
         ...
 
     def newest(self) -> int:
-        """The highest seq of a task that has not ended; 0: there is none."""
+        """Return the highest seq of an unfinished task, or 0 if there is none."""
         ...
 
     def in_wait(self, queue: str, partition: str | None, until: int) -> list[int]:
-        """Seqs of some tasks that wait in a queue, or in a partition, up to this one; none: there are no more."""
+        """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
         ...
 
     def held_by(self, worker: str) -> list[Row]:
-        """What a worker or session holds; rows as of ``by_id``."""
+        """Return the tasks that a worker or session holds, in the format of ``by_id``."""
         ...
 
     def keyed(self, queue: str, keys: Sequence[str], now: int) -> dict[str, Keyed]:
-        """Who has these idempotency keys."""
+        """Return the holders of these idempotency keys."""
         ...
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
-        """One page, and its cursor."""
+        """Return one page of tasks and its cursor."""
         ...
 
     def waiting(self, queues: Sequence[str], after: int, limit: int) -> list[Row]:
-        """Those of these queues' tasks that do not run, in order of ``seq``; for ``statements.moving``."""
+        """Return the waiting tasks of these queues in ``seq`` order, for ``statements.moving``."""
         ...
 
     def queues_with(self, handler: str, now: int) -> list[str]:
-        """Queues in which a task of this handler stands in line, or where it may be due."""
+        """Return the queues in which a task of this handler is ready or may be due."""
         ...
 
     def queue_names(self) -> list[str]:
-        """The names of all queues, in order."""
+        """Return the sorted names of all queues."""
         ...
 
     def stats(self, queues: Sequence[str], now: int) -> list[QueueStats]:
-        """The named queues, or all, ordered by name."""
+        """Return statistics for the named queues, or for all queues, ordered by name."""
         ...
 
     def line(self, params: Line, now: int) -> tuple[list[Row], str | None]:
-        """One page of a queue's tasks in one state, and its cursor."""
+        """Return one page of a queue's tasks in one state, and its cursor."""
         ...
 
     def partitions(
@@ -92,23 +92,23 @@ class Queries(Protocol):
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        """The live partitions, or those of these codes, ordered by code or turn."""
+        """Return the live partitions, or only those in ``codes``, ordered by code or turn."""
         ...
 
     def handler_ids(self, queues: Sequence[str], pairs: Collection[tuple[str, str]]) -> list[int]:
-        """The ids of these (handler, version) pairs in these queues."""
+        """Return the ids of these (handler, version) pairs in these queues."""
         ...
 
     def workers(self, now: int) -> list[str]:
-        """The live workers' rows, JSON."""
+        """Return the rows of the live workers as JSON."""
         ...
 
     def samples(self, slots: Sequence[int]) -> dict[int, str]:
-        """What is kept in these slots."""
+        """Return the samples in these slots."""
         ...
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
-        """Concurrency limits with tasks running or parked, or those of these keys."""
+        """Return the limit keys that have running or parked tasks, or only ``keys``."""
         ...
 
     def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
@@ -116,27 +116,27 @@ class Queries(Protocol):
         ...
 
     def next_token(self, queues: Sequence[str]) -> int | None:
-        """When the next token comes for a parked task of these queues."""
+        """Return when the next rate token becomes available for a parked task of these queues."""
         ...
 
     def spent(self, now: int, limit: int) -> list[str]:
-        """Keys whose tokens are all back."""
+        """Return keys whose rate tokens are all replenished."""
         ...
 
     def schedules(self, names: Sequence[str]) -> list[ScheduleRow]:
-        """These schedules, or all, ordered by name."""
+        """Return the named schedules, or all schedules, ordered by name."""
         ...
 
     def schedule_names(self) -> list[str]:
-        """The names of all schedules, in order."""
+        """Return the sorted names of all schedules."""
         ...
 
     def due_schedules(self, now: int, until: int, far: int, limit: int) -> DueSchedules:
-        """Schedules that are due until then, or only far from now."""
+        """Return the schedules that are due by ``until`` or later than ``far``."""
         ...
 
     def stages(self, workflow: str) -> list[Stage]:
-        """The stages of a workflow, the root's first."""
+        """Return the stages of a workflow, the root's first."""
         ...
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
@@ -144,101 +144,101 @@ class Queries(Protocol):
         ...
 
     def stale_workflows(self, now: int, limit: int) -> list[str]:
-        """Workflows that somebody should look at."""
+        """Return workflows that are due for a check."""
         ...
 
     def allowances(self) -> tuple[Allowance, Allowance]:
-        """What the namespace's application may submit and start, and what it has."""
+        """Return the submit and start quotas of the namespace's application, with their current usage."""
         ...
 
     def due_places(self, kind: str, now: int) -> list[str]:
-        """Namespaces of the whole database that one of ``due.PLACES`` finds."""
+        """Return the namespaces, across the whole database, that the query ``kind`` of ``due.PLACES`` finds."""
         ...
 
     def due(self, now: int, after: str) -> Due:
-        """What housekeeping would find to do; a look that writes nothing. ``after``: ``last`` of the look before."""
+        """Return the pending maintenance work. ``after`` is the ``last`` of the previous result."""
         ...
 
 
 class Engine(Protocol):
-    """A database that is open: how work reaches it, and how an idle worker hears of it."""
+    """An open database, which runs transactions and notifies idle workers."""
 
     name: str
     capabilities: Capabilities
     clock: Clock
-    """The store's clock as far as this process knows it: to sleep by, and to show times by."""
+    """This process's estimate of the store's clock. It is used for sleeping and for display."""
 
     restart: float
-    """Seconds for which a server that is away is waited for; 0 where there is none."""
+    """Seconds to wait for an unreachable server, or 0 if the database has no server."""
 
     @property
     def batch(self) -> int:
-        """That of its sessions."""
+        """The batch size of the engine's sessions."""
         ...
 
     @property
     def plain(self) -> bool:
-        """Whether its sessions publish plain tasks without locking a queue."""
+        """Whether sessions can enqueue plain tasks without locking a queue."""
         ...
 
     @property
     def fast(self) -> bool:
-        """Whether its sessions know the fast path."""
+        """Whether sessions support the fast path."""
         ...
 
     def beside(self, namespace: str) -> Self:
-        """An engine for another namespace over the same connections. Whoever closes one of them closes all."""
+        """Return an engine for another namespace that shares these connections. Closing one engine closes all."""
         ...
 
     def write(self, work: Callable[[Session], T], *, vital: bool = False, long: bool = False) -> T:
-        """Run ``work`` in a transaction; returns when it is committed. It may be run again after a conflict.
+        """Run ``work`` in a transaction and return after the commit. ``work`` may be run again after a conflict.
 
-        ``vital``: it keeps a lease alive, so it must not wait for the others' turn. ``long``: it may take its time.
+        ``vital`` marks work that renews a lease and must not queue behind other work. ``long`` marks work that may be
+        slow.
         """
         ...
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
-        """Run ``work`` in the open transaction of a user's connection, undo it there if it fails, commit nothing.
+        """Run ``work`` in the open transaction of the caller's connection, without committing.
 
-        Nobody deletes these queues before it ends.
-
-        Whoever waits for these queues is woken when the user commits. Raises InvalidArgument for what is no such
-        connection.
+        If ``work`` fails, its changes are rolled back. ``queues`` cannot be deleted until the transaction ends, and
+        their waiting workers wake up when the caller commits. Raises InvalidArgument for an unsuitable connection.
         """
         ...
 
     def read(self, work: Callable[[Queries], T], *, long: bool = False) -> T:
-        """Run ``work`` on what is committed. ``long``: it may take its time."""
+        """Run ``work`` on committed data. ``long`` marks work that may be slow."""
         ...
 
     def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
-        """How very many queues stand, with the first ``most`` in turn; ``sure``: for who takes whatever comes.
+        """Rank a large set of queues and return the first ``most`` in serving order.
 
-        If ``most`` queues have work, anything due after ``now`` may be left out.
+        ``sure`` means that the claim accepts every task. If ``most`` queues have work, anything due after ``now`` may
+        be omitted.
         """
         ...
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
-        """Say that this process has committed what may make tasks of these queues (None: of any) claimable.
+        """Announce a commit by this process that may have made tasks claimable in ``queues``, or anywhere for None.
 
-        No queues: tasks have ended, which makes none claimable.
+        An empty ``queues`` means that tasks have finished without making any claimable.
         """
         ...
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
-        """Block until something of these queues can be claimed that has none of the handlers ``without``."""
+        """Block until these queues have a claimable task whose handler id is not in ``without``."""
         ...
 
     def watch(self, task_id: str, timeout: float) -> bool:
-        """Block until the task is among the ended ones or gone."""
+        """Block until the task has finished or been deleted."""
         ...
 
     def checkup(self) -> list[Finding]:
-        """What is wrong with the database and its settings."""
+        """Return problems with the database and its settings."""
         ...
 
     def damage(self) -> list[Finding]:
-        """What only a look at all of its data shows."""
+        """Return problems that only a scan of all data can find."""
         ...
 
     def wake(self) -> None:

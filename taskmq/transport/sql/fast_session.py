@@ -1,4 +1,4 @@
-"""Optional fast paths: publish and end plain tasks without a queue's lock, claim them with one statement behind it."""
+"""Optional fast paths: enqueue and settle plain tasks without the queue lock, and claim them in one statement."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ from taskmq.transport.sql.rows import CountRow, NewTask, PlainClaim, PlainSucces
 
 T = TypeVar("T")
 Promise = Callable[[], T]
-"""An answer that nothing more is decided on, to be taken once the transaction has ended: so it costs no exchange."""
+"""A result that is read after the transaction ends. No decision depends on it, so it needs no extra round trip."""
 
 
 class Unlocked(Protocol):
-    """The part of a transaction that meets nobody: see publish.py."""
+    """The statements that do not contend with other transactions (see publish.py)."""
 
     def keep_queues(self, names: Sequence[str]) -> None:
-        """Nobody deletes these queues before the end of the transaction."""
+        """Prevent deletion of these queues until the transaction ends."""
         ...
 
     def look_at_queues(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
-        """Read queues without locking them, and which of these task ids are known."""
+        """Return the queues' rows without locking them, and which of these task ids exist."""
         ...
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
-        """Store new tasks that get their seq now, whatever is in the rows."""
+        """Insert tasks with newly assigned seqs, ignoring the seqs in the rows."""
         ...
 
     def now(self) -> int:
-        """The store's time: that of the look."""
+        """Return the store's time as of ``look_at_queues``."""
         ...
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
-        """Add to the counts of queues that are not locked; meets nobody."""
+        """Add to the counts of unlocked queues, without contention."""
         ...
 
     def add_counts(self, rows: Sequence[CountRow]) -> None:
@@ -43,29 +43,30 @@ class Unlocked(Protocol):
 
 
 class PlainPublish(Protocol):
-    """Publishing without the lock of a queue."""
+    """Enqueueing without the queue lock."""
 
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
-        """Store plain tasks with different ids, if publish.py says that their queues may be entered without the lock.
+        """Store plain tasks with distinct ids, if their queues meet the conditions in publish.py.
 
-        False, and nothing stored, too, when a task is known or a handler is not.
+        The result is False, and nothing is stored, if the conditions fail, a task id exists or a handler is not
+        registered.
         """
         ...
 
 
 class FastSession(Protocol):
-    """Statements that decide by themselves, and by the server's clock as it is then: see fast_path.py."""
+    """Statements that check their own conditions, using the server's current time (see fast_path.py)."""
 
     def succeed_plain(
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()
     ) -> Promise[set[int]]:
-        """Move those of these queues' tasks that are plain, running and of this epoch to the history; gives their seqs.
+        """Move the tasks that are plain, running and of the given epoch to the history, and return their seqs.
 
-        The queues need not be locked. ``counts``: what steps among them are counted for; where one of these stages
-        waits for no more ends than that, nothing is done.
+        The queues need not be locked. ``counts`` lists the stages that workflow steps among the tasks count towards.
+        Nothing is done if these successes would complete one of those stages.
         """
         ...
 
     def claim_plain(self, claim: Reserve, batch: int) -> Promise[PlainClaim | None]:
-        """Claim from a queue that is locked, if it is plain and nothing is due in it; else nothing has changed."""
+        """Claim from a locked queue if it is plain and has nothing due. Otherwise change nothing and give None."""
         ...

@@ -1,4 +1,4 @@
-"""The SQL store as operators see it. Reads come from a reading connection; changes are transactions like all others."""
+"""The operator API of the SQL stores. Reads use a read connection, and changes are ordinary transactions."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ class SqlInspect:
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
         found = {info.key: info for info in self._engine.read(lambda queries: queries.limits(keys), long=True)}
-        with suppress(ConfigError):  # a database that has no table for rates yet
+        with suppress(ConfigError):  # an older database without the rates table
             now = self._clock.now()
             booked = self._engine.read(lambda queries: queries.booked(keys, now), long=True)
             for row in booked:
@@ -203,7 +203,7 @@ class SqlInspect:
 
     def flush(self) -> None:
         self._engine.write(lambda session: session.flush(), long=True)
-        with suppress(ConfigError):  # a database that has no tables for them yet
+        with suppress(ConfigError):  # an older database without these tables
             self._engine.write(lambda session: session.flush_schedules(), long=True)
             self._engine.write(lambda session: session.forget_workflow(None), long=True)
             self._engine.write(lambda session: session.flush_rates(), long=True)
@@ -219,7 +219,7 @@ def _waiting(queues: Sequence[str], after: int, limit: int, queries: Queries) ->
 
 
 def _or_none(decode: Callable[[Any], T], text: str | bytes | None) -> T | None:
-    """Decoded, None where there is nothing or something has damaged it: one bad record must not hide all others."""
+    """Decode a value, or return None if it is missing or corrupt. One bad record must not hide the others."""
     try:
         return None if text is None else decode(text)
     except (msgspec.DecodeError, ValueError):
@@ -227,9 +227,10 @@ def _or_none(decode: Callable[[Any], T], text: str | bytes | None) -> T | None:
 
 
 def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo:
-    """A row of ``tasks`` or ``history`` as users see it. What is damaged in it is left out, and said.
+    """Convert a row of ``tasks`` or ``history`` to a ``TaskInfo``. Corrupt fields are omitted and flagged.
 
-    ``brief``: without what may be large (base.py, Line); the row has no ``body``, ``result`` and ``traceback``.
+    ``brief`` omits the potentially large fields (see ``Line`` in base.py). The row then has no ``body``, ``result`` or
+    ``traceback``.
     """
     envelope = codec.Envelope() if brief else _or_none(codec.decode, row["body"])
     args = [] if envelope is None else _or_none(_decode_args, envelope.args)

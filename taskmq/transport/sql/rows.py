@@ -1,7 +1,7 @@
-"""The rows that pass between the verbs and an engine. Short names are explained in ``tables``.
+"""The records that pass between operations and engines. ``tables`` explains the short column names.
 
-Rows that an engine reads are made from its columns in this order; rows that it is given to write are structs, which
-an engine binds as a tuple or encodes as it likes. What a row means is said here, once, and not by each engine.
+An engine builds the rows that it reads from columns in the order declared here. The rows that it writes are structs,
+which it may bind as tuples or encode in any other way.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from taskmq.transport.sql.codes import READY
 from taskmq.transport.terms import part
 
 Row = dict[str, Any]
-"""A row by the names of its columns, for operators."""
+"""A row keyed by column name, for the operator API."""
 
 
 class QueueRow(msgspec.Struct):
-    """A queue's row as locked by ``lock_queues``, with the first due times of what waits in it.
+    """A queue's row as ``lock_queues`` returns it, with the earliest of each kind of timer.
 
-    ``running`` and ``queued`` are counted only where there is a ``max_running`` or ``max_queued``. ``handlers``: JSON
-    rows of (handler_id, name, version, keyed).
+    ``running`` and ``queued`` are counted only if ``max_running`` or ``max_queued`` is set. ``handlers`` is a JSON
+    array of (handler_id, name, version, keyed).
     """
 
     queue_id: int
@@ -56,12 +56,12 @@ class QueueRow(msgspec.Struct):
     expire_at: int | None
     open_at: int | None = None
     read_at: int = 0
-    """The server's time; 0 where a session knows the time by itself."""
+    """The server's time, or 0 if the session gets the time in another way."""
     dirty: bool = False
 
 
 class Entrance(NamedTuple):
-    """What a task takes from its queue's row, where it may enter by itself."""
+    """The queue fields needed to insert a single plain task."""
 
     queue_id: int
     aging_us: int
@@ -69,7 +69,7 @@ class Entrance(NamedTuple):
 
 
 class FlowRow(msgspec.Struct, array_like=True):
-    """A partition's row, then what a transaction makes of it. ``live`` is the column ``elig``."""
+    """A partition's row, followed by the transaction's working state. ``live`` is the column ``elig``."""
 
     flow_id: int
     code: str
@@ -103,28 +103,28 @@ class FlowRow(msgspec.Struct, array_like=True):
         self.parked = None if self.p1 is None else (self.p1, self.p2 or 0, self.pseq or 0)
 
     def eligible(self) -> bool:
-        """Whether its head may be claimed now."""
+        """Return whether the head may be claimed now."""
         if self.stopped() or (self.ordered and self.n_run) or self.room() == 0:
             return False
         return self.head is not None and not (self.parked is not None and self.parked < self.head)
 
     def stopped(self) -> bool:
-        """Whether something keeps all of its tasks from being claimed: a pause, a dead head, a delay."""
+        """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
         return self.blocked_until is not None or self.held_by is not None or bool(self.paused)
 
     def room(self) -> int | None:
-        """How many more of its tasks may run; None: any number."""
+        """Return how many more tasks may run, or None if there is no limit."""
         return None if self.max_running is None else max(0, self.max_running - self.n_run)
 
     def empty(self) -> bool:
-        """Whether nothing keeps it: then its row is deleted."""
+        """Return whether the partition is unused, so that its row can be deleted."""
         return not (self.head or self.n_run or self.n_wait or self.stopped())
 
 
 class TaskRow(msgspec.Struct, array_like=True):
-    """A task in a worker's hands, or about to be dropped, as settle, extend and reap need it.
+    """The columns that settle, extend and reap need of a task that is claimed or about to be dropped.
 
-    ``lane`` and ``due_at`` are 0 where the column is NULL.
+    ``lane`` (the ready-list id) and ``due_at`` are 0 if the column is NULL.
     """
 
     seq: int
@@ -165,17 +165,17 @@ class TaskRow(msgspec.Struct, array_like=True):
 
     @property
     def key(self) -> Key:
-        """Its place in its line."""
+        """The task's sort key in its ready list."""
         return (self.s1, self.s2, self.seq, self.handler_id)
 
     @property
     def limit(self) -> Limit | None:
-        """Its concurrency limit."""
+        """The task's concurrency limit."""
         return None if self.limit_key is None else part(self.limit_key, self.limit_n)
 
 
 class DueTask(NamedTuple):
-    """What a promotion needs of a task that is due. ``lane`` is None when it never stood in line."""
+    """The columns needed to promote a due task. ``lane`` is None if the task has never been ready."""
 
     due_at: int
     seq: int
@@ -193,7 +193,7 @@ class DueTask(NamedTuple):
 
 
 class ClaimedTask(msgspec.Struct, array_like=True):
-    """A task just claimed, as its worker is to have it. ``epoch`` is that of this claim."""
+    """The columns that a worker needs of a newly claimed task. ``epoch`` is the epoch of this claim."""
 
     seq: int
     id: str
@@ -215,7 +215,7 @@ class ClaimedTask(msgspec.Struct, array_like=True):
 
 
 class DeadLetter(NamedTuple):
-    """What a replay needs of a dead task."""
+    """The columns needed to replay a dead task."""
 
     seq: int
     available_at: int
@@ -238,7 +238,7 @@ class DeadLetter(NamedTuple):
 
 
 class WaitingTask(NamedTuple):
-    """A task that waits for steps of a workflow. ``lane`` is None when it never stood in line."""
+    """A task that waits for workflow steps. ``lane`` is None if the task has never been ready."""
 
     seq: int
     id: str
@@ -248,12 +248,12 @@ class WaitingTask(NamedTuple):
 
     @property
     def in_line(self) -> bool:
-        """Whether it stands in line, in an ordered partition that waits with it."""
+        """Whether the task is in the ready list of an ordered partition, which it blocks."""
         return self.state == READY
 
 
 class Position(NamedTuple):
-    """Where a task enters: its lane, READY or PARKED there, and its handler's id; or DUE later, in no lane yet."""
+    """Where a task is inserted: READY or PARKED in a ready list, or DUE later and in no list yet."""
 
     lane: int | None
     state: int
@@ -261,7 +261,7 @@ class Position(NamedTuple):
 
 
 class QuotaRow(NamedTuple):
-    """A quota of an application: ``most`` tasks, or so many in ``per_us`` and until when it is booked."""
+    """An application's quota: ``most`` tasks, or ``most`` every ``per_us`` with tokens used until ``booked``."""
 
     application_id: str
     name: str
@@ -272,13 +272,13 @@ class QuotaRow(NamedTuple):
 
 
 class RateRow(NamedTuple):
-    """What is kept of a key because of its rates: until when it is booked (``n`` 0 or 1), or a line of parked tasks.
+    """A row of a key's rate state. The meaning depends on ``n``.
 
-    ``moment``    until when it is booked, or until when the tokens that came are among what the line is owed
-    ``opens_at``  when the next token comes for the line
-
-    A key with sliding windows has a row for each, with ``n`` from 2: ``moment`` is its end and ``opens_at`` its packed
-    starts. In the key's own row, ``moment`` then covers the windows too, and ``opens_at`` is until when it is booked.
+    * 0 or 1: the key's own row. ``moment`` is the time until which the key is booked. If the key has sliding windows,
+      ``moment`` covers those too, and ``opens_at`` is the time until which it is booked.
+    * 2 or more: a sliding window. ``moment`` is its end and ``opens_at`` holds its packed starts.
+    * Negative: a list of parked tasks. Tokens up to ``moment`` have been credited to the list, and ``opens_at`` is the
+      time of its next token.
     """
 
     limit_key: str
@@ -305,7 +305,7 @@ class RateRow(NamedTuple):
 
 
 class ParkedRow(NamedTuple):
-    """A line of parked tasks (policy/limits.py). ``n``: below 0 where the limit has a rate, and a RateRow its terms."""
+    """A list of parked tasks (policy/limits.py). ``n`` is negative if a RateRow holds the limit's rate."""
 
     limit_key: str
     handler_id: int
@@ -317,21 +317,22 @@ class ParkedRow(NamedTuple):
 
 
 class Due(NamedTuple):
-    """Queues in which something is due, has lost its lease or expired; and whether there are records to delete."""
+    """Queues with due tasks, expired leases or expired tasks, and whether there are records to delete."""
 
     queues: list[str]
     records: bool
     last: str
-    """The queue behind which the next look goes on; "": this one came to the end."""
+    """The queue after which the next scan continues, or an empty string if this scan reached the end."""
 
 
 class Found(NamedTuple):
-    """How very many queues stand.
+    """The ranking of a large set of queues.
 
-    ``first``   as many as were asked for in the order of their turns, for a claim that takes whatever comes
-    ``leaders`` of those of which only a claim can tell whether they compete, the most that one was served, by band
-    ``others``  queues that have more than lines: name, when the first thing there falls due, and when the first waiting
-                task expires; 0 where only a claim can tell what may start, NEVER: nothing does
+    * ``first``: the requested number of queues in serving order, for a claim that accepts every task.
+    * ``leaders``: by priority level, the highest service count among queues whose eligibility only a claim can
+      determine.
+    * ``others``: queues with more state than ready lists, as (name, first due time, first task expiry). The time is 0
+      if only a claim can determine what may start, and NEVER if nothing is pending.
     """
 
     first: list[Line]
@@ -340,7 +341,7 @@ class Found(NamedTuple):
 
 
 class Record(NamedTuple):
-    """What must be known of an ended task to forget what is kept because of it."""
+    """The columns needed to clean up the key and counts of a deleted task."""
 
     id: str
     queue_id: int
@@ -352,7 +353,7 @@ class Record(NamedTuple):
 
 
 class KeyRow(NamedTuple):
-    """An idempotency key that is taken. ``expires_at`` is None where it lives with the task's record."""
+    """An idempotency key that is taken. ``expires_at`` is None if the key lives as long as the task's record."""
 
     queue_id: int
     idem_key: str
@@ -361,13 +362,13 @@ class KeyRow(NamedTuple):
     expires_at: int | None
 
 
-# ── what the verbs have written ──
+# ── rows to write ──
 
 
 class NewTask(msgspec.Struct, omit_defaults=True):
-    """A task to be inserted: all its columns but those that start at their defaults.
+    """A task to insert, without the columns that always start at their defaults.
 
-    Most tasks have nothing after ``pweight`` (see RARELY_SET). ``seq`` None: the next one.
+    Most tasks set nothing after ``pweight`` (see RARELY_SET). If ``seq`` is None, the next one is assigned.
     """
 
     seq: int | None
@@ -402,9 +403,10 @@ class NewTask(msgspec.Struct, omit_defaults=True):
 
 
 class PlainTask(msgspec.Struct, omit_defaults=True):
-    """A plain task to be inserted: names, where NewTask has what its queue's row says of them.
+    """A plain task to insert. It has names where NewTask has ids from the queue's row.
 
-    Its times are absolute above 0, else so many microseconds from the statement's own time (``-5``: in five).
+    Positive times are absolute. Other times are negated offsets from the statement's time, so ``-5`` means in five
+    microseconds.
     """
 
     id: str
@@ -425,11 +427,11 @@ class PlainTask(msgspec.Struct, omit_defaults=True):
 
 
 RARELY_SET = NewTask.__struct_fields__.index("pmax")
-"""From here on, columns of NewTask that most tasks leave at their defaults."""
+"""The index of the first NewTask column that most tasks leave at its default."""
 
 
 class FlowValues(msgspec.Struct):
-    """A partition's row as it is stored. ``k2, k3`` order the turns behind ``h1``."""
+    """A partition's row as it is stored. The serving order is ``h1, k2, k3``."""
 
     flow_id: int
     queue_id: int
@@ -456,7 +458,7 @@ class FlowValues(msgspec.Struct):
 
 
 def flow_values(flow: FlowRow, queue_id: int, aging: bool) -> FlowValues:
-    """What is stored of a flow."""
+    """Return the stored form of a partition."""
     h1, h2, hseq, hhandler = flow.head or (None, None, None, None)
     p1, p2, pseq = (None, None, None) if flow.parked is None else flow.parked[:3]
     return FlowValues(
@@ -486,7 +488,7 @@ def flow_values(flow: FlowRow, queue_id: int, aging: bool) -> FlowValues:
 
 
 class Entry(NamedTuple):
-    """A task that is due enters its lane, READY or PARKED."""
+    """A due task that enters its ready list as READY or PARKED."""
 
     seq: int
     lane: int
@@ -494,7 +496,7 @@ class Entry(NamedTuple):
 
 
 class TaskUpdate(msgspec.Struct):
-    """A task out of a worker's hands that has not ended. ``attempt_log`` None: nothing new in it."""
+    """The new state of a released task that has not finished. ``attempt_log`` is None if it is unchanged."""
 
     state: int
     due_at: int | None
@@ -509,7 +511,7 @@ class TaskUpdate(msgspec.Struct):
 
 
 class Success(msgspec.Struct):
-    """A task that succeeded, with its result as JSON. ``started_at`` None: as its row has it."""
+    """A successful task with its JSON result. If ``started_at`` is None, the stored value is kept."""
 
     seq: int
     started_at: int | None
@@ -517,7 +519,7 @@ class Success(msgspec.Struct):
 
 
 class PlainSuccess(msgspec.Struct):
-    """A success that is found by its task's id and epoch as well, and whose start is told by how long ago it was."""
+    """A success for the fast path, which also matches on id and epoch and takes a relative start time."""
 
     seq: int
     started_ago: int | None
@@ -527,7 +529,7 @@ class PlainSuccess(msgspec.Struct):
 
 
 class StageCount(msgspec.Struct):
-    """What ends of ``steps`` steps are counted for: a stage of their workflow, by its first step; ``each`` so much."""
+    """``steps`` finished steps that each count ``each`` towards the stage that begins with step ``first``."""
 
     workflow: str
     first: int
@@ -536,7 +538,7 @@ class StageCount(msgspec.Struct):
 
 
 class PlainClaim(msgspec.Struct):
-    """What a claim from a plain queue has taken, in order, and what it has seen of the queue."""
+    """The tasks claimed from a plain queue, in order, and the queue's state at the time."""
 
     tasks: list[ClaimedTask]
     now: int
@@ -547,7 +549,7 @@ class PlainClaim(msgspec.Struct):
 
 
 class Ending(msgspec.Struct):
-    """A task that ended otherwise. ``delete_at`` None: nothing is kept of it."""
+    """A task that finished without success. If ``delete_at`` is None, no record is kept."""
 
     seq: int
     state: int
@@ -561,7 +563,7 @@ class Ending(msgspec.Struct):
 
 
 class Renewal(msgspec.Struct):
-    """A lease that goes on. ``progress``: news as JSON, None for no news."""
+    """A lease renewal. ``progress`` is JSON, or None if it is unchanged."""
 
     seq: int
     due_at: int
@@ -570,7 +572,7 @@ class Renewal(msgspec.Struct):
 
 
 class CountRow(NamedTuple):
-    """How many tasks more there are of a handler, kind (codes.py) and priority."""
+    """A change in the number of tasks of one handler, kind (codes.py) and priority."""
 
     handler_id: int
     kind: int

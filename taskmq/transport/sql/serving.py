@@ -1,13 +1,12 @@
-"""``Serving`` over the tables: the steps of a delivery, each checked against the session and epoch that hold it.
+"""``Serving`` for the SQL stores. Each step is checked against the session and epoch that hold the task.
 
-Steps change lines and flows as settles do, so they take the locks of their queues. ``keep`` does not: it must never
-wait behind a claim. Neither do starts that change nothing but their own rows, where one transaction writes at a time or
-whoever takes tasks out of workers' hands locks their rows (fast_path.py): a reaper that has read a reservation as ended
-must not meet it started. Elsewhere they need the lock.
+Steps change ready lists and partitions, as settling does, so they lock their queues. ``keep`` does not, because it must
+never wait behind a claim. Starts that change only their own rows also skip the queue lock, provided that the database
+has a single writer or that every operation that releases tasks locks their rows (fast_path.py). Otherwise a reaper
+could read a reservation as expired and then find it started.
 
-What sessions hold never takes the fast path: each task has an idempotency key, is claimed by its handler for a
-reservation, and is ended by its session. Workers of the library have no session at a server, and end their tasks by the
-store's own ``settle``.
+Tasks that sessions hold never use the fast path: each has an idempotency key, is reserved by handler, and is settled by
+its session. Library workers have no server session and use the store's ``settle``.
 """
 
 from __future__ import annotations
@@ -67,25 +66,25 @@ TRIES = 3
 
 
 class _Moved(Exception):
-    """What was looked at is not as it was thought to be: undo, and begin again."""
+    """An optimistic assumption failed. Roll back and retry."""
 
 
 TIMEOUT_SLACK = 1_500_000
-"""Microseconds that a lease outlasts its task's timeout, in which who serves the task ends it and says so."""
+"""Microseconds by which a lease outlasts the task's timeout, so that the server can end the task and report it."""
 
 
 class SqlServing(SqlInspect):
-    """What a server needs beyond the store's other two protocols."""
+    """The ``Serving`` operations."""
 
     _rated: set[str]
-    """Queues with rates by key, as far as claims of this process have met them."""
+    """The queues in which this process's claims have seen key rates."""
     _heeded: Collection[str] = ()
-    """Quotas of the application that there are."""
+    """The application's quotas that are enforced."""
 
     def due_places(self) -> set[str]:
         found: set[str] = set()
         for kind in PLACES:
-            with suppress(ConfigError):  # a database that has no table for these yet
+            with suppress(ConfigError):  # an older database without this table
                 found.update(self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now())))  # type: ignore[misc]
         return found
 
@@ -122,7 +121,7 @@ class SqlServing(SqlInspect):
         for _ in range(TRIES):
             with suppress(_Moved):
                 return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), vital=True)
-        raise TransportUnavailable("the tasks changed hands again and again while their leases were renewed")
+        raise TransportUnavailable("could not renew leases because the tasks kept changing owner; try again")
 
     def held(self, session: str) -> list[Held]:
         rows = self._engine.read(lambda queries: queries.held_by(session))
@@ -179,17 +178,17 @@ class SqlServing(SqlInspect):
 
 
 def _may_log(step: Step) -> bool:
-    """Whether it may add an attempt to its task's history."""
+    """Return whether the step may add an attempt to its task's history."""
     return isinstance(step, Forfeit) or (isinstance(step, End) and not isinstance(step.outcome, Ack))
 
 
 def _reserved(task: TaskRow) -> bool:
-    """Whether it is claimed but no start is known, and none is to be guessed."""
+    """Return whether the task is only reserved, so that no start is recorded or assumed."""
     return not task.started and (task.batch or 0) < 0
 
 
 class _Steps:
-    """One transaction's steps. ``queues`` gets the names of those that it touches, ``rated`` of those with rates."""
+    """One transaction's steps. Adds the queues that it touches to ``queues``, and those with rates to ``rated``."""
 
     def __init__(self, session: Session, queues: set[str], heeded: Collection[str], rated: set[str]) -> None:
         self._session = session
@@ -198,13 +197,13 @@ class _Steps:
         self._queues = queues
         self._rated = rated
         self._tasks: dict[tuple[str | None, str, int], TaskRow] = {}
-        """By who has it, id and epoch."""
+        """Keyed by owner, id and epoch."""
         self._renewals: list[Renewal] = []
 
     def start(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Answers:
-        """The same as ``run``, without the locks of the queues where there are simple starts only.
+        """Like ``run``, but skip the queue locks if all steps are simple starts.
 
-        Raises _Moved where they are not simple: their rows must not be locked before their queues are.
+        Raises _Moved if a start turns out not to be simple, because task rows must not be locked before their queues.
         """
         rows_lock = not self._session.shared or self._session.fast is not None
         only_starts = all(isinstance(step, Begin) for _, steps in calls for step in steps)
@@ -223,7 +222,7 @@ class _Steps:
         return results, []
 
     def run(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Answers:
-        """The answer to each step of each session, then what the claims bring."""
+        """Apply every session's steps and then the claims, and return the results."""
         ids = sorted({step.task_id for _, steps in calls for step in steps})
         found = self._session.unfinished(ids) if ids else {}
         self._queues.update(queue for _, queue in found.values())
@@ -243,7 +242,7 @@ class _Steps:
     def _reserve(
         self, claims: Sequence[Reserve], queue_states: dict[str, QueueState], quota: quotas.Quota | None
     ) -> list[Promise[Reserved]]:
-        """What each claim brings: those that ask for the same are decided as one, unless a run might be torn apart."""
+        """Run the claims. Combine identical claims into one, unless that could split a run between workers."""
         alike = all(replace(claims[0], worker=claim.worker, limit=claim.limit) == claim for claim in claims)
         if len(claims) < 2 or not alike or any(queue_state.partitioned for queue_state in queue_states.values()):
             return [reserve(self._session, claim, queue_states, self._now, quota=quota) for claim in claims]
@@ -272,13 +271,13 @@ class _Steps:
         return results
 
     def _held(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
-        """Those of the tasks that one of these sessions has; remembered by who has it."""
+        """Return the running tasks that these sessions hold, and index them by owner."""
         held = [row for row in rows if row.state == RUNNING and row.worker in owners]
         self._tasks = {(row.worker, row.id, row.epoch): row for row in held}
         return held
 
     def _too_late(self, task: TaskRow) -> bool:
-        """Whether it must not be started any more."""
+        """Return whether the task has expired or been cancelled and must not start."""
         late = task.expires_at is not None and task.expires_at <= self._now
         return late or bool(task.cancel_requested) or (task.deadline_at is not None and task.deadline_at <= self._now)
 
@@ -300,7 +299,7 @@ class _Steps:
         if self._too_late(task):
             self._hand_back(endings, task)
             return LOST
-        if any(mate.key < task.key for mate in endings.mates(task)):
+        if any(member.key < task.key for member in endings.mates(task)):
             return Refusal("not_next")
         task.started, task.started_at = 1, self._now
         task.due_at = _lease_end(task, self._now, step.lease, step.timeout)
@@ -313,15 +312,15 @@ class _Steps:
         outcome = step.outcome
         if isinstance(outcome, Retry) and task.attempts + 1 >= task.max_attempts:
             outcome = Dead(MAX_ATTEMPTS, outcome.error, outcome.traceback)
-        behind = [mate for mate in endings.mates(task) if mate.key > task.key]
+        behind = [member for member in endings.mates(task) if member.key > task.key]
         endings.receipt = step.digest
         settled = endings.settle(task, outcome, None)
         endings.receipt = None
         if not settled:
             return Refusal("not_next")
-        if step.progress is not None:  # written before the task leaves
+        if step.progress is not None:  # written before the task is released
             self._renewals.append(Renewal(task.seq, task.due_at, True, _text(step.progress)))
-        released = tuple((mate.id, mate.epoch) for mate in behind if mate.state != RUNNING)
+        released = tuple((member.id, member.epoch) for member in behind if member.state != RUNNING)
         if task.state in ENDED:
             return Ended(ENDED[task.state], released=released)
         state = TaskState.SCHEDULED if isinstance(outcome, Defer) else TaskState.RETRYING
@@ -341,9 +340,9 @@ class _Steps:
 
 
 def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
-    """A lease does not reach beyond the task's deadline, and little beyond its timeout after its start.
+    """Return a lease's expiry time, capped at the task's deadline and shortly after its timeout.
 
-    Who serves the task ends it when its timeout is over, and says so; the lease is there for when nobody does.
+    The server normally ends a task that times out. The lease is the fallback if the server does not.
     """
     ends = [now + lease]
     if task.deadline_at is not None:
@@ -359,26 +358,26 @@ def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, lon
     rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)}
     now = session.now()
     renewals: dict[int, Renewal] = {}
-    answers: list[Kept] = []
+    results: list[Kept] = []
     for item in items:
         task = rows.get(item.task_id)
         if task is None or (task.state, task.epoch, task.worker) != (RUNNING, item.epoch, owner):
-            answers.append(Kept(None))
+            results.append(Kept(None))
             continue
         until = _kept_until(task, now, item, reserve, longest)
         progress = None if item.progress is None else _text(item.progress)
         over = _over(task, now, item.timeout)
         if over is None:
             renewals[task.seq] = Renewal(task.seq, until, bool(task.started), progress)
-        answers.append(Kept(until, bool(task.started), bool(task.cancel_requested), over))
+        results.append(Kept(until, bool(task.started), bool(task.cancel_requested), over))
     session.renew(list(renewals.values()), now)
-    if session.shared and renewals:  # without the queue's lock: the rows are ours only now
+    if session.shared and renewals:  # the queue is not locked, so check again now that the update holds the rows
         kept = {row.seq: row for row in session.tasks_by_seq(sorted(renewals))}
         for task in (row for row in rows.values() if row.seq in renewals):
             now_held = kept.get(task.seq)
             if now_held is None or (now_held.state, now_held.epoch, now_held.worker) != (RUNNING, task.epoch, owner):
                 raise _Moved
-    return answers
+    return results
 
 
 def _text(progress: Progress) -> str:
@@ -403,8 +402,8 @@ def _over(task: TaskRow, now: int, timeout: int | None) -> Literal["timeout", "d
 
 def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
     states = control.cancel(session, task_ids)
-    asked = [task_id for task_id, state in states.items() if state is TaskState.RUNNING]
-    found = session.unfinished(asked)
+    running = [task_id for task_id, state in states.items() if state is TaskState.RUNNING]
+    found = session.unfinished(running)
     if not found:
         return states
     with locked_queues(session, {queue for _, queue in found.values()}) as queue_states:
@@ -413,7 +412,7 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
         endings = Endings(session, session.now(), queue_states.values())
         endings.load(reserved)
         for row in reserved:
-            endings.settle(row, Yield(), None)  # with the request pending, back in line means cancelled
+            endings.settle(row, Yield(), None)  # with a cancel request pending, a hand-back cancels the task
             states[row.id] = ENDED.get(row.state, TaskState.CANCELLED)
         endings.flush()
         for queue_state in queue_states.values():
@@ -421,31 +420,32 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
     return states
 
 
-def _revive(session: Session, wish: Revival) -> bool:
+def _revive(session: Session, revival: Revival) -> bool:
     session.ask_now()
-    dead = session.dead_letter(wish.task_id)
+    dead = session.dead_letter(revival.task_id)
     now = session.now()
-    early = dead is not None and is_step(wish.task_id) and dead.state != FAILED  # it may wait for others still
-    if dead is None or early or (wish.expected is not None and dead.replays != wish.expected):
+    # the step may still have unfinished dependencies
+    early = dead is not None and is_step(revival.task_id) and dead.state != FAILED
+    if dead is None or early or (revival.expected is not None and dead.replays != revival.expected):
         return False
-    if dead.state == FAILED and (wish.available_at is None or wish.available_at <= now):
-        return control.replay(session, [wish.task_id], None)[0]
+    if dead.state == FAILED and (revival.available_at is None or revival.available_at <= now):
+        return control.replay(session, [revival.task_id], None)[0]
     with locked_queues(session, [dead.queue]) as queue_states:
         queue_state, now = queue_states[dead.queue], session.now()
-        control.lift_hold(queue_state, dead.code, wish.task_id)
+        control.lift_hold(queue_state, dead.code, revival.task_id)
         if dead.state == FAILED:
             queue_state.count(dead.handler_id, dead.priority, out=COUNT_DEAD)
         seq = session.next_seqs(1)[0]
-        if wish.available_at is None or wish.available_at <= now:
-            control.enter_again(session, queue_state, wish.task_id, dead, seq, now)
+        if revival.available_at is None or revival.available_at <= now:
+            control.enter_again(session, queue_state, revival.task_id, dead, seq, now)
         else:
-            _revive_later(session, queue_state, wish.task_id, dead, seq, wish.available_at)
-        control.take_key(session, queue_state, wish.task_id, dead, now)
+            _revive_later(session, queue_state, revival.task_id, dead, seq, revival.available_at)
+        control.take_key(session, queue_state, revival.task_id, dead, now)
     return True
 
 
 def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, at: int) -> None:
-    """Out of the history, to enter its line when it is due, as a retried one does."""
+    """Move a task out of the history to become ready at ``at``, like a delayed retry."""
     if is_step(task_id):
         count_again(session, task_id)
     if dead.code is not None:

@@ -1,12 +1,12 @@
-"""What a SQL engine must bring: its statements by name, inside one transaction.
+"""The statements that a SQL engine must provide within one transaction.
 
-The verbs (publish.py, reserve.py, settle.py, leases.py) are written once against ``Session``. A statement takes and
-gives plain values and the rows of rows.py; how it is worded – RETURNING or not, arrays or JSON, one exchange or
-two – is the engine's business. Every read that a decision rests on happens under the lock that ``lock_queues`` takes.
+The operations (publish.py, reserve.py, settle.py, leases.py) are written once against ``Session``. Statements take and
+return simple values and the records in rows.py. Each engine chooses its own SQL and number of round trips. Every read
+that a decision depends on happens under the lock that ``lock_queues`` takes.
 
-Locks are taken in one order, so that there is no deadlock by design: ``lock_quotas`` → ``guard_names`` → queues in id
-order → ``load_limits`` → everything else. Tasks, flows and counts of a queue are changed under its lock only; what is
-changed without it (publishes of an engine that is ``shared``, retention) goes into rows that nobody waits for.
+To prevent deadlocks, locks are always taken in this order: ``lock_quotas``, ``guard_names``, queues by id,
+``load_limits``, everything else. A queue's tasks, partitions and counts change only under its lock. The exceptions
+(enqueueing on a ``shared`` engine, and retention) write rows that no other transaction waits for.
 """
 
 from __future__ import annotations
@@ -50,33 +50,33 @@ T = TypeVar("T")
 
 
 class Session(Protocol):
-    """One transaction: the engine's statements by name. Lists may be empty; then nothing is sent."""
+    """The statements of one transaction. A statement given an empty list sends nothing."""
 
     namespace: str
     batch: int
-    """Most tasks that one verb promotes, reaps or expires in a queue."""
+    """Maximum number of tasks in a queue that one operation promotes, reaps or expires."""
     shared: bool
-    """Whether other transactions write at the same time; where they cannot, the transaction is the lock."""
+    """Whether other transactions can write concurrently. If not, the transaction itself is the lock."""
     unlocked: Unlocked | None
-    """What can be done in queues that are not locked, where others write at the same time."""
+    """Statements on unlocked queues, if other transactions can write concurrently."""
     plain: PlainPublish | None
-    """How to publish plain tasks without locking their queues, where that gains anything."""
+    """Enqueueing of plain tasks without the queue lock, if the engine benefits from it."""
     fast: FastSession | None
-    """How to claim and settle in one exchange, where there are exchanges."""
+    """Claiming and settling in one round trip, if the engine has round trips."""
     guest: Guest | None
-    """How to publish, where the transaction is a user's and others write at the same time."""
+    """Statements for enqueueing, if this is the caller's transaction on a database server."""
 
     # ── the store's clock ──
 
     def now(self) -> int:
-        """The store's time, which all decisions are made by: that of the last lock of queues, else of the first look.
+        """Return the store's time as of the last queue lock, or else of the first read.
 
-        No worker's clock, and no estimate of the store's, says when a task is due or a lease ends.
+        All decisions use this time. Due times and lease expiry never depend on a worker's clock or on an estimate.
         """
         ...
 
     def ask_now(self) -> None:
-        """The time is wanted: it comes with the next exchange, so ``now`` costs none of its own."""
+        """Fetch the time with the next round trip, so that ``now`` needs none of its own."""
         ...
 
     # ── queues ──
@@ -84,17 +84,18 @@ class Session(Protocol):
     def lock_queues(
         self, names: Sequence[str], look: int = 0, seqs: Sequence[int] = (), *, new: bool = True
     ) -> list[QueueRow]:
-        """Lock these queues, in id order, creating those that are ``new``, or leaving them out.
+        """Lock these queues in id order. Create missing queues if ``new`` is true, and omit them otherwise.
 
-        ``look``: so many heads of their lines are about to be read, and ``seqs`` are the tasks that are about to be
-        asked for with a lock; an engine may bring them in the same exchange.
+        ``look`` is the number of ready tasks about to be read, and ``seqs`` are the tasks about to be locked. An engine
+        may prefetch both in the same round trip.
         """
         ...
 
     def entrance(self, message: Message) -> Entrance | None:
-        """The way in for one plain task, if its queue is locked and publish.py's ``_is_plain`` holds of it.
+        """Return the fields needed to insert one plain task, if its queue is locked and passes ``_is_plain``.
 
-        None, too, where its id is known or its handler is not, and where the engine has a better way (``plain``).
+        Return None otherwise, and also if the task id exists, the handler is not registered, or the engine has
+        ``plain``.
         """
         ...
 
@@ -107,7 +108,7 @@ class Session(Protocol):
         ...
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
-        """Register a handler that this queue sees for the first time; returns its id."""
+        """Register a new handler for this queue and return its id."""
         ...
 
     def add_counts(self, rows: Sequence[CountRow]) -> None:
@@ -117,57 +118,57 @@ class Session(Protocol):
     # ── without the lock ──
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
-        """Add to the counts of queues that are not locked; meets nobody."""
+        """Add to the counts of unlocked queues, without contention."""
         ...
 
     def fold_deltas(self, limit: int) -> None:
-        """Housekeeping of what ``add_deltas`` leaves."""
+        """Merge the rows that ``add_deltas`` has written."""
         ...
 
     def guard_names(self, names: Sequence[str]) -> None:
-        """Keep publishes out of these queues until the end: they are about to be deleted."""
+        """Block enqueueing to these queues, which are about to be deleted, until the transaction ends."""
         ...
 
-    # ── flows ──
+    # ── partitions ──
 
     def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
-        """The flows of these codes, as far as they exist."""
+        """Return the existing partitions with these codes."""
         ...
 
     def flows_by_id(self, flow_ids: Sequence[int]) -> list[FlowRow]:
-        """The flows of these ids."""
+        """Return the partitions with these ids."""
         ...
 
     def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[FlowRow]:
-        """Eligible flows in the order of their turns; only those whose head is of this handler, if it is given."""
+        """Return eligible partitions in serving order, optionally only those whose head has this handler."""
         ...
 
     def flows_due(self, queue_id: int, now: int, limit: int) -> list[FlowRow]:
-        """Blocked flows whose time is over, in order of (blocked_until, blocked_seq)."""
+        """Return partitions whose block has ended, ordered by (blocked_until, blocked_seq)."""
         ...
 
     def write_flows(self, queue_id: int, aging: bool, flows: Sequence[FlowRow]) -> None:
         """Insert, update or delete by each row's ``new`` and ``gone``."""
         ...
 
-    # ── lines ──
+    # ── ready lists ──
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key]:
-        """Keys of a lane's waiting tasks, in order."""
+        """Return the sort keys of a ready list's tasks, in order."""
         ...
 
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
-        """The same for many lanes in one exchange; lanes without waiting tasks may be missing."""
+        """Like ``line``, for many ready lists in one round trip. Empty lists may be omitted."""
         ...
 
     # ── tasks ──
 
     def next_seqs(self, count: int) -> Sequence[int]:
-        """So many new sequence numbers, ascending."""
+        """Return ``count`` new sequence numbers in ascending order."""
         ...
 
     def spare_flow_id(self) -> int:
-        """An id for a flow that no task gives birth to: beyond every seq."""
+        """Return an id that no task has as its seq, for a partition that is created without a task."""
         ...
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
@@ -175,184 +176,185 @@ class Session(Protocol):
         ...
 
     def known_ids(self, ids: Sequence[str]) -> set[str]:
-        """Which of these tasks exist, ended or not."""
+        """Return those of these task ids that exist, finished or not."""
         ...
 
     def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
-        """What is due, in order of (due_at, seq)."""
+        """Return due tasks, ordered by (due_at, seq)."""
         ...
 
     def next_due(self, names: Sequence[str], now: int) -> Promise[int | None]:
-        """When the next task, blocked flow or lease of these queues falls due, or a rate lets the next task start."""
+        """Return when the next task, blocked partition or lease is due, or a rate next allows a start."""
         ...
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
-        """Due tasks enter their lines, or are parked."""
+        """Move due tasks to their ready lists, or park them."""
         ...
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
     ) -> Promise[list[ClaimedTask]]:
-        """Mark (seq, run_lane) as running in this order; gives them in any order."""
+        """Mark the (seq, run_lane) picks as running, in this order. The tasks are returned in any order."""
         ...
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
-        """Tasks of this namespace by seq, in any state.
+        """Return tasks of this namespace by seq, in any state.
 
-        ``lock``: nobody takes them away before the end (fast_path.py); where there is no fast path, their queue's lock
-        sees to that already.
+        ``lock`` locks the rows until the transaction ends (see fast_path.py). On an engine without a fast path, the
+        queue lock already protects them.
         """
         ...
 
     def run_mates(self, lanes: Sequence[int]) -> list[TaskRow]:
-        """Running tasks of these lanes that were claimed in runs longer than one, in order of their keys."""
+        """Return the running tasks of these ready lists that were claimed in runs of two or more, in key order."""
         ...
 
     def ended_leases(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
-        """Running tasks whose lease is over, in order of (lease end, seq); those that end together stay together.
+        """Lock and return running tasks whose lease has expired, ordered by (lease end, seq).
 
-        They are locked; what somebody else has locked is left out, for it ends just now (fast_path.py).
+        Leases with the same expiry time are never split across batches. Rows that another transaction has locked are
+        skipped, because they are being settled (fast_path.py).
         """
         ...
 
     def first_in_hands(self, queue_id: int, batches: Sequence[int]) -> list[int]:
-        """Seqs of the first running task of each of these batches, and of each run claimed in one of them."""
+        """Return the seq of the first running task of each of these batches, and of each run in them."""
         ...
 
     def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
-        """Waiting tasks that were not started in time, earliest first."""
+        """Return waiting tasks that did not start in time, earliest first."""
         ...
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:
-        """The histories of failed attempts, JSON."""
+        """Return the tasks' attempt histories as JSON."""
         ...
 
     def update_tasks(self, rows: Sequence[TaskUpdate]) -> None:
-        """Out of a worker's hands, but not ended."""
+        """Store the new state of released tasks that have not finished."""
         ...
 
     def renew(self, rows: Sequence[Renewal], now: int) -> None:
-        """New lease ends; marks what is known to be started."""
+        """Store new lease expiry times, and mark started tasks."""
         ...
 
     def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
-        """Move tasks that succeeded to the history. ``keep``: the default retention."""
+        """Move successful tasks to the history. ``keep`` is the default retention."""
         ...
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
-        """Move other tasks to the history."""
+        """Move tasks that finished without success to the history."""
         ...
 
     # ── idempotency keys ──
 
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
-        """Who has these (queue_id, key), as far as they are taken."""
+        """Return the rows of those (queue_id, key) pairs that are taken."""
         ...
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
-        """Take keys that nobody has; who loses one to a user's transaction just now is run again."""
+        """Take free keys. If a caller's transaction takes one first, this transaction is retried."""
         ...
 
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:
-        """Free (queue_id, key) where this task id has it."""
+        """Release each (queue_id, key) if the given task id holds it."""
         ...
 
     # ── concurrency limits ──
 
     def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
-        """The limits of these tasks, as far as they have one."""
+        """Return the limits of those of these tasks that have one."""
         ...
 
     def limits_in_line(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        """Handler and limit of the first so many tasks of a line, of those that have one, in order."""
+        """Return handler and limit of the limited tasks among the ``first`` tasks of a ready list, in order."""
         ...
 
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
-        """How many tasks of these keys run, and the keys' lines of parked tasks; locked."""
+        """Lock these keys, and return their running counts and lists of parked tasks."""
         ...
 
     def write_limits(self, running: Mapping[str, int], lines: Sequence[ParkedRow]) -> None:
-        """Replace what is stored of these keys; a key with nothing running and no line is forgotten."""
+        """Replace the state of these keys. Delete a key that has no running or parked tasks."""
         ...
 
     def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
-        """Handler, key and n of the lines that are owed a return to this queue, by the handler's name."""
+        """Return handler, key and n of the queue's parked lists that are owed an unparking, by handler name."""
         ...
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
-        """What is kept of these keys because of their rates; ``load_limits`` has locked them."""
+        """Return the rate state of these keys, which ``load_limits`` has locked."""
         ...
 
     def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
-        """Replace it."""
+        """Replace the rate state of these keys."""
         ...
 
     def opening(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        """Handler and limit of this queue's lines for which a token has come, the earliest first."""
+        """Return handler and limit of the queue's parked lists that have a token available, earliest first."""
         ...
 
     def next_token(self, names: Sequence[str]) -> int | None:
-        """When the next token comes for a parked task of these queues."""
+        """Return when the next rate token becomes available for a parked task of these queues."""
         ...
 
     def forget_rates(self, keys: Sequence[str], now: int) -> None:
-        """Forget what these keys have booked, if all their tokens are back."""
+        """Delete the rate state of those keys whose tokens are all replenished."""
         ...
 
     def flush_rates(self) -> None:
-        """Delete all of the namespace."""
+        """Delete all rate state of the namespace."""
         ...
 
     def next_parked(self, handler_id: int, limit: Limit) -> TaskRow:
-        """The parked task whose turn it is in this line: its partition's first, which has got the tag of the turn."""
+        """Return the next task to unpark: the first task of the partition with the next turn, given that tag."""
         ...
 
     def last_turn(self, lane: int, handler_id: int, limit: Limit) -> int | None:
-        """The greatest tag of a partition's parked tasks in this line."""
+        """Return the largest tag of a partition's tasks in this parked list."""
         ...
 
     def first_parked(self, lane: int) -> Key | None:
-        """The key of the first parked task of an ordered partition."""
+        """Return the key of the first parked task of an ordered partition."""
         ...
 
     def move(self, seqs: Sequence[int], state: int) -> None:
-        """Park tasks that stand in line (PARKED), or put them back (READY)."""
+        """Park ready tasks (PARKED) or unpark them (READY)."""
         ...
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
-        """(seq, tag) of parked tasks."""
+        """Store the (seq, tag) of parked tasks."""
         ...
 
     # ── quotas of a server's applications ──
 
     def lock_quotas(self, names: Sequence[str]) -> list[QuotaRow]:
-        """Those of these quotas that the namespace's application has, locked; before anything else is."""
+        """Lock and return the application's quotas with these names. Call this before taking any other lock."""
         ...
 
     def count_tasks(self, application: str, kinds: Sequence[int]) -> int:
-        """How many tasks of these kinds an application has, in all its namespaces."""
+        """Return the number of an application's tasks of these kinds, across its namespaces."""
         ...
 
     def book_quota(self, row: QuotaRow, booked: int) -> None:
-        """Until when a rate is booked now."""
+        """Store the time until which a rate quota is booked."""
         ...
 
     # ── workflows: stages.py ──
 
     def stage_of(self, workflow: str, number: int) -> Stage | None:
-        """The stage of a step; not locked, so that only what never changes of it counts."""
+        """Return a step's stage without locking it. Only its immutable fields are reliable."""
         ...
 
     def lock_stages(self, workflow: str, firsts: Iterable[int]) -> list[Stage]:
-        """Those that begin with these steps, locked in order."""
+        """Lock, in order, and return the stages that begin with these steps."""
         ...
 
     def add_stages(self, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
-        """Store new ones."""
+        """Insert stages."""
         ...
 
     def write_stages(self, workflow: str, stages: Iterable[Stage]) -> None:
-        """Store what changes of them."""
+        """Update the mutable fields of stages."""
         ...
 
     def look_sooner(self, workflow: str, when: int) -> None:
@@ -360,53 +362,53 @@ class Session(Protocol):
         ...
 
     def look_at_workflow(self, workflow: str, when: int) -> None:
-        """Somebody should look at it then."""
+        """Set the time of a workflow's next check."""
         ...
 
     def forget_workflow(self, workflow: str | None) -> None:
-        """Delete the stages of one; None: of all."""
+        """Delete the stages of one workflow, or of all workflows for None."""
         ...
 
     def left_to_open(self, workflow: str) -> tuple[int, int] | None:
-        """First and last of steps whose turn has come, and which have not been opened yet."""
+        """Return the first and last number of a range of steps that are runnable but not yet opened."""
         ...
 
     def leave_to_open(self, workflow: str, first: int, last: int) -> None:
-        """Note such steps."""
+        """Record a range of steps for a later transaction to open."""
         ...
 
     def take_to_open(self, workflow: str, first: int) -> None:
-        """They are about to be opened."""
+        """Remove a recorded range of steps that is about to be opened."""
         ...
 
     def waiting_steps(self, first: str, last: str, limit: int) -> list[WaitingTask]:
-        """Steps of these ids that wait, in order."""
+        """Return the waiting steps in this range of ids, in order."""
         ...
 
     def waiting_root(self, task_id: str) -> WaitingTask | None:
-        """A task that waits for its workflow to end."""
+        """Return the task if it is waiting for its workflow to finish."""
         ...
 
     def open_tasks(self, seqs: Sequence[int], now: int) -> None:
-        """Tasks that waited are due, each after its own delay."""
+        """Make waiting steps due, each after its own delay."""
         ...
 
     def open_in_line(self, seq: int, now: int) -> None:
-        """The same of one that stands in line, in an ordered partition that waits with it."""
+        """Like ``open_tasks``, for a task that blocks an ordered partition from within its ready list."""
         ...
 
     def write_body(self, seq: int, body: str) -> None:
-        """What a task carries from now on."""
+        """Replace a task's body."""
         ...
 
     def relabel(self, seq: int, lane: int, handler_id: int, version: str | None, body: str) -> None:
-        """A task is of another version of its handler from now on, in the lane of that, and has this body."""
+        """Move a task to another version of its handler and that version's ready list, and replace its body."""
         ...
 
     # ── operators ──
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        """The settings of those of these queues that were configured."""
+        """Return the settings of those of these queues that have been configured."""
         ...
 
     def configure(self, queue_id: int, stored: StoredConfig) -> None:
@@ -414,31 +416,31 @@ class Session(Protocol):
         ...
 
     def flow_ids(self, queue_id: int) -> list[int]:
-        """All partitions of a queue."""
+        """Return the ids of all partitions of a queue."""
         ...
 
     def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
-        """All unfinished tasks of a queue that has these lanes."""
+        """Return the seqs of all unfinished tasks of a queue whose ready lists are ``lanes``."""
         ...
 
     def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
-        """Give these tasks the keys of this order, and parked ones the tag 0."""
+        """Recompute the tasks' sort keys for this order, and reset the tags of parked tasks to 0."""
         ...
 
     def close(self, queue_id: int) -> None:
-        """Let the queue take nothing more; ``configure`` opens it again."""
+        """Reject new tasks for the queue until ``configure`` is called again."""
         ...
 
     def pause(self, queue: str, paused: bool) -> None:
-        """Stop or resume claims from a queue, new or not."""
+        """Stop or resume claims from a queue, creating it if necessary."""
         ...
 
     def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        """Tasks, ended or not, as this transaction sees them; rows as ``inspect.task_info`` takes them."""
+        """Return tasks in any state as this transaction sees them, as rows for ``inspect.task_info``."""
         ...
 
     def unfinished(self, task_ids: Sequence[str]) -> dict[str, tuple[int, str]]:
-        """Seq and queue name of tasks that have not ended."""
+        """Return the seq and queue name of each unfinished task."""
         ...
 
     def request_cancel(self, seq: int) -> None:
@@ -446,23 +448,23 @@ class Session(Protocol):
         ...
 
     def dead_queues(self, task_ids: Sequence[str]) -> set[str]:
-        """The queues of those of these tasks that are dead letters; not locked."""
+        """Return the queues of those of these tasks that are dead letters, without locking them."""
         ...
 
     def dead_letter(self, task_id: str) -> DeadLetter | None:
-        """A task that failed for good; locked."""
+        """Lock and return a finished task's record."""
         ...
 
     def revive(self, task_id: str, seq: int, queue: QueueRow, place: Position, available_at: int) -> None:
-        """Out of the history and into its place, with a new budget."""
+        """Move a task from the history back to a queue, with a new retry budget."""
         ...
 
     def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:
-        """Those of these dead tasks that stop their partitions: id → queue and partition."""
+        """Return the queue and partition, by task id, of those dead tasks that hold their partitions."""
         ...
 
     def delete_queue(self, queue: str) -> bool:
-        """Delete the queue and all that is kept for it; False while it has unfinished tasks."""
+        """Delete the queue and all of its data. Return False if it has unfinished tasks."""
         ...
 
     def flush(self) -> None:
@@ -472,53 +474,53 @@ class Session(Protocol):
     # ── schedules ──
 
     def lock_schedules(self, names: Sequence[str]) -> dict[str, int]:
-        """The revisions of those of these schedules that exist; before any queue is locked."""
+        """Lock the existing schedules with these names and return their revisions. Call before locking queues."""
         ...
 
     def add_schedule(self, row: ScheduleRow) -> None:
-        """A new one, unless there is one of its name by now."""
+        """Insert a schedule, unless one with its name exists."""
         ...
 
     def write_schedule(self, row: ScheduleRow) -> None:
-        """Write a locked one; ``versions`` only where it has them."""
+        """Update a locked schedule. Keep the stored ``versions`` if the row's are empty."""
         ...
 
     def delete_schedule(self, name: str) -> None:
-        """Delete a locked one."""
+        """Delete a locked schedule."""
         ...
 
     def flush_schedules(self) -> None:
-        """Delete all of the namespace."""
+        """Delete all schedules of the namespace."""
         ...
 
     # ── retention, named leases, workers ──
 
     def take_old_records(self, now: int, limit: int) -> list[Record]:
-        """Delete ended tasks whose retention is over; returns those that this transaction deleted."""
+        """Delete finished tasks past their retention, and return those that this transaction deleted."""
         ...
 
     def take_records(self, task_ids: Sequence[str]) -> list[Record]:
-        """Delete these ended tasks; returns those that this transaction deleted."""
+        """Delete these finished tasks, and return those that this transaction deleted."""
         ...
 
     def delete_old_keys(self, now: int, limit: int) -> int:
-        """Delete keys whose own time is over; how many."""
+        """Delete expired idempotency keys and return the count."""
         ...
 
     def delete_old_workers(self, now: int) -> None:
-        """Delete workers that were not heard of in time."""
+        """Delete workers whose heartbeat has expired."""
         ...
 
     def take_lock(self, name: str, owner: str, now: int, ttl: int) -> bool:
-        """Take or renew a named lease; False while another owner holds it."""
+        """Acquire or renew a named lease. Return False if another owner holds it."""
         ...
 
     def drop_lock(self, name: str, owner: str) -> None:
-        """Give a named lease back."""
+        """Release a named lease."""
         ...
 
     def write_worker(self, worker_id: str, info: str, until: int) -> None:
-        """A worker's row, JSON."""
+        """Store a worker's row. ``info`` is JSON."""
         ...
 
     def forget_worker(self, worker_id: str) -> None:
@@ -526,19 +528,19 @@ class Session(Protocol):
         ...
 
     def keep_sample(self, slot: int, data: str) -> None:
-        """Keep a text in a slot."""
+        """Store a dashboard sample in a slot."""
         ...
 
     def flush_samples(self) -> None:
-        """Delete all that the namespace keeps so."""
+        """Delete all samples of the namespace."""
         ...
 
 
 class Own(Protocol):
-    """Transactions of our own beside a user's."""
+    """Runs the store's own transactions alongside the caller's."""
 
     def look(self, work: Callable[[Session], T]) -> T:
-        """Run ``work``, which only reads, on what is committed now."""
+        """Run read-only ``work`` on the latest committed data."""
         ...
 
     def write(self, work: Callable[[Session], T]) -> T:
@@ -547,7 +549,7 @@ class Own(Protocol):
 
 
 class Guest(Unlocked, Protocol):
-    """The part of a publish that is done in a user's transaction: see publish_in_transaction.py."""
+    """The statements that run in the caller's transaction (see publish_in_transaction.py)."""
 
     own: Own
 
@@ -556,17 +558,17 @@ class Guest(Unlocked, Protocol):
         ...
 
     def count_waiting(self, handler_ids: Sequence[int]) -> int:
-        """How many tasks of these handlers wait or are due later, those of this transaction included."""
+        """Return the number of these handlers' ready or scheduled tasks, including this transaction's."""
         ...
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
-        """Take those of these keys that nobody has; how many. Waits for whoever is about to take one."""
+        """Take the free keys and return how many. Blocks while another transaction is taking one of them."""
         ...
 
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
-        """Who has these keys, as this transaction sees it."""
+        """Return the holders of these keys, as this transaction sees them."""
         ...
 
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:
-        """Free (queue_id, key) where this task id has it."""
+        """Release each (queue_id, key) if the given task id holds it."""
         ...

@@ -1,4 +1,4 @@
-"""The SQL store: each verb is one short transaction around its body."""
+"""The SQL store, which runs each operation as one short transaction."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return receipts
 
     def _publish_together(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> None:
-        """Several publishes as one; if one of them is refused, each for itself."""
+        """Combine several ``publish`` calls into one. If the store rejects it, run each call separately."""
         if len(calls) == 1:
             calls[0].answer(self._publish(calls[0].wish))
             return
@@ -124,7 +124,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
                 if session.guest is not None:
                     return publish_as_guest(session.guest, messages)
                 return publish(session, messages)
-            except IdempotencyConflict as conflict:  # with a task that may not be committed
+            except IdempotencyConflict as conflict:  # the key's holder may be uncommitted
                 rows = session.tasks_by_id(sorted(set(conflict.holders.values())))
                 conflict.tasks = {row["id"]: task_info(row, session.now()) for row in rows}
                 raise
@@ -140,7 +140,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return results
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        """Both in one transaction: one commit instead of two."""
+        """Settle and claim in one transaction, which saves a commit."""
         results, reserved = self._both(settle.items, reserve)
         if settle.items:
             queues = _queues(settle.items)
@@ -148,12 +148,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return results, reserved
 
     def _both(self, items: Sequence[Settlement], claim: Reserve | None) -> tuple[list[bool], Reserved]:
-        """Settle, then reserve; of very many queues those only that have something."""
+        """Settle and then claim. With a large set of queues, lock only those that may have work."""
         if claim is None or len(claim.queues) < Crowd.many:
             return self._settle_and_claim(items, claim)
         results: list[bool] = []
         if any(is_step(item.delivery.id) or isinstance(item.outcome, Await) for item in items):
-            results, items = self._settle_and_claim(items, None)[0], ()  # which may let go tasks of any queue
+            results, items = self._settle_and_claim(items, None)[0], ()  # finished steps may release tasks in any queue
         some = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
         settled, reserved = self._settle_and_claim(items, some.claim, some.rival)
         self._spare.learn(some, reserved)
@@ -162,7 +162,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def _settle_and_claim(
         self, items: Sequence[Settlement], claim: Reserve | None, rival: Line | None = None
     ) -> tuple[list[bool], Reserved]:
-        """The fast path does what it can, the general path does the rest."""
+        """Use the fast path where possible, and the general path for the rest."""
         if claim is not None and not claim.queues:
             return self._settle_and_claim(items, None)[0] if items else [], Reserved(deliveries=[])
         if rival is not None or not self._engine.fast or not self._fast_path.fits(items, claim):
@@ -186,7 +186,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def _exchange(
         self, session: Session, items: Sequence[Settlement], claim: Reserve | None, rival: Line | None
     ) -> tuple[list[bool], Promise[Reserved], Opened]:
-        """Settle, then reserve; the queues' states are loaded once and written once. Neither makes a queue."""
+        """Settle and then claim, loading and writing each queue's state once. Missing queues are not created."""
         names = [item.delivery.queue for item in items]
         look = 0 if claim is None else claim.limit
         wanted = [*names, *(claim.queues if claim else ())]
@@ -210,7 +210,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         def work(session: Session) -> list[Receipt]:
             quota = of_submits(session, self._heeded)
             receipts = workflows.start(session, params, quota)
-            if len(receipts) == len(params.messages):  # else its key was known
+            if len(receipts) == len(params.messages):  # otherwise the root's key was already taken
                 for piece in params.more:
                     workflows.start(session, piece, quota)
             return receipts
@@ -262,7 +262,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def stale_workflows(self, limit: int) -> list[str]:
         try:
             stale = self._engine.read(lambda queries: queries.stale_workflows(self._clock.now(), limit))
-        except ConfigError:  # an older database, which has none
+        except ConfigError:  # an older database without the table
             return []
 
         def put_off(session: Session) -> None:
@@ -277,7 +277,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         self._engine.write(lambda session: session.forget_workflow(workflow))
 
     def _go_on(self, opened: Opened) -> None:
-        """After a transaction: wake whoever can run what it has let go, and let go the rest."""
+        """After a commit, notify workers of the steps that it released, and release any remaining steps."""
         if opened.queues:
             self._engine.signal(opened.queues)
         for workflow in opened.more:
@@ -306,10 +306,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return Maintained(promoted=promoted, reaped=reaped, deleted=deleted, more=more)
 
     def _forget_rates(self, limit: int) -> bool:
-        """Forget keys whose tokens are all back; whether there may be more of them."""
+        """Delete rate state whose tokens are all replenished. Return whether there may be more."""
         try:
             spent = self._engine.read(lambda queries: queries.spent(self._clock.now(), limit))
-        except ConfigError:  # an older database, which has none
+        except ConfigError:  # an older database without the table
             return False
         if spent:
             self._engine.write(lambda session: session.forget_rates(spent, session.now()))
@@ -368,7 +368,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def _configure(
         self, session: Session, queues: Mapping[str, QueueConfig], overwrite: bool
     ) -> dict[str, StoredConfig]:
-        """Set those that nobody has configured, or all; the others as they are."""
+        """Store the settings of unconfigured queues, or of all with ``overwrite``. Return those left unchanged."""
         rows = {row.name: row for row in session.lock_queues(list(queues))}
         known = {} if overwrite else session.queue_configs(list(queues))
         for name, config in queues.items():
@@ -401,11 +401,11 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
 
 def _leaves_some(settled: Settle, claim: Reserve, reserved: Reserved, queues: set[str]) -> bool:
-    """Whether somebody else may find a task after these settlements, and a claim in the same transaction.
+    """Return whether settling and claiming in one transaction may have left new work for other workers.
 
-    A settlement lets one more task start at most: a partition's next, one in a freed slot, itself. So a claim that took
-    as many, or all there were, has left nothing that was not there before. Told all the same, fifty idle claimers of a
-    queue with ``max_running=8`` woke one another for nothing, and it ran at a fraction of its rate.
+    Each settlement makes at most one task claimable: the next in its partition, one in the freed slot, or the task
+    itself. A claim that took that many tasks, or all available tasks, has therefore left nothing new. Notifying anyway
+    would make idle workers of a queue with ``max_running`` wake each other needlessly, which cuts throughput sharply.
     """
     took = len(reserved.deliveries)
     takes_all = claim.takes_all and queues.issubset(claim.queues)

@@ -1,1 +1,1 @@
-"""The verbs of a store in terms of a session: decide with the policy, write."""
+"""The store's operations, implemented with a ``Session`` and the rules in ``taskmq.policy``."""

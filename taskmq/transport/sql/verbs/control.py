@@ -1,4 +1,4 @@
-"""What operators do to partitions and dead letters; each is a short transaction on locked queues."""
+"""Operator actions on tasks, partitions and dead letters. Each is a short transaction on locked queues."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from taskmq.transport.terms import part
 
 
 def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
-    """Cancel what waits, ask what runs to stop; what became of those that had not ended."""
+    """Cancel waiting tasks and ask running ones to stop. Return the new state of each unfinished task."""
     waiting = session.unfinished(task_ids)
     if not waiting:
         return {}
     states: dict[str, TaskState] = {}
     with locked_queues(session, {queue for _, queue in waiting.values()}) as queue_states:
-        tasks = session.tasks_by_seq([seq for seq, _ in waiting.values()])  # some may have ended since
+        tasks = session.tasks_by_seq([seq for seq, _ in waiting.values()])  # some may have finished in the meantime
         for task in tasks:
             if task.state == RUNNING:
                 session.request_cancel(task.seq)
@@ -41,13 +41,13 @@ def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
 
 
 def cancel_waiting(session: Session, queue: str, seqs: Sequence[int]) -> int:
-    """Cancel those of these tasks of a queue that still wait; how many there were."""
+    """Cancel those of these tasks of a queue that are still waiting, and return the count."""
     with locked_queues(session, [queue], new=False) as queue_states:
         return len(_drop_waiting(session, queue_states, session.tasks_by_seq(seqs)))
 
 
 def let_go(session: Session, task_ids: Sequence[str]) -> int:
-    """End those of these tasks that wait, because another store has them now; how many there were."""
+    """Mark those of these tasks that are waiting as moved to another store, and return the count."""
     found = session.unfinished(task_ids)
     with locked_queues(session, {queue for _, queue in found.values()}, new=False) as queue_states:
         tasks = session.tasks_by_seq([seq for seq, _ in found.values()])
@@ -57,7 +57,7 @@ def let_go(session: Session, task_ids: Sequence[str]) -> int:
 def _drop_waiting(
     session: Session, queue_states: Mapping[str, QueueState], tasks: Sequence[TaskRow], **why: str
 ) -> list[TaskRow]:
-    """Cancel those of these tasks that wait; which they were."""
+    """Cancel and return those of these tasks that are waiting."""
     done: list[TaskRow] = []
     for queue_state in queue_states.values():
         own = [task for task in tasks if task.queue_id == queue_state.row.queue_id and task.state != RUNNING]
@@ -68,9 +68,10 @@ def _drop_waiting(
 
 
 def replay(session: Session, task_ids: Sequence[str], queue: str | None) -> list[bool]:
-    """Queue these dead letters again, into ``queue`` or their own; False for what is not dead."""
+    """Requeue dead letters in ``queue`` or their original queue. Return False for each task that is not dead."""
     own = session.dead_queues(task_ids)
-    _lock(session, own if queue is None or not own else {*own, queue})  # nothing dead makes no new queue
+    # create the target only if there is a task to replay
+    _lock(session, own if queue is None or not own else {*own, queue})
     return [_replay(session, task_id, queue) for task_id in task_ids]
 
 
@@ -93,7 +94,7 @@ def _replay(session: Session, task_id: str, queue: str | None) -> bool:
 def enter_again(
     session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, available_at: int
 ) -> None:
-    """Out of the history and into its line, with a new budget."""
+    """Move a task from the history to its ready list, with a new retry budget."""
     if is_step(task_id):
         count_again(session, task_id)
     if dead.code is not None:
@@ -110,7 +111,7 @@ def enter_again(
 
 
 def take_key(session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, now: int) -> None:
-    """One key, one task: the revived one has its key again, unless another task has taken it meanwhile."""
+    """Give a replayed task its idempotency key back, unless another task has taken the key since."""
     if dead.idem_key is None or dead.key_mode == KEY_WITH_TTL:
         return
     at = (queue_state.row.queue_id, dead.idem_key)
@@ -121,7 +122,7 @@ def take_key(session: Session, queue_state: QueueState, task_id: str, dead: Dead
 
 
 def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
-    """A partition that this dead task stopped goes on."""
+    """Release the partition if this dead task is holding it."""
     flow = None if code is None else _flow(queue_state, code)
     if flow is not None and flow.held_by == task_id:
         flow.held_by, flow.dirty = None, True
@@ -129,7 +130,7 @@ def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
 
 
 def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
-    """Change these fields of a queue's settings, and no others."""
+    """Change only the given settings of a queue."""
     (row,) = session.lock_queues([queue])
     known = session.queue_configs([queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
     stored = change(known, changes)
@@ -148,7 +149,7 @@ def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
 
 
 def purge(session: Session, task_ids: Sequence[str]) -> int:
-    """Delete ended tasks' records; a partition that one of them stopped goes on."""
+    """Delete the records of finished tasks, and release any partitions that they hold."""
     held = session.held_queues(task_ids)
     if held:
         with locked_queues(session, {queue for queue, _ in held.values()}) as queue_states:
@@ -160,7 +161,7 @@ def purge(session: Session, task_ids: Sequence[str]) -> int:
 
 
 def pause_partition(session: Session, queue: str, code: str, paused: bool) -> None:
-    """Stop or resume claims from a partition, whether it has tasks now or not."""
+    """Stop or resume claims from a partition, even one that currently has no tasks."""
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
         flow = _flow(queue_state, code)
@@ -172,7 +173,7 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
 
 
 def release_partition(session: Session, queue: str, code: str) -> bool:
-    """Try the dead head of a held partition again, in its place."""
+    """Retry the dead head of a held partition in its original position."""
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
         flow = _flow(queue_state, code)
@@ -190,7 +191,7 @@ def release_partition(session: Session, queue: str, code: str) -> bool:
 
 
 def skip_head(session: Session, queue: str, code: str) -> bool:
-    """Let an ordered partition go on without its head."""
+    """Let an ordered partition continue without its head."""
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
         flow = _flow(queue_state, code)
@@ -207,14 +208,14 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
 
 
 def _lock(session: Session, queues: Iterable[str]) -> None:
-    """Lock all queues that a verb will open one by one, so that locks are taken in one order."""
+    """Lock in advance all queues that an operation will open one by one, to preserve the lock order."""
     names = sorted(set(queues))
     if session.shared and names:
         session.lock_queues(names)
 
 
 def _flow(queue_state: QueueState, code: str) -> FlowRow | None:
-    """The partition, if it is there."""
+    """Return the partition, or None if it does not exist."""
     queue_state.load_codes([code])
     flow = queue_state.by_code.get(code)
     return None if flow is None or flow.gone else flow

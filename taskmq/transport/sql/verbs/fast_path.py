@@ -1,27 +1,28 @@
-"""The fast path: publishes and successes of plain tasks, and a claim from one plain queue, in one exchange.
+"""The fast path: enqueue plain tasks, or acknowledge them and claim from one plain queue, in one round trip.
 
-A plain task has no partition, no concurrency limit and no idempotency key. So its publish is one statement, which looks
-at its queue itself (publish.py says what for). Its success is one without the queue's lock: it finds the task by its
-epoch, takes it away, and counts it as one that runs no more. A plain queue knows no partition, limit or rate; alone in
-a claim, its line is the answer, and where nothing is due in it the claim is one statement behind the lock of its row.
-The queue stays locked for no longer than the server needs, and fifty claimers of one queue wait for each other's
-statements, not for each other's processes.
+A *plain task* has no partition, concurrency limit or idempotency key. Enqueueing it is one statement that checks the
+queue itself (publish.py lists the conditions). Acknowledging it is one statement without the queue lock, which finds
+the task by epoch, removes it and decrements the running count.
 
-Exact all the same: the lock is a statement of its own, so what the next one reads is the truth (postgresql/session.py);
-``max_running`` counts what runs by then; of one candidate ``served`` grows by what was taken, without a clamp. Whoever
-takes tasks out of workers' hands – a reaper, a locked settle – locks their rows, so that a success that comes meanwhile
-is either before it or too late.
+A *plain queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
+list is the result, and the claim is one statement after the queue's row lock. The lock is held only while the server
+executes, so concurrent claimers wait for each other's statements and not for each other's processes.
 
-A workflow's step ends in the same way, and is counted behind the lock of its stages, while these wait for further ends:
-so it is with all members of a batch but the last ones, which let somebody go.
+The result is still exact. The lock is a separate statement, so the next statement sees current data
+(postgresql/session.py) and ``max_running`` counts the tasks running at that time. With a single queue, ``served`` grows
+by the number of tasks claimed and needs no clamping. Reapers and general settles lock the task rows that they release,
+so a concurrent acknowledgement either precedes them or fails.
 
-What does not fit is left for the general path (settle.py, reserve.py), in a transaction that follows. A queue that has
-refused again and again is not asked for a moment.
+A workflow step is acknowledged in the same way and counted under its stages' locks, as long as those stages still wait
+for other steps. This covers all but the last members of a group.
 
-On PostgreSQL one claimer wins little by it, 1.0 to 1.5 times the rate of the general path; ten claimers of one queue
-win 2.4 to 2.9 times. What is left is the server's work. In a large batch a task costs it 20 µs for the claim, a new
-version of the row in three indexes, and 11 for the end. Alone it costs 450, most of it to begin five small statements.
-Tried: to send the successes before the queue's lock is taken, not after it (no difference).
+Everything else falls back to the general path (settle.py, reserve.py) in a following transaction. After repeated
+fallbacks, a queue briefly skips the fast path.
+
+On PostgreSQL, the fast path is 1.0 to 1.5 times as fast as the general path with one claimer, and 2.4 to 2.9 times with
+ten claimers of one queue. The remaining cost is in the server. In a large batch, a task takes 20 µs to claim (a new row
+version in three indexes) and 11 µs to acknowledge. A single task takes 450 µs, mostly the overhead of five small
+statements.
 """
 
 from __future__ import annotations
@@ -42,25 +43,25 @@ from taskmq.transport.sql.verbs.reserve import delivery
 from taskmq.transport.sql.verbs.workflows import counts_of
 
 REFUSED = 0.25
-"""Seconds before a queue is asked again that has refused twice within that time."""
+"""Seconds for which a queue skips the fast path after falling back twice within that time."""
 
 Write = Callable[[Callable[[Session], Promise[bool]]], Promise[bool]]
 """``Engine.write``."""
 Done = tuple[list[bool], Reserved | None]
-"""Which settlements were carried out, and what was claimed; None: the claim is left for the general path."""
+"""Which settlements were applied, and the claim's result, or None if the claim needs the general path."""
 
 
 class FastPath:
-    """Decides what goes the fast path, for one store."""
+    """Decides which operations of one store use the fast path."""
 
     def __init__(self) -> None:
         self._refused: dict[str, float] = {}
-        """Until when not to ask; a queue's name stands for claims from it."""
+        """The time until which to skip the fast path, keyed by queue name for claims and by "publish <name>"."""
 
     def publish(self, write: Write, messages: Sequence[Message]) -> bool:
-        """Store plain tasks; False, and nothing is stored, where that cannot be done."""
-        asked = [f"publish {name}" for name in {message.queue for message in messages}]
-        if any(map(self._is_refused, asked)) or not are_plain(messages):
+        """Store plain tasks. Return False, with nothing stored, if the fast path does not apply."""
+        keys = [f"publish {name}" for name in {message.queue for message in messages}]
+        if any(map(self._is_refused, keys)) or not are_plain(messages):
             return False
 
         def store(session: Session) -> Promise[bool]:
@@ -69,11 +70,11 @@ class FastPath:
 
         stored = write(store)()
         if not stored:
-            self._refuse(asked)
+            self._refuse(keys)
         return stored
 
     def fits(self, items: Sequence[Settlement], claim: Reserve | None) -> bool:
-        """Whether it is worth trying with all of this."""
+        """Return whether the fast path is worth trying for these settlements and this claim."""
         if claim is not None:
             if not claim.takes_all or claim.reservation or len(claim.queues) != 1 or claim.limit < 1:
                 return False
@@ -82,11 +83,11 @@ class FastPath:
         return all(_is_plain(item) for item in items) and counts_of(_steps(items)) is not None
 
     def go(self, session: Session, items: Sequence[Settlement], claim: Reserve | None) -> Promise[Done]:
-        """Send all of it; the queue is locked before the tasks, as everywhere."""
+        """Send the settlements and the claim. As everywhere, the queue is locked before the tasks."""
         fast, steps = session.fast, _steps(items)
         assert fast is not None
         counts = counts_of(steps)
-        if counts is None:  # another thread has met another stage since ``fits``
+        if counts is None:  # another thread has changed the cached stage since ``fits``
             return lambda: ([False] * len(items), None)
         if claim is not None:
             session.lock_later(claim.queues)
@@ -100,7 +101,7 @@ class FastPath:
                 return ended, Reserved(deliveries=[])
             got = self._reserved(claim, claimed())
             if steps and not all(ended) and got is not None and not got.deliveries:
-                return ended, None  # what waits for those that are left may be claimed once they have ended
+                return ended, None  # settling the remaining steps may make their dependents claimable
             return ended, got
 
         return done
@@ -109,11 +110,11 @@ class FastPath:
         return bool(self._refused) and self._refused.get(what, 0.0) > time.monotonic()
 
     def _refuse(self, what: Sequence[str]) -> None:
-        """Note a refusal; one alone may be a queue's first task, or something that was due just then."""
+        """Record a fallback. A single one is ignored, as it may be due to a queue's first task or a due timer."""
         now = time.monotonic()
-        noted = {asked: end for asked, end in self._refused.items() if end > now - REFUSED}
-        for asked in what:
-            noted[asked] = now + REFUSED if asked in noted else now
+        noted = {key: end for key, end in self._refused.items() if end > now - REFUSED}
+        for key in what:
+            noted[key] = now + REFUSED if key in noted else now
         self._refused = noted
 
     def _reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
@@ -137,7 +138,7 @@ def _is_plain(item: Settlement) -> bool:
 
 
 def _ended(items: Sequence[Settlement], gone: set[int]) -> list[bool]:
-    """Which of them ended these tasks. Of several deliveries of one task that was the latest, and once."""
+    """Return which items were applied. Of several deliveries of one task, only the latest counts, and only once."""
     if len(gone) == len(items):
         return [True] * len(items)
     latest: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""What a claim on a SQL store asks about each head: can it run it, and has its limit a slot."""
+"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from taskmq.transport.sql.verbs.queue_state import QueueState
 
 
 class SqlGate:
-    """The gate of one queue in one claim.
+    """The eligibility checks for one queue in one claim.
 
-    ``handlers``  the ids of the handlers it can run, None when that is every one the queue has seen
-    ``pages``     keys that were read: the limits of all of them are looked up together
+    * ``handlers``: the ids of the handlers that the claim can run, or None for all handlers of the queue.
+    * ``pages``: the sort keys read so far, whose limits are fetched together.
     """
 
     def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking) -> None:
@@ -35,32 +35,32 @@ class SqlGate:
             self.handlers = None if len(can) == len(queue_state.handlers) else frozenset(can)
 
     def needed(self) -> bool:
-        """Whether there is anything to ask."""
+        """Return whether any check applies."""
         return bool(self._keyed) or self.handlers is not None
 
     def lanes(self) -> list[int]:
-        """The lines of unpartitioned tasks that the claim can run."""
+        """Return the ready lists of unpartitioned tasks that the claim can run."""
         return self._queue_state.lanes() if self.handlers is None else [-number for number in sorted(self.handlers)]
 
     def hides(self, key: Key) -> bool:
-        """Whether this claim cannot run the task."""
+        """Return whether the claim cannot run the task."""
         return self.handlers is not None and key[3] not in self.handlers
 
     def full(self, key: Key) -> bool:
-        """Whether the task's limit has no slot left."""
+        """Return whether the task's limit has no free slot."""
         if key[3] not in self._keyed:
             return False
         limit = self._limit(key[2])
         return self._queue_state.limits.look(limit).free(limit) <= 0
 
     def start(self, key: Key) -> None:
-        """The task takes a slot of its limit."""
+        """Take a slot of the task's limit."""
         if key[3] in self._keyed:
             limit = self._limit(key[2])
             self._queue_state.limits.change(limit).start(limit)
 
     def limit(self, key: Key) -> Limit:
-        """The limit of a task that was found full."""
+        """Return the limit of a task for which ``full`` returned True."""
         return self._limits[key[2]]
 
     def _limit(self, seq: int) -> Limit:

@@ -1,4 +1,4 @@
-"""Idempotency on the SQL stores: which messages of a batch are new, by their ids and by their keys."""
+"""Duplicate detection for the SQL stores, by task id and by idempotency key."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from taskmq.transport.keyed import refusal
 from taskmq.transport.sql.rows import KeyRow
 
 At = tuple[int, str]
-"""A key's place: queue_id and key."""
+"""Identifies an idempotency key: (queue_id, key)."""
 Holders = dict[At, tuple[str, Collection[str]]]
-"""Who has a key: its task's id, and the digests of the same content."""
+"""For each key, the id of the task that holds it and the digests that count as the same content."""
 
 
 class Sorted(NamedTuple):
-    """A batch, sorted out: what is to be stored, the answers in order, and the keys that are to be taken."""
+    """A checked batch: the messages to store, a receipt for every message in order, and the keys to take."""
 
     accepted: list[Message]
     receipts: list[Receipt]
@@ -25,17 +25,17 @@ class Sorted(NamedTuple):
 
 
 def wanted_keys(messages: Iterable[Message], queue_ids: Mapping[str, int]) -> list[At]:
-    """The places of the messages' keys, in the one order in which all take them."""
+    """Return the messages' keys, sorted so that all transactions take them in the same order."""
     return sorted({(queue_ids[message.queue], message.key) for message in messages if message.key is not None})
 
 
 def holders_of(rows: Iterable[KeyRow], now: int) -> Holders:
-    """Who has the keys of these rows."""
+    """Return the holders of the unexpired keys among these rows."""
     return {(row.queue_id, row.idem_key): (row.task_id, (row.digest,)) for row in rows if not _is_over(row, now)}
 
 
 def left_behind(rows: Iterable[KeyRow], now: int) -> list[tuple[int, str, str]]:
-    """Those of these rows whose time is over: they must go before their keys are taken again."""
+    """Return the expired keys among these rows, which must be deleted before they can be taken again."""
     return [(row.queue_id, row.idem_key, row.task_id) for row in rows if _is_over(row, now)]
 
 
@@ -46,9 +46,9 @@ def _is_over(row: KeyRow, now: int) -> bool:
 def sort_out(
     messages: Sequence[Message], queue_ids: Mapping[str, int], known: Collection[str], holders: Holders, now: int
 ) -> Sorted:
-    """Which messages are new; raises IdempotencyConflict where a key is taken by other content.
+    """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
 
-    ``known``: ids of tasks that exist, for a publish may be sent again.
+    ``known`` has the task ids that already exist, because a batch may be resent.
     """
     known, holders = set(known), dict(holders)
     batch, taken = Sorted([], [], []), []

@@ -1,4 +1,4 @@
-"""What happens to tasks without a worker's word: ended leases are reaped, late starts expire."""
+"""Renew leases, reap expired leases, and expire tasks that did not start in time."""
 
 from __future__ import annotations
 
@@ -30,32 +30,32 @@ from taskmq.transport.sql.verbs.settle import Endings, held_tasks
 def extend(session: Session, items: Sequence[RenewalWish]) -> list[Renewed]:
     """Renew leases and mark started tasks.
 
-    The tasks' rows are locked, and not their queues: whoever has a queue's lock may have been frozen with it, and
-    nobody's lease may end because of a neighbour. Whoever takes tasks out of workers' hands locks their rows, too.
+    This locks the task rows but not their queues, so that a frozen process holding a queue lock cannot make other
+    workers' leases expire. Every operation that releases tasks also locks their rows.
     """
     session.ask_now()
     tasks = held_tasks(session, [item.delivery for item in items], lock=True)
     now = session.now()
-    answers: list[Renewed] = []
+    results: list[Renewed] = []
     started: dict[int, bool] = {}
     ends: dict[int, int] = {}
-    news: dict[int, str] = {}
+    progress: dict[int, str] = {}
     for item, task in zip(items, tasks, strict=True):
         if task is None:
-            answers.append(Renewed(None))
+            results.append(Renewed(None))
             continue
         delivery = item.delivery
         started[task.seq] = started.get(task.seq, False) or item.started
         ends[task.seq] = now + delivery.lease
         if item.progress is not None:
-            news[task.seq] = msgspec.json.encode(item.progress).decode()
-        answers.append(Renewed(now + delivery.lease, bool(task.cancel_requested)))
-    session.renew([Renewal(seq, ends[seq], started[seq], news.get(seq)) for seq in ends], now)
-    return answers
+            progress[task.seq] = msgspec.json.encode(item.progress).decode()
+        results.append(Renewed(now + delivery.lease, bool(task.cancel_requested)))
+    session.renew([Renewal(seq, ends[seq], started[seq], progress.get(seq)) for seq in ends], now)
+    return results
 
 
 def reap(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
-    """Take back the queue's tasks whose lease is over; leases that end together are judged together."""
+    """Take back the queue's tasks whose lease has expired. Leases with the same expiry time are handled together."""
     ended = session.ended_leases(queue_state.row.queue_id, now, limit)
     endings = Endings(session, now, [queue_state])
     endings.load(ended)
@@ -71,24 +71,25 @@ def reap(session: Session, queue_state: QueueState, now: int, limit: int) -> int
 
 
 def lose(endings: Endings, task: TaskRow, guessed: set[int], now: int) -> None:
-    """A lost task, and everything behind it in its run: what ended is counted, the rest goes back unblamed.
+    """Reap a task and the rest of its run. Count expired leases, and hand the other tasks back at no cost.
 
-    ``guessed``: who is taken for started, the first unsettled of each batch (in this queue) and of each run.
+    ``guessed`` has the tasks assumed to have started: the first unsettled task of each batch in this queue and of each
+    run.
     """
     run = endings.mates(task)
-    first = next(position for position, mate in enumerate(run) if mate.due_at <= now)
-    for mate in reversed(run[first:]):
-        if mate.due_at > now:
-            endings.hand_back(mate)
-    for mate in run[first:]:
-        if mate.due_at <= now:
-            _count(endings, mate, mate.seq in guessed)
+    first = next(position for position, member in enumerate(run) if member.due_at <= now)
+    for member in reversed(run[first:]):
+        if member.due_at > now:
+            endings.hand_back(member)
+    for member in run[first:]:
+        if member.due_at <= now:
+            _count(endings, member, member.seq in guessed)
     queue_state = endings.queue_states[task.queue_id]
     queue_state.update_eligibility(queue_state.lane(task.lane))
 
 
 def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
-    """An ended lease: back in line, or ended for good."""
+    """Count an expired lease, and requeue or finish the task."""
     task.expiries += 1
     if consumes_attempt(
         marked=bool(task.started), guessed=guessed, attempts=task.attempts, max_attempts=task.max_attempts
@@ -112,7 +113,7 @@ def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
 
 
 def expire(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
-    """End waiting tasks that were not started in time; they take no turn."""
+    """Expire waiting tasks that did not start in time. They use no turn."""
     tasks = session.expired(queue_state.row.queue_id, now, limit)
     drop(session, queue_state, tasks, EXPIRED, now)
     queue_state.row.expire_at = None
@@ -129,7 +130,7 @@ def drop(
     reason: str | None = None,
     error: str | None = None,
 ) -> None:
-    """End waiting tasks of one queue without running them."""
+    """Finish waiting tasks of one queue without running them."""
     endings = Endings(session, now, [queue_state])
     queue_state.load_ids(sorted({task.lane for task in tasks}))
     queue_state.limits.load(task.limit for task in tasks)
@@ -147,7 +148,7 @@ def drop(
 
 
 def _out_of_line(queue_state: QueueState, flow: FlowRow, task: TaskRow) -> None:
-    """A task that waits goes for good, from wherever it waits."""
+    """Permanently remove a waiting task from whichever list holds it."""
     limit = task.limit
     if task.state == DUE:
         queue_state.count(task.handler_id, task.priority, out=COUNT_RETRYING)
@@ -155,7 +156,7 @@ def _out_of_line(queue_state: QueueState, flow: FlowRow, task: TaskRow) -> None:
             flow.n_wait, flow.dirty = flow.n_wait - 1, True
         return
     queue_state.count(task.handler_id, task.priority, out=COUNT_READY)
-    if flow.ordered and flow.blocked_seq == task.seq:  # its delay ends with it
+    if flow.ordered and flow.blocked_seq == task.seq:  # the block was this task's delay
         flow.blocked_until, flow.blocked_seq, flow.dirty = None, None, True
     if task.state == PARKED and limit is not None:
         queue_state.session.move([task.seq], READY)
@@ -165,11 +166,11 @@ def _out_of_line(queue_state: QueueState, flow: FlowRow, task: TaskRow) -> None:
 
 
 def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
-    """Put parked tasks that are owed a return back in their places, by their limits' keys; how many moved."""
+    """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
     if not queue_state.row.limited:
         return 0
     moved = opened = 0
-    queue_state.limits.flush()  # a settle of this transaction may owe something
+    queue_state.limits.flush()  # a settle in this transaction may have freed a slot
     if queue_state.row.limited == RATED:
         opened = queue_state.limits.open(queue_state.row.queue_id, limit)
     for handler_id, owed in queue_state.limits.owing(queue_state.row.queue_id):
@@ -183,7 +184,7 @@ def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
             queue_state.stand(flow, task.key)
             queue_state.update_eligibility(flow)
             moved += 1
-            # Where it cannot take the slot, the next one returns, too.
+            # If this task cannot use the slot, the next one is unparked as well.
             if flow is queue_state.plain or (flow.live and not (flow.ordered and flow.head != task.key)):
                 key.returned(handler_id, owed)
     return max(moved, opened)

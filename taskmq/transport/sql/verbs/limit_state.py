@@ -1,7 +1,7 @@
-"""Limits by key inside one transaction: loaded by key when asked for, written once. The rule: policy/limits.py.
+"""The state of limit keys in one transaction, loaded on demand and written once. Rules: policy/limits.py.
 
-The row of a key in ``taskmq_limits`` is its lock: two claims of different queues that share a key meet there. What only
-rates need is in ``taskmq_rates``, which is read and written for keys that have such a limit, and for no others.
+A key's row in ``taskmq_limits`` is its lock, which serializes claims from different queues that share the key. Rate
+state is in ``taskmq_rates``, which is accessed only for keys that have a rate.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ class LimitState:
         self._session = session
         self._keys: dict[str, LimitedKey[int]] = {}
         self._rated: dict[str, dict[int, Limit]] = {}
-        """Of keys with rates, the limits of their lines by the lines' numbers, which are below 0."""
+        """For each key with a rate, the limits of its parked lists by their negative list numbers."""
         self._dirty: set[str] = set()
         self._last: dict[tuple[int, int, Limit], int] = {}
         self._turns: list[tuple[int, int]] = []
 
     def load(self, limits: Iterable[Limit | None]) -> None:
-        """Read the keys of these limits, as far as they were not read yet."""
+        """Load the keys of these limits, unless they are already loaded."""
         known = [limit for limit in limits if limit is not None]
         self._load({limit.key for limit in known}, {limit.key for limit in known if limit.rate is not None})
 
     def _load(self, wanted: set[str], rated: set[str]) -> None:
-        """``rated``: those of the keys that are known to have a rate."""
+        """Load the ``wanted`` keys. ``rated`` are those known to have a rate."""
         keys = sorted(wanted - self._keys.keys())
         running, lines = self._session.load_limits(keys) if keys else ({}, [])
         for key in keys:
@@ -60,18 +60,18 @@ class LimitState:
         return {(row.limit_key, row.n): row for row in rows if row.n < 0}
 
     def look(self, limit: Limit) -> LimitedKey[int]:
-        """The key of a limit, to be read."""
+        """Return the state of a limit's key for reading."""
         if limit.key not in (self._keys if limit.rate is None else self._rated):
             self.load([limit])
         return self._keys[limit.key]
 
     def change(self, limit: Limit) -> LimitedKey[int]:
-        """The key of a limit, to be changed."""
+        """Return the state of a limit's key and mark it as changed."""
         self._dirty.add(limit.key)
         return self.look(limit)
 
     def open(self, queue_id: int, most: int) -> int:
-        """Count the tokens that have come for parked tasks of this queue; for how many lines, at most so many."""
+        """Credit newly available tokens to at most ``most`` parked lists of this queue. Return the list count."""
         opening = self._session.opening(queue_id, self._session.now(), most)
         self.load(limit for _, limit in opening)
         for handler_id, limit in opening:
@@ -80,14 +80,14 @@ class LimitState:
         return len(opening)
 
     def owing(self, queue_id: int) -> list[tuple[int, Limit]]:
-        """Handler and limit of the lines that are owed a return to this queue, by terms, key, n and handler's name."""
+        """Return handler and limit of the queue's lists that are owed an unparking, by terms, key, n and handler."""
         rows = self._session.owing(queue_id)
         self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})
         found = [(handler, Limit(key, n) if n > 0 else self._rated[key][n]) for handler, key, n in rows]
         return sorted(found, key=lambda line: (terms(line[1]), line[1].key, line[1].n or 0))
 
     def park(self, limit: Limit, key: Key, lane: int, weight: int | None) -> None:
-        """A task waits for a slot; ``weight`` of its partition, None where there are no turns (aging)."""
+        """Park a task. ``weight`` is its partition's weight, or None in an aging queue, which has no turns."""
         _, _, seq, handler_id = key
         line = self.change(limit).park(handler_id, limit)
         tag = 0
@@ -100,12 +100,12 @@ class LimitState:
         self._turns.append((seq, tag))
 
     def unpark(self, limit: Limit, task: TaskRow) -> None:
-        """It waits for a slot no more."""
+        """Remove a task from the parked tasks."""
         self._last.pop((task.lane, task.handler_id, limit), None)
         self.change(limit).unpark(task.handler_id, limit, task.rtag or 0)
 
     def flush(self) -> None:
-        """Write what changed."""
+        """Write the changes."""
         self._session.write_turns(self._turns)
         self._turns = []
         if not self._dirty:
@@ -117,7 +117,7 @@ class LimitState:
             numbers = self._number(key)
             if numbers or (
                 key in self._rated and known.kept_until > known.now
-            ):  # lines count their tokens by these rows
+            ):  # parked lists need these rows to count their tokens
                 booked = known.booked if known.windows else None
                 rates.append(RateRow(key, 1 if numbers else 0, known.kept_until, opens_at=booked))
                 rates += [RateRow.of_window(key, index, window) for index, window in enumerate(known.windows)]
@@ -134,7 +134,7 @@ class LimitState:
         self._dirty.clear()
 
     def _number(self, key: str) -> dict[tuple[int, Limit], int]:
-        """Give each line of a limit with a rate a number: taskmq_parked has room for no more of it."""
+        """Number each parked list whose limit has a rate, because taskmq_parked has no column for the rate."""
         lines = [line for line in self._keys[key].lines if line[1].rate is not None]
         if lines:
             self._rated[key] = {-number: limit for number, (_, limit) in enumerate(lines, 1)}

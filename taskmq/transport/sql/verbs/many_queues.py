@@ -1,4 +1,4 @@
-"""A claim from very many queues opens those only in which it may find something."""
+"""Choose which queues to open (lock and read) for a claim from a large set of queues."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.statements.fragments import NEVER
 
 SPARE = 8
-"""So many more are opened than tasks are wanted, where others claim meanwhile."""
+"""Extra queues to open, beyond the claim's limit, when other workers are claiming concurrently."""
 WARY = 100
-"""For so many claims after one has fallen short."""
+"""Number of claims that open the extra queues after one claim has come up short."""
 
 
 class Opening(NamedTuple):
-    """``claim`` from the queues to open; ``rival``: the first of those that stay closed and have something.
+    """A claim restricted to the queues to open.
 
-    ``next_due``: when something falls due in the others.
+    ``rival`` is the best unopened queue that has work. ``next_due`` is the next due time in the unopened queues.
     """
 
     claim: Reserve
@@ -29,36 +29,36 @@ class Opening(NamedTuple):
     next_due: int | None
 
     def reserved(self, got: Reserved) -> Reserved:
-        """What the claim from the open ones means for all of them."""
+        """Convert the result from the opened queues to a result for all queues."""
         if len(got.deliveries) == self.claim.limit:
             return got
-        moments = [at for at in (got.next_due, self.next_due) if at is not None]
+        due_times = [at for at in (got.next_due, self.next_due) if at is not None]
         return Reserved(
             deliveries=got.deliveries,
             more=got.more or self.rival is not None,
-            next_due=min(moments, default=None),
+            next_due=min(due_times, default=None),
         )
 
 
 class Spare:
-    """How many more queues to open than tasks are wanted. Each costs about as much as a task."""
+    """Tracks how many extra queues to open. Opening a queue costs about as much as claiming a task."""
 
     def __init__(self) -> None:
         self._wary = 0
 
     @property
     def queues(self) -> int:
-        """For the next claim."""
+        """The number of extra queues for the next claim."""
         return SPARE if self._wary else 0
 
     def learn(self, opened: Opening, got: Reserved) -> None:
-        """From a claim: did it end because it was the turn of a closed queue?"""
+        """Record whether a claim stopped short because an unopened queue had the next turn."""
         short = opened.rival is not None and len(got.deliveries) < opened.claim.limit
         self._wary = WARY if short else max(0, self._wary - 1)
 
 
 def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> Opening:
-    """Which of the queues that have anything to open; ``settled``: in these, tasks end in the same exchange."""
+    """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     most = claim.limit + spare
     found = engine.standing(claim.queues, most + 1, now, sure=claim.takes_all)
     late = any(expiry <= now for _, _, expiry in found.others)

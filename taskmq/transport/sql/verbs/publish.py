@@ -1,12 +1,11 @@
-"""Publish: all messages of a batch in one transaction, the check of their keys included.
+"""Enqueue a batch of messages, including the idempotency check, in one transaction.
 
-In general that takes the lock of each queue: a task may make a partition eligible, meet a bound, take a key. A plain
-task changes nothing but its own row and a count. Where transactions run side by side it is published without the lock,
-when nothing else would have happened under it: see ``_is_plain``. On SQLite, where each transaction is alone, the same
-condition saves a lone task all looks but one.
+In general this locks each queue, because a task may make a partition eligible, reach ``max_queued`` or take a key. A
+plain task changes only its own row and a count. On a database server it is enqueued without the lock if nothing else
+would happen under the lock (see ``_is_plain``). On SQLite, which has a single writer, the same condition lets a single
+task be enqueued with only one read.
 
-In a batch on SQLite a task costs 8 µs: three to check and encode the message, two here, three for SQLite's insert. A
-library that inserts pickled calls without ids needs less. But checked arguments and unique ids are promises.
+In a batch on SQLite, a task costs 8 µs: 3 to validate and encode the message, 2 in this module and 3 for the insert.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ def publish(session: Session, messages: Sequence[Message], quota: Quota | None =
 
 
 def _publish_alone(session: Session, message: Message) -> bool:
-    """Store one plain task by one look at its queue; False, and nothing stored, where it takes more."""
+    """Store one plain task with a single read of its queue. Return False, storing nothing, if more is needed."""
     if message.partition is not None or _needs_lock(message):
         return False
     row = session.entrance(message)
@@ -77,7 +76,7 @@ def _publish_alone(session: Session, message: Message) -> bool:
 
 
 def _needs_lock(message: Message) -> bool:
-    """Whether a message changes more than its own row, whatever its queue is like."""
+    """Return whether enqueueing the message changes more than its own row, regardless of the queue's state."""
     return (
         message.key is not None
         or message.limit is not None
@@ -87,10 +86,10 @@ def _needs_lock(message: Message) -> bool:
 
 
 def _is_plain(row: QueueRow, now: int) -> bool:
-    """Whether a plain task may enter the queue without its lock.
+    """Return whether a plain task may be added to the queue without its lock.
 
-    It is bounded by nothing; the unpartitioned flow, if that counts at all, has joined; and nothing is due that would
-    have entered or joined before it.
+    The queue must have no ``max_queued``. If it has partitions, its unpartitioned tasks must already be in the serving
+    order. Nothing may be due that should be promoted first.
     """
     return (
         row.max_queued is None
@@ -101,12 +100,12 @@ def _is_plain(row: QueueRow, now: int) -> bool:
 
 
 def are_plain(messages: Sequence[Message]) -> bool:
-    """Whether these may be tried without the lock of their queues."""
+    """Return whether these messages are candidates for enqueueing without the queue locks."""
     return not any(map(_needs_lock, messages)) and len({message.id for message in messages}) == len(messages)
 
 
 def plain_task(message: Message) -> PlainTask:
-    """The message with its times still open, for a statement that knows the time."""
+    """Convert a message, leaving relative times for the statement to resolve."""
     partition = message.partition
     return PlainTask(
         message.id,
@@ -128,14 +127,14 @@ def plain_task(message: Message) -> PlainTask:
 
 
 def _unresolved(moment: Moment | None) -> int | None:
-    """A time as PlainTask has it."""
+    """Encode a time for PlainTask."""
     if moment is None:
         return None
     return -moment.us if moment.relative else max(1, moment.us)
 
 
 def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
-    """``PlainPublish.publish_plain`` in two exchanges, for an engine that cannot say it in one statement."""
+    """Implement ``PlainPublish.publish_plain`` in two round trips, for engines that cannot do it in one statement."""
     ids = [message.id for message in messages]
     names = {message.queue for message in messages}
     session.keep_queues(sorted(names))
@@ -155,18 +154,18 @@ def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
 
 
 def handler_of(message: Message) -> tuple[str, str, bool]:
-    """Its handler's name in ``Handlers``."""
+    """Return the key of the message's handler in ``Handlers``."""
     return (message.handler, message.version or "", message.limit is not None)
 
 
 def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int) -> None:
-    """Add tasks of known handlers without the lock of their queues.
+    """Add tasks of registered handlers without locking their queues.
 
-    What may start now stands in line at once where it changes nothing but its own row; else at the next look. A queue
-    with a bound is locked: see publish_in_transaction.py.
+    A task that may start now becomes ready immediately if that changes only its own row, and at the next promotion
+    otherwise. The caller must lock queues that have ``max_queued`` (see publish_in_transaction.py).
     """
     plain = {name: _is_plain(row, now) for name, row in queues.items()}
-    tasks, apart, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
+    tasks, unlocked, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
     for message in messages:
         row = queues[message.queue]
         handler_id = known_handlers(row.handlers)[handler_of(message)]
@@ -175,15 +174,15 @@ def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping
         ready = available_at <= now and alone and plain[message.queue]
         place = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
         tasks.append(new_task(row, message, 0, place, available_at, now))
-        counts = apart if row.max_queued is None else locked
+        counts = unlocked if row.max_queued is None else locked
         counts[handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority] += 1
     session.append_tasks(tasks)
-    session.add_deltas([CountRow(*at, more) for at, more in sorted(apart.items())])
+    session.add_deltas([CountRow(*at, more) for at, more in sorted(unlocked.items())])
     session.add_counts([CountRow(*at, more) for at, more in sorted(locked.items())])
 
 
 def _check_room(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
-    """Raise QueueFull where a queue's waiting tasks would be more than its ``max_queued``."""
+    """Raise QueueFull if a queue would have more than ``max_queued`` waiting tasks."""
     if any(queue_state.row.max_queued is not None for queue_state in queues.values()):
         for name, more in Counter(message.queue for message in messages).items():
             check_room(name, queues[name].row.max_queued, queues[name].row.queued, more)
@@ -220,7 +219,7 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
 def new_task(
     row: QueueRow | Entrance, message: Message, seq: int | None, place: Position, available_at: int, now: int
 ) -> NewTask:
-    """A task to be stored. One that may start now and has no place yet enters its line at the next look."""
+    """Build a task's row. A task that may start now but has no ready list yet is promoted at the next chance."""
     partition = message.partition
     deadline = message.deadline.at(now) if message.deadline else None
     expires = message.expires.at(now) if message.expires else None
@@ -272,7 +271,7 @@ def _key_mode(message: Message) -> int:
 def _check(
     session: Session, messages: Sequence[Message], queues: dict[str, QueueState], now: int
 ) -> tuple[list[Message], list[Receipt]]:
-    """Which messages are new; their keys are taken."""
+    """Return the new messages and a receipt for every message, and take the new messages' keys."""
     ids = [message.id for message in messages]
     known = session.known_ids(ids)
     queue_ids = {name: queue_state.row.queue_id for name, queue_state in queues.items()}

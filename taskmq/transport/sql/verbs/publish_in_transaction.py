@@ -1,15 +1,15 @@
-"""A publish in a user's transaction on a database server, at whatever isolation level it has.
+"""Enqueue in the caller's transaction on a database server, at any isolation level.
 
-Such a transaction may be open for long, and may see an old state: at REPEATABLE READ, the default of MySQL and MariaDB,
-what was committed when it first read. What a decision rests on is therefore read beside it, in transactions of our own;
-its own part is to add rows that nobody else has: tasks, counts, keys. So it makes nobody wait, and where a server
-refuses to change what has changed since the first read (``innodb_snapshot_isolation``, PostgreSQL), it changes nothing.
+The caller's transaction may stay open for a long time and may see stale data. At REPEATABLE READ, the default in MySQL
+and MariaDB, it sees a snapshot from its first read. Decisions therefore use reads in separate transactions, and the
+caller's transaction only inserts new rows: tasks, counts and keys. It blocks no other transaction, and it cannot cause
+a snapshot conflict (PostgreSQL, ``innodb_snapshot_isolation``) because it updates nothing.
 
-A task that would change more than its own row – one of a partition, or with a concurrency limit – is stored as one that
-is due. The next transaction of ours that opens its queue lets it enter its line, which is before anything else happens
-there. An idempotency key is a row that only one transaction can add.
+A task with a partition or a concurrency limit would change more than its own row, so it is stored as due. The next
+store transaction that opens the queue promotes it before doing anything else there. An idempotency key is a unique row
+that only one transaction can insert.
 
-There is one exception: a queue with ``max_queued`` is locked until the user commits, or the bound would not hold.
+The one exception is a queue with ``max_queued``, which stays locked until the caller commits so that the limit holds.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from taskmq.transport.sql.verbs.queue_state import known_handlers
 
 
 class Seen(NamedTuple):
-    """What is committed: the queues by name, which of the tasks exist, and who has their keys; and the time."""
+    """Committed state: the queues by name, the task ids that exist, the holders of the keys, and the time."""
 
     queues: dict[str, QueueRow]
     known: set[str]
@@ -62,7 +62,7 @@ def _look(session: Session, messages: Sequence[Message]) -> Seen:
     rows, known = session.unlocked.look_at_queues(sorted(names), [message.id for message in messages])
     queues = {row.name: row for row in rows}
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
-        session.load_rates([])  # refuses a database that cannot keep them, before anything is stored there
+        session.load_rates([])  # raises before anything is stored if the rates table is missing
     there = [message for message in messages if message.queue in queues]
     return Seen(queues, known, session.find_keys(wanted_keys(there, _ids(queues))), session.now())
 
@@ -72,7 +72,7 @@ def _ids(queues: dict[str, QueueRow]) -> dict[str, int]:
 
 
 def _lacks(seen: Seen, messages: Sequence[Message]) -> bool:
-    """Whether a queue or a handler is used for the first time."""
+    """Return whether a queue or handler is not registered yet."""
     return any(
         message.queue not in seen.queues
         or handler_of(message) not in known_handlers(seen.queues[message.queue].handlers)
@@ -81,7 +81,7 @@ def _lacks(seen: Seen, messages: Sequence[Message]) -> bool:
 
 
 def _register(session: Session, messages: Sequence[Message]) -> None:
-    """Make queues and handlers known. No queue that is there is locked: the user's transaction may have its lock."""
+    """Register new queues and handlers. Do not lock existing queues, whose lock the caller may hold."""
     assert session.unlocked is not None
     names = {message.queue for message in messages}
     rows, _ = session.unlocked.look_at_queues(sorted(names), ())
@@ -93,7 +93,7 @@ def _register(session: Session, messages: Sequence[Message]) -> None:
 
 
 def _take_keys(guest: Guest, messages: Sequence[Message], seen: Seen) -> Sorted:
-    """Which messages are new; their keys are this transaction's."""
+    """Separate new messages from duplicates, and take their keys in the caller's transaction."""
     queue_ids, now = _ids(seen.queues), seen.now
     wanted, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
     holders, taken = holders_of(seen.keys, now), set[tuple[int, str]]()
@@ -104,7 +104,7 @@ def _take_keys(guest: Guest, messages: Sequence[Message], seen: Seen) -> Sorted:
         free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in taken]
         if not free or guest.add_keys(free) == len(free):
             return batch
-        # Somebody has taken one since the look; or this transaction has, in an earlier publish.
+        # Another transaction has taken a key since the read, or this one did in an earlier call.
         rows = guest.find_keys(wanted) + guest.own.look(lambda session: session.find_keys(wanted))
         guest.free_keys(left_behind(rows, now))
         found = holders_of(rows, now)

@@ -1,15 +1,15 @@
-"""The state of a queue inside one transaction. Every verb that changes a queue follows these steps:
+"""The state of a queue within one transaction. Every operation that changes a queue follows these steps:
 
-1. *Lock* its row, in the order of ids: ``locked_queues``.
-2. *Promote* what has fallen due, so that the answer does not depend on who looked when: ``promote``.
-3. *Decide* with the functions of ``policy``, and change the rows in memory: ``enter``, ``stand``, ``park``, ``block``.
-   ``update_eligibility`` works out whether a partition may be claimed from.
-4. *Write* what has changed, once: ``flush``.
+1. *Lock* the queue's row, in id order (``locked_queues``).
+2. *Promote* due tasks, so that results do not depend on when the queue was last polled (``promote``).
+3. *Decide* with the functions in ``policy`` and change the rows in memory (``enter``, ``stand``, ``park``, ``block``).
+   ``update_eligibility`` determines whether a partition is claimable.
+4. *Write* the changes once (``flush``).
 
-All changes to flows go through here – publish, claim, settle, promotion, reaping, cancel, expiry. A flow's row carries
-a copy of its line's first key; these few methods keep it true, so a claim can trust it. An ordered flow that has a
-task in a worker's hands keeps no head: it is read again when the last of them is settled, so a publish behind a
-running head touches nothing but its own row.
+All changes to partitions go through this module. A partition's row caches the first key of its ready list, and these
+methods keep the cache correct so that claims can rely on it. An ordered partition with a running task caches no head.
+The head is read again when its last running task is settled, so enqueueing behind a running task writes only the new
+task's row.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from taskmq.transport.sql.verbs.limit_state import LimitState
 from taskmq.transport.terms import part
 
 _SOME_HEAD: Key = (0, 0, 0, 0)
-"""Stands for "the unpartitioned line is not empty"; its real head is read by the claim alone."""
+"""A placeholder meaning that unpartitioned tasks are ready. Only a claim reads the real head."""
 
 
 @contextmanager
@@ -55,10 +55,10 @@ def locked_queues(
     new: bool = True,
     settled: Container[str] | None = None,
 ) -> Iterator[dict[str, QueueState]]:
-    """Lock these queues and promote up to ``limit`` (None: a batch) of what is due in each; at the end, write.
+    """Lock these queues, promote up to ``limit`` due tasks in each (default: a batch), and write changes on exit.
 
-    ``look``: so many heads of their lines will be read; ``seqs``: tasks that will be settled; ``new``: make queues that
-    are not there. ``settled``: promote in these only, for a claim follows and does so queue by queue.
+    ``look``, ``seqs`` and ``new`` are as in ``Session.lock_queues``. If ``settled`` is given, promote only in those
+    queues, because the claim that follows promotes the others one by one.
     """
     limits = LimitState(session)
     rows = session.lock_queues(sorted(set(names)), look, seqs, new=new)
@@ -78,12 +78,12 @@ Handlers = dict[tuple[str, str, bool], int]
 
 @lru_cache(1024)
 def known_handlers(text: str) -> Handlers:
-    """The handlers of a queue's row."""
+    """Decode the handlers in a queue's row."""
     return {(name, version, bool(keyed)): number for number, name, version, keyed in msgspec.json.decode(text)}
 
 
 class QueueState:
-    """One queue and those of its flows that this transaction has seen."""
+    """One queue and the partitions that this transaction has loaded."""
 
     def __init__(self, session: Session, row: QueueRow, limits: LimitState) -> None:
         self.session = session
@@ -94,26 +94,26 @@ class QueueState:
         self._stopped: list[FlowRow] = []
         self.by_code: dict[str, FlowRow] = {}
         self.by_id: dict[int, FlowRow] = {}
-        self.plain = plain = FlowRow(0, UNPARTITIONED)  # it has no row, and a lane for each handler
+        self.plain = plain = FlowRow(0, UNPARTITIONED)  # no row; one ready list for each handler
         plain.tag, plain.live = row.utag, row.ulive
         plain.head = _SOME_HEAD if plain.live else None
         self.promoted = 0
         self.crowded = False
-        """Whether more may have come out of users' transactions than has entered yet: who comes now stands behind."""
+        """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
         self._plain_entered = False
 
     # ── loading ──
 
     def load_codes(self, codes: Sequence[str]) -> None:
-        """Read the flows of these codes, as far as they exist and were not read yet."""
+        """Load the existing partitions with these codes, unless they are already loaded."""
         self._keep(self.session.flows_by_code(self.row.queue_id, [c for c in codes if c not in self.by_code]))
 
     def load_ids(self, flow_ids: Sequence[int]) -> None:
-        """Read the flows of these ids."""
+        """Load the partitions with these ids."""
         self._keep(self.session.flows_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
 
     def keep(self, flow: FlowRow) -> FlowRow:
-        """Take a flow that a statement brought, unless it is known already."""
+        """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
         self._keep([flow] if flow.flow_id not in self.by_id else [])
         return self.by_id[flow.flow_id]
 
@@ -122,19 +122,19 @@ class QueueState:
             self.by_id[flow.flow_id] = self.by_code[flow.code] = flow
 
     def lane(self, lane: int) -> FlowRow:
-        """The loaded flow of a task's lane."""
+        """Return the loaded partition for a ready-list id."""
         return self.by_id[lane] if lane > 0 else self.plain
 
     # ── handlers, counts ──
 
     @property
     def handlers(self) -> Handlers:
-        """Every handler that this queue has seen."""
+        """All handlers registered for this queue."""
         known = known_handlers(self.row.handlers)
         return {**known, **self._new_handlers} if self._new_handlers else known
 
     def handler(self, name: str, version: str | None, keyed: bool) -> int:
-        """The id of a handler in this queue, registered if it is new."""
+        """Return a handler's id in this queue, registering the handler if it is new."""
         at = (name, version or "", keyed)
         number = known_handlers(self.row.handlers).get(at) or self._new_handlers.get(at)
         if number is None:
@@ -142,15 +142,15 @@ class QueueState:
         return number
 
     def lanes(self) -> list[int]:
-        """The lines of the unpartitioned tasks, one a handler."""
+        """Return the ready-list ids of the unpartitioned tasks, one for each handler."""
         return [-number for number in self.handlers.values()]
 
     def keyed(self) -> frozenset[int]:
-        """The handlers whose tasks have a concurrency limit."""
+        """Return the ids of the handlers whose tasks have a concurrency limit."""
         return frozenset(number for (_, _, keyed), number in self.handlers.items() if keyed)
 
     def count(self, handler_id: int, priority: int, *, out: int | None = None, into: int | None = None) -> None:
-        """A task goes from one kind to another (codes.py); None: it is new, or gone."""
+        """Move one task between count kinds (codes.py). Omit ``out`` for a new task, ``into`` for a removed one."""
         counts = self._counts
         if out is not None:
             at = (handler_id, out, priority)
@@ -160,18 +160,21 @@ class QueueState:
             counts[at] = counts.get(at, 0) + 1
 
     def lane_of(self, flow: FlowRow, handler_id: int) -> int:
-        """The lane in which a task of this handler stands in this flow."""
+        """Return the ready-list id for a task of this handler in this partition."""
         return -handler_id if flow is self.plain else flow.flow_id
 
-    # ── moves ──
+    # ── state changes ──
 
     @property
     def partitioned(self) -> bool:
-        """Whether the queue knows partitions; until then nothing of turns is touched."""
+        """Whether the queue has partitions. Without them, no fairness state is maintained."""
         return self.row.flows > 0
 
     def flow(self, code: str, seq: int) -> FlowRow:
-        """The flow of a (loaded) code, born of task ``seq`` if need be. The first one makes plain tasks a flow, too."""
+        """Return the partition for a loaded code, creating it with id ``seq`` if necessary.
+
+        Once a queue has a partition, its unpartitioned tasks take turns like a partition.
+        """
         if code == UNPARTITIONED:
             return self.plain
         flow = self.by_code.get(code)
@@ -188,14 +191,14 @@ class QueueState:
         return flow
 
     def find_stragglers(self) -> bool:
-        """Let the unpartitioned flow join where tasks stand in its line although it has not (publish.py)."""
+        """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
         if self.session.shared and not self.plain.live and self.plain_waits():
             self.plain.head = _SOME_HEAD
             self.update_eligibility(self.plain)
         return bool(self.plain.live)
 
     def plain_waits(self) -> bool:
-        """Whether any unpartitioned task stands in line, as the tables have it."""
+        """Return whether the tables contain a ready unpartitioned task."""
         return any(self.session.heads(self.lanes(), 0, 1).values())
 
     def enter(
@@ -206,7 +209,7 @@ class QueueState:
         max_running: int | None = None,
         limit: Limit | None = None,
     ) -> int:
-        """A task becomes claimable: READY in this flow's line, or PARKED because its limit's key is full."""
+        """Make a task claimable. Return READY, or PARKED if its limit's key is full."""
         if weight is not None and weight != flow.weight:
             flow.weight, flow.dirty = weight, True
         if max_running is not None and max_running != flow.max_running:
@@ -229,20 +232,20 @@ class QueueState:
             self.row.limited, self.row.dirty = seen, True
 
     def _displaced(self, head: Key) -> None:
-        """Something more urgent came before the head of an ordered partition: its slot is for others meanwhile."""
+        """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
         if head[3] in self.keyed():
             for limit in self.session.limits_of([head[2]]).values():
                 self.limits.change(limit).missed(head[3], limit)
 
     def stand(self, flow: FlowRow, key: Key) -> None:
-        """A task stands in line; no change to the flow's standing yet."""
+        """Record a ready task without updating the partition's eligibility."""
         if flow is self.plain and not self.partitioned:
             self._plain_entered = True
         elif flow.head is None or key < flow.head:
             flow.head, flow.dirty = key, True
 
     def park(self, flow: FlowRow, limit: Limit, key: Key) -> None:
-        """A task waits outside the line for a slot; an ordered partition waits with it."""
+        """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
         self.limits.park(limit, key, self.lane_of(flow, key[3]), None if self.row.aging_us else flow.weight)
         if flow is not self.plain:
             flow.n_wait, flow.dirty = flow.n_wait + 1, True
@@ -250,7 +253,7 @@ class QueueState:
                 flow.parked = key
 
     def unpark(self, flow: FlowRow, limit: Limit, task: TaskRow) -> None:
-        """It waits for a slot no more; its row says so already."""
+        """Record that a task is no longer parked. Its row must already be updated."""
         self.limits.unpark(limit, task)
         if flow is not self.plain:
             flow.n_wait, flow.dirty = flow.n_wait - 1, True
@@ -258,7 +261,7 @@ class QueueState:
                 flow.parked = self.session.first_parked(flow.flow_id)
 
     def update_eligibility(self, flow: FlowRow) -> None:
-        """Bring a flow's standing up to date after any change: joined, out, or forgotten."""
+        """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
         if flow is self.plain and not self.partitioned:
             return
         eligible = int(flow.eligible())
@@ -275,7 +278,7 @@ class QueueState:
             self.row.dirty = True
 
     def reread_heads(self, flows: Sequence[FlowRow]) -> None:
-        """Read the heads of these flows anew, after their first task left the line without being claimed."""
+        """Reload the heads of partitions whose first task was removed without being claimed."""
         partitions = [flow for flow in flows if flow is not self.plain]
         heads = self.session.heads([flow.flow_id for flow in partitions], 0, 1)
         for flow in partitions:
@@ -287,7 +290,7 @@ class QueueState:
             self.update_eligibility(self.plain)
 
     def look_for_missed(self) -> None:
-        """At the end of a verb: flows that it stopped or filled cannot use the slots their first tasks stood for."""
+        """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         for flow in stopped:
             if self.row.limited and not flow.live and flow is not self.plain:
@@ -295,19 +298,19 @@ class QueueState:
                     self.limits.change(limit).missed(handler_id, limit)
 
     def block(self, flow: FlowRow, until: int, seq: int) -> None:
-        """Stop a flow until then; the later of two ends holds."""
+        """Block a partition until the given time, unless it is already blocked for longer."""
         if flow.blocked_until is None or flow.blocked_until < until:
             flow.blocked_until, flow.blocked_seq, flow.dirty = until, seq, True
 
     def flush_flows(self) -> None:
-        """Write the flows that changed, so that statements see them."""
+        """Write the changed partitions, so that later statements see them."""
         changed = [flow for flow in self.by_id.values() if flow.dirty and not (flow.new and flow.gone)]
         self.session.write_flows(self.row.queue_id, bool(self.row.aging_us), changed)
         for flow in changed:
             flow.new = flow.dirty = False
 
     def flush(self) -> None:
-        """Write all that changed, but for the limits: all queues of the transaction share them."""
+        """Write all changes except the limits, which all queues in the transaction share."""
         self.look_for_missed()
         self.flush_flows()
         if self._counts:
@@ -320,7 +323,7 @@ class QueueState:
             self.session.write_queues([self.row])
             self.row.dirty = False
 
-    # ── another order ──
+    # ── reordering ──
 
     def reorder(self, aging_us: int) -> None:
         """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
@@ -342,13 +345,13 @@ class QueueState:
         flow.head = None if flow.ordered and flow.n_run else head
         if flow.parked is not None:
             flow.parked = self.session.first_parked(flow.flow_id)
-        flow.tag, flow.live = 0, int(flow.live or flow.eligible())  # nobody joins behind another
+        flow.tag, flow.live = 0, int(flow.live or flow.eligible())  # all partitions restart with the same tag
         self.update_eligibility(flow)
 
     # ── promotion ──
 
     def promote(self, now: int, limit: int) -> int:
-        """Let what is due by now enter its line or free its flow, in order of due time, then seq."""
+        """Make due tasks ready and unblock due partitions, ordered by due time and then seq. Return the count."""
         row, session = self.row, self.session
         tasks = session.due_tasks(row.queue_id, now, limit) if row.due_at is not None and row.due_at <= now else []
         blocked = (
@@ -356,7 +359,7 @@ class QueueState:
         )
         if not tasks and not blocked:
             return 0
-        if stale := [task.seq for task in tasks if task.aging_us != row.aging_us]:  # published while the order changed
+        if stale := [task.seq for task in tasks if task.aging_us != row.aging_us]:  # enqueued while the order changed
             session.rekey(stale, row.aging_us)
             keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
             tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]

@@ -1,14 +1,14 @@
-"""An application's quotas, where its tasks are published and claimed. Essay: counted behind a lock, kept by nobody.
+"""Enforce an application's quotas when its tasks are enqueued and claimed.
 
-An application has tasks in many queues of several environments, and servers that know nothing of one another. So its
-quotas are rows, and whoever adds to what one bounds locks its row before anything else: publishes those of submits,
-claims those of starts. What is counted then is all there is, for those who add come one after another. Who takes away
-needs no lock: seen late, it leaves less room than there is.
+An application has tasks in many queues and environments, served by independent servers. Each quota is therefore a row,
+which a transaction locks before anything else if it will increase the usage: enqueueing locks the submit quotas and
+claiming locks the start quotas. Increases are serialized, so the count is complete. Decreases need no lock, because
+seeing one late only understates the remaining room.
 
-Nothing but the rates' bookings is written. How many tasks wait and run is counted anyway, queue by queue, and their sum
-is right whatever ends a task, and however old the tasks are when a quota is set.
+Only the rates' bookings are written. Waiting and running tasks are already counted for each queue, and the sum is
+correct however tasks finish and whenever the quota was set.
 
-A store looks at quotas only where it was told to (``Serving.heed``).
+A store enforces only the quotas passed to ``Serving.heed``.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from taskmq.transport.sql.statements.quotas import allowance_of
 
 
 class Quota:
-    """What an application may submit, or start, in this transaction, which has locked its rows."""
+    """An application's submit or start quotas, whose rows this transaction has locked."""
 
     def __init__(self, session: Session, rows: Sequence[QuotaRow], kinds: Sequence[int]) -> None:
         self._session = session
@@ -36,25 +36,25 @@ class Quota:
         self._counted = self._allowance.most is None
 
     def free(self, now: int) -> int:
-        """How many more may come; 0 or less: none."""
+        """Return how many more tasks are allowed. The result may be negative."""
         if not self._counted:
             self._allowance.current = self._session.count_tasks(self._rows[0].application_id, self._kinds)
             self._counted = True
         return self._allowance.free(now)
 
     def opens_at(self, now: int) -> int | None:
-        """When the rate lets in the next one; None: now."""
+        """Return when the rate next allows a task, or None if it allows one now."""
         return self._allowance.opens_at(now)
 
     def take(self, count: int, now: int) -> None:
-        """So many are submitted, or started."""
+        """Record that ``count`` tasks were submitted or started."""
         self._allowance.take(count, now)
         for row in self._rows:
             if row.per_us is not None:
                 self._session.book_quota(row, self._allowance.booked)
 
     def submit(self, count: int, now: int) -> None:
-        """The same, where they fit; raises QuotaReached."""
+        """Record ``count`` submitted tasks, or raise QuotaReached if they do not fit."""
         if count:
             if count > self.free(now):
                 raise _refusal(self._allowance, count, now)
@@ -62,12 +62,12 @@ class Quota:
 
 
 def of_submits(session: Session, heeded: Collection[str]) -> Quota | None:
-    """Those for publishes, locked; None: there are none."""
+    """Lock and return the submit quotas, or None if there are none."""
     return _locked(session, heeded, SUBMITS, COUNT_QUEUED)
 
 
 def of_starts(session: Session, heeded: Collection[str]) -> Quota | None:
-    """Those for claims, locked; None: there are none."""
+    """Lock and return the start quotas, or None if there are none."""
     return _locked(session, heeded, STARTS, (COUNT_RUNNING,))
 
 
@@ -80,8 +80,12 @@ def _locked(session: Session, heeded: Collection[str], names: Sequence[str], kin
 def _refusal(allowance: Allowance, count: int, now: int) -> QuotaReached:
     most, rate = allowance.most, allowance.rate
     if most is not None and allowance.current + count > most:
-        told = f"the application has {counted(allowance.current, 'task')} waiting and may have {most:,}"
-        return QuotaReached(f"{told}: no room for {count:,} more", "max_queued", most, count, current=allowance.current)
+        message = f"the application has {counted(allowance.current, 'task')} waiting and may have {most:,}"
+        return QuotaReached(
+            f"{message}: no room for {count:,} more", "max_queued", most, count, current=allowance.current
+        )
     assert rate is not None
     burst, wait = pace.burst(rate), pace.room_at(rate, allowance.booked, count) - now
-    return QuotaReached(f"the application may submit {rate}, and has done so", "submit_rate", burst, count, wait=wait)
+    return QuotaReached(
+        f"the application has reached its submit rate of {rate}", "submit_rate", burst, count, wait=wait
+    )

@@ -1,11 +1,8 @@
-"""Reserve, in queues that the caller has locked: read heads, decide with the pure policy, write.
+"""Claim from queues that the caller has locked: read the heads, decide with the pure policy, and write.
 
-Optimistic claiming – decide without the lock, repair afterwards – was measured and lost: everybody decides for the
-same heads, and a decision for n is worthless when its first flow is gone (13 picks lost for each won, and the bound
-of fairness broken). So the queues' rows are locked in id order, and what is read after that is the truth.
-
-Flows and lines are read lazily, a page at a time, as far as the decision depends on them. A queue that stands alone
-and knows no partition needs no decision: its line is the answer.
+The queue rows are locked in id order, so everything read afterwards is current. Partitions and ready lists are read
+lazily, a page at a time, only as far as the decision requires. A single queue without partitions needs no decision,
+because its ready list is the result.
 """
 
 from __future__ import annotations
@@ -49,10 +46,10 @@ def reserve(
     quota: Quota | None = None,
     rival: Line | None = None,
 ) -> Promise[Reserved]:
-    """Claim the next tasks of locked queues; first promotes, reaps and expires a batch each.
+    """Promote, reap and expire one batch in each locked queue, then claim the next tasks.
 
-    ``shares``: they are for these workers, in this order, not for ``params.worker``. ``quota``: of starts. ``rival``:
-    queues of the same claim that are not opened.
+    ``shares`` divides the tasks among several workers, in order, instead of giving them to ``params.worker``. ``quota``
+    is the start quota. ``rival`` is the best of the claim's queues that were not opened.
     """
     queue_states = [opened[name] for name in sorted(set(params.queues)) if name in opened]
     if not queue_states:
@@ -92,7 +89,7 @@ def reserve(
     if len(picks) == params.limit:
         return lambda: Reserved(deliveries=deliveries(), more=more)
     for queue_state in queue_states:
-        queue_state.flush()  # what was freed is not due any more
+        queue_state.flush()  # so that unblocked partitions no longer count as due
     rated = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
     if rated:
         queue_states[0].limits.flush()
@@ -108,14 +105,14 @@ def reserve(
 
 
 def _free(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
-    """How many tasks the application may start, those counted that this transaction has ended."""
+    """Return how many tasks the application may start, allowing for those that this transaction finished."""
     for queue_state in queue_states:
         queue_state.flush()
     return quota.free(now)
 
 
 def divided(whole: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]:
-    """What each of the workers got."""
+    """Split the result of a combined claim among the workers."""
     ends = list(accumulate(limit for _, limit in shares))
 
     def part(start: int, end: int) -> Reserved:
@@ -126,7 +123,7 @@ def divided(whole: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]
     return [partial(part, end - limit, end) for end, (_, limit) in zip(ends, shares, strict=True)]
 
 
-# ── what the policy sees ──
+# ── input to the policy ──
 
 
 def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: int, now: int) -> claim.Queue:
@@ -151,7 +148,7 @@ def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: 
 
 
 def _room(row: QueueRow, now: int) -> int | None:
-    """How many of the queue's tasks may start now; None: any number."""
+    """Return how many of the queue's tasks may start now, or None if there is no limit."""
     rooms = []
     if row.max_running is not None:
         rooms.append(max(0, row.max_running - row.running))
@@ -164,12 +161,12 @@ def _room(row: QueueRow, now: int) -> int | None:
 def _flow_reader(
     session: Session, queue_state: QueueState, gate: SqlGate, page: int
 ) -> Callable[[int], list[claim.Flow]]:
-    """Reads eligible flows in turn order. What this transaction has changed already is on the rows: flushed first."""
+    """Return a reader of eligible partitions in serving order, after flushing this transaction's changes."""
     queue_state.flush_flows()
     queue_id = queue_state.row.queue_id
     if gate.handlers is None:
         rows = _pages(lambda offset, k: session.flows_in_turn(queue_id, offset, k), page)
-    else:  # an index for each handler: what this claim cannot run is not walked
+    else:  # read the index by handler, to skip partitions that this claim cannot run
         by_handler = [_pages(partial(_flows_of, session, queue_id, handler), page) for handler in sorted(gate.handlers)]
         rows = merge(*by_handler, key=_aging_turn if queue_state.row.aging_us else _turn)
 
@@ -195,7 +192,7 @@ E = TypeVar("E")
 
 
 def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None = None) -> Iterator[E]:
-    """Everything that ``read(offset, k)`` gives, page by page, as far as anybody asks."""
+    """Lazily yield everything that ``read(offset, k)`` returns, page by page."""
     page = max(1, page)
     entries = read(0, page) if first is None else first
     offset = 0
@@ -216,7 +213,7 @@ def _claim_flow(session: Session, row: FlowRow, gate: SqlGate) -> claim.Flow:
 
     def read(k: int) -> list[Key]:
         more = session.line(row.flow_id, len(keys), k)
-        # Nothing behind a parked task of an ordered partition may start.
+        # No task behind a parked task of an ordered partition may start.
         return more if parked is None else [key for key in more if key < parked]
 
     return claim.Flow(
@@ -232,7 +229,7 @@ def _claim_flow(session: Session, row: FlowRow, gate: SqlGate) -> claim.Flow:
 
 
 def _plain_flow(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
-    """The unpartitioned tasks: a line for each handler, read as one."""
+    """Return the unpartitioned tasks, merging the ready lists of their handlers."""
     if queue_state.partitioned and not queue_state.plain.live and not queue_state.find_stragglers():
         return None
     lanes, page = gate.lanes(), max(1, page)
@@ -267,17 +264,17 @@ def _prefetch_followers(session: Session, pairs: Sequence[tuple[claim.Queue, cla
                 flow.read = None
 
 
-# ── what the claim leaves ──
+# ── storing the result ──
 
 
 def _views(candidate: claim.Queue) -> list[claim.Flow]:
-    """The flows that gave or parked a task."""
+    """Return the partitions from which a task was claimed or parked."""
     flows = candidate.flows if candidate.plain is None else [candidate.plain, *candidate.flows]
     return [flow for flow in flows if flow.position]
 
 
 def _read_next_heads(session: Session, candidates: Sequence[claim.Queue]) -> None:
-    """Before the lines change, read the head that each flow will have; parallel flows of one depth in one exchange."""
+    """Read each partition's next head before the lists change, in one round trip for each distinct depth."""
     by_depth: dict[int, dict[int, claim.Flow]] = {}
     for candidate in candidates:
         for flow in _views(candidate) if candidate.ref.partitioned else ():
@@ -295,7 +292,7 @@ def _read_next_heads(session: Session, candidates: Sequence[claim.Queue]) -> Non
 def _mark(
     session: Session, picks: Sequence[claim.Pick], params: Reserve, now: int, shares: Shares
 ) -> Promise[list[Delivery]]:
-    """Mark the picks as running, one statement for each worker and length of lease; gives deliveries in pick order."""
+    """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
     batch = reservation_of(now) if params.reservation else random.getrandbits(62)
     marks: dict[tuple[str, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
@@ -319,7 +316,7 @@ def _mark(
 
 
 def delivery(task: ClaimedTask, queue: str, aging: bool, until: int, lease: int) -> Delivery:
-    """What a worker gets of a claimed task."""
+    """Build the delivery for a claimed task."""
     return Delivery(
         id=task.id,
         queue=queue,
@@ -344,7 +341,7 @@ def delivery(task: ClaimedTask, queue: str, aging: bool, until: int, lease: int)
 
 
 def _park(session: Session, candidate: claim.Queue) -> None:
-    """Tasks whose limit is full leave their lines, in the order in which they were found."""
+    """Park the tasks whose limit is full, in the order in which they were found."""
     if candidate.parked:
         queue_state, gate = candidate.ref, candidate.gate
         assert isinstance(gate, SqlGate)
@@ -354,7 +351,7 @@ def _park(session: Session, candidate: claim.Queue) -> None:
 
 
 def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
-    """Store what the claim left: service, virtual time, and the standing of the flows that gave or parked tasks."""
+    """Store a claim's effects: service count, virtual time, and the partitions whose tasks it took or parked."""
     queue_state: QueueState = candidate.ref
     row = queue_state.row
     if candidate.taken:
@@ -366,7 +363,7 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
         if view is not candidate.plain:
             flow.tag, flow.dirty = view.tag, True
             flow.n_run += view.taken
-            if flow.ordered:  # a parked head leaves the partition waiting with it, and the next one behind it
+            if flow.ordered:  # a parked head blocks the partition, and the next task becomes the cached head
                 flow.head = None if view.taken else _head_behind(session, flow)
             else:
                 flow.head = view.head()
@@ -384,7 +381,7 @@ def _head_behind(session: Session, flow: FlowRow) -> Key | None:
 
 
 def _count_starts(row: QueueRow, started: int, now: int) -> None:
-    """Take what these starts cost from the rate's bucket."""
+    """Take the tokens for these starts from the rate's bucket."""
     limit = stored_rate(row.rate)
     if limit is not None:
         row.level, row.level_at = rate.take(limit, row.level, row.level_at, now, started)

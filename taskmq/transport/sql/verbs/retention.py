@@ -1,4 +1,4 @@
-"""Deleting ended tasks: with a record go its key, unless that has a life of its own, and its place in the counts."""
+"""Delete finished tasks, together with their counts and any idempotency keys that have no TTL of their own."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq.transport.sql.session import Session
 
 
 def delete_old(session: Session, limit: int) -> tuple[int, bool]:
-    """Delete what has been kept long enough, ``limit`` of each kind; how many records, and whether there is more."""
+    """Delete up to ``limit`` expired rows of each kind. Return the record count and whether more remain."""
     now = session.now()
     records = session.take_old_records(now, limit)
     forget(session, records)
@@ -22,7 +22,7 @@ def delete_old(session: Session, limit: int) -> tuple[int, bool]:
 
 
 def forget(session: Session, records: Sequence[Record]) -> None:
-    """What goes with deleted records. Their queues are not locked."""
+    """Release the keys and update the counts of deleted records, without locking their queues."""
     session.free_keys(
         sorted(
             (record.queue_id, record.idem_key, record.id)

@@ -1,6 +1,6 @@
-"""The verb that writes schedules and publishes their tasks.
+"""Write schedules and enqueue their tasks.
 
-A schedule's row is locked before the queues that its tasks go to, and by nobody who has locked a queue.
+A schedule's row is always locked before any queue.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def write_schedules(session: Session, writes: Sequence[WriteSchedule], heeded: Collection[str] = ()) -> list[bool]:
-    """Write what is still as it was seen, and publish what follows from it, within these quotas."""
+    """Apply the writes whose revision still matches, and enqueue their messages within the ``heeded`` quotas."""
     quota = of_submits(session, heeded) if any(write.messages for write in writes) else None
     stored = session.lock_schedules(sorted(write.name for write in writes))
     new = {write.name: write.row for write in writes if write.seen is None and write.row and write.name not in stored}
@@ -52,7 +52,7 @@ class SqlSchedules:
     _heeded: Collection[str]
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Write what is still as it was seen, and publish what follows from it."""
+        """Apply the writes whose revision still matches, and enqueue their messages."""
         done = self._engine.write(lambda session: write_schedules(session, writes, self._heeded))
         queues = {message.queue for write in writes for message in write.messages}
         if queues:

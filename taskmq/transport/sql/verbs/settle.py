@@ -1,7 +1,7 @@
-"""Settle: load what the items touch, decide item by item in memory, write it all at once.
+"""Settle deliveries: load the affected rows, decide each item in memory, and write everything at once.
 
-The decisions are sequential, because the order of joins is; the reads and writes are not. So a settle costs the same
-few statements for one item and for a thousand.
+Decisions are sequential because the order in which partitions rejoin matters, but reads and writes are batched.
+Settling takes the same few statements for one item or a thousand.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from taskmq.transport.sql.verbs.workflows import Opened, count_ends, let_go, pro
 def settle(
     session: Session, items: Sequence[Settlement], queue_states: dict[str, QueueState], now: int, opened: Opened
 ) -> list[bool]:
-    """End deliveries, in order; False where the lease was lost. Their queues are locked, and stay so.
+    """Settle deliveries in order, returning False for each lost lease. Their queues must be locked.
 
-    ``opened`` gets what has waited for them.
+    Workflow steps that become due are recorded in ``opened``.
     """
     tasks = held_tasks(session, [item.delivery for item in items], lock=True)
     held = [task for task in tasks if task is not None]
@@ -66,7 +66,7 @@ def settle(
 
 
 def held_tasks(session: Session, deliveries: Sequence[Delivery], *, lock: bool = False) -> list[TaskRow | None]:
-    """Their tasks, None where this delivery is not the one that holds it any more."""
+    """Return each delivery's task, or None if the delivery no longer holds it."""
     rows = {row.seq: row for row in session.tasks_by_seq([delivery.token or 0 for delivery in deliveries], lock=lock)}
     tasks = [rows.get(delivery.token or 0) for delivery in deliveries]
     return [
@@ -78,7 +78,7 @@ def held_tasks(session: Session, deliveries: Sequence[Delivery], *, lock: bool =
 
 
 class Endings:
-    """Tasks on their way out of workers' hands, in one transaction."""
+    """Releases claimed tasks and stores their outcomes, within one transaction."""
 
     def __init__(
         self, session: Session, now: int, queue_states: Iterable[QueueState], opened: Opened | None = None
@@ -93,15 +93,15 @@ class Endings:
         self._finished: list[Ending] = []
         self._freed: list[tuple[int, str, str]] = []
         self._ends: list[tuple[str, bool]] = []
-        """Steps of workflows that have ended, and whether with success."""
+        """The workflow steps that have finished, and whether each succeeded."""
         self.opened = opened or Opened()
         self.receipt: str | None = None
-        """Digest of the settle that comes next, for the history: set by those whose settles may be repeated."""
+        """The digest to record in the history for the next settle. Set by callers whose requests may be repeated."""
 
     # ── loading ──
 
     def load(self, tasks: Iterable[TaskRow]) -> None:
-        """Load the tasks' flows, the heads behind running ordered ones, and the rest of their runs."""
+        """Load the tasks' partitions, the next heads of ordered partitions, and the rest of their runs."""
         by_queue: dict[int, set[int]] = {}
         for task in tasks:
             if task.lane > 0:
@@ -118,8 +118,8 @@ class Endings:
         for queue_state in self.queue_states.values() if limits else ():
             queue_state.limits.load(limits)
         lanes_in_runs = sorted({task.run_lane for task in known.values() if task.run_lane is not None})
-        for mate in self.session.run_mates(lanes_in_runs):
-            self._mates.setdefault(mate.lane, []).append(known.get(mate.seq, mate))
+        for member in self.session.run_mates(lanes_in_runs):
+            self._mates.setdefault(member.lane, []).append(known.get(member.seq, member))
 
     def load_logs(self, seqs: Sequence[int]) -> None:
         """Load the histories of tasks that will get one more failed attempt."""
@@ -129,12 +129,12 @@ class Endings:
     # ── decisions ──
 
     def settle(self, task: TaskRow, outcome: Outcome, started_ago: int | None) -> bool:
-        """One outcome; False if the task stands behind the head of its run."""
+        """Apply one outcome. Return False if an earlier task of the same run is still unsettled."""
         if self._mates and not isinstance(outcome, Yield) and self._is_follower(task):
-            return False  # a follower before its head is as stale as an old epoch
+            return False  # settling a follower before its head is rejected like a stale epoch
         if started_ago is not None:
             task.started_at = self.now - started_ago
-        if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned: nobody waits for it
+        if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update
             self.release(task)
             self.succeed(task, outcome.result)
             return True
@@ -161,9 +161,9 @@ class Endings:
             hold=bool(queue_state.row.hold),
             forced=forced,
         )
-        for mate in reversed(self._running_mates(task)) if end.rest_goes_back else ():
-            if mate.key > task.key:
-                self.hand_back(mate)
+        for member in reversed(self._running_mates(task)) if end.rest_goes_back else ():
+            if member.key > task.key:
+                self.hand_back(member)
         self.release(task)
         if isinstance(outcome, Ack):
             self.succeed(task, outcome.result)
@@ -181,7 +181,7 @@ class Endings:
         return True
 
     def _relabel(self, task: TaskRow, outcome: Leave) -> None:
-        """Make a task that was released one of another version of its handler."""
+        """Move a released task to another version of its handler."""
         queue_state = self.queue_states[task.queue_id]
         ((name, keyed),) = [(at[0], at[2]) for at, number in queue_state.handlers.items() if number == task.handler_id]
         task.handler_id = queue_state.handler(name, outcome.version, keyed)
@@ -189,7 +189,7 @@ class Endings:
         self.session.relabel(task.seq, task.lane, task.handler_id, outcome.version or None, outcome.body.decode())
 
     def carry_out(self, task: TaskRow, end: ending.End) -> None:
-        """Bring a task that was released to where it goes."""
+        """Move a released task to its next state."""
         queue_state = self.queue_states[task.queue_id]
         flow = queue_state.lane(task.lane)
         if end.holds:
@@ -211,7 +211,7 @@ class Endings:
             self._update(task, None)
 
     def forced_state(self, task: TaskRow) -> TaskState | None:
-        """How it ends whatever its outcome, unless that is an ack."""
+        """Return the state that a cancel or deadline forces on any outcome other than an ack, or None."""
         return forced_state(cancel_requested=bool(task.cancel_requested), deadline_at=task.deadline_at, now=self.now)
 
     def log(
@@ -222,7 +222,7 @@ class Endings:
         traceback: str | None = None,
         again_at: int | None = None,
     ) -> None:
-        """One more failed attempt in the task's history."""
+        """Add a failed attempt to the task's history."""
         append_attempt(
             self._logs.setdefault(task.seq, []),
             Attempt(
@@ -240,19 +240,19 @@ class Endings:
         )
 
     def _is_follower(self, task: TaskRow) -> bool:
-        return any(mate.key < task.key for mate in self._running_mates(task))
+        return any(member.key < task.key for member in self._running_mates(task))
 
     def _running_mates(self, task: TaskRow) -> list[TaskRow]:
-        return [mate for mate in self._mates.get(task.lane, ()) if mate.state == RUNNING]
+        return [member for member in self._mates.get(task.lane, ()) if member.state == RUNNING]
 
     def mates(self, task: TaskRow) -> list[TaskRow]:
-        """The running tasks of the same run, this one included, in order; just the task when it runs alone."""
+        """Return the running tasks of this task's run in order, including the task itself."""
         return self._running_mates(task) or [task]
 
-    # ── moves ──
+    # ── state changes ──
 
     def release(self, task: TaskRow) -> None:
-        """Out of the worker's hands."""
+        """Release a running task's slots and counts."""
         queue_state = self.queue_states[task.queue_id]
         flow = queue_state.lane(task.lane)
         task.state = READY
@@ -264,14 +264,14 @@ class Endings:
             queue_state.limits.change(limit).release()
 
     def stand(self, task: TaskRow) -> None:
-        """Back in line, in its place."""
+        """Return a task to its position in the ready list."""
         queue_state = self.queue_states[task.queue_id]
         queue_state.stand(queue_state.lane(task.lane), task.key)
         queue_state.count(task.handler_id, task.priority, into=COUNT_READY)
         self._update(task, None)
 
     def hand_back(self, task: TaskRow) -> None:
-        """Out of hands and back in its place, unblamed."""
+        """Release a task and return it to its position without consuming an attempt."""
         self.release(task)
         forced = self.forced_state(task)
         if forced is not None:
@@ -280,7 +280,7 @@ class Endings:
             self.stand(task)
 
     def _update(self, task: TaskRow, due: int | None) -> None:
-        if task.expires_at is not None:  # it waits again, and may be too late to start already
+        if task.expires_at is not None:  # the task waits again and may already have expired
             row = self.queue_states[task.queue_id].row
             row.expire_at = task.expires_at if row.expire_at is None else min(row.expire_at, task.expires_at)
         log = self._logs.get(task.seq)
@@ -291,7 +291,7 @@ class Endings:
         )
 
     def succeed(self, task: TaskRow, result: bytes | None) -> None:
-        """Ended well."""
+        """Record a task's success."""
         if is_step(task.id):
             self._ends.append((task.id, True))
         task.state = SUCCEEDED
@@ -308,7 +308,7 @@ class Endings:
         error: str | None = None,
         traceback: str | None = None,
     ) -> None:
-        """Ended otherwise: into the history, or away at once when nothing is to be kept."""
+        """Finish a task without success. It goes to the history, or is deleted if its retention is 0."""
         if is_step(task.id):
             self._ends.append((task.id, False))
         task.state = state
@@ -318,8 +318,8 @@ class Endings:
         delete_at = self.now + keep if keep > 0 else None
         if state == FAILED and keep > 0:
             self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
-        words = (reason, error, traceback)
-        self._finished.append(Ending(task.seq, state, task.attempts, text, delete_at, *words, task.started_at))
+        details = (reason, error, traceback)
+        self._finished.append(Ending(task.seq, state, task.attempts, text, delete_at, *details, task.started_at))
         if task.idem_key is not None:
             self._free_key(task, task.idem_key, keep)
 
@@ -328,7 +328,7 @@ class Endings:
             self._freed.append((task.queue_id, key, task.id))
 
     def flush(self) -> None:
-        """Write what became of the tasks; ``locked_queues`` writes the queues."""
+        """Write the task changes. ``locked_queues`` writes the queues."""
         if self._ends:
             count_ends(self.session, self.queue_states, self._ends, self.now, self.opened)
             self._ends = []

@@ -1,12 +1,12 @@
-"""Workflows: ends of steps are counted in the transaction that ends them, and it lets go who has waited for the last.
+"""Workflows. The transaction that finishes a step counts it and releases (*opens*) the steps that waited for it.
 
-Locks: queues, then stages, the root's first, then waiting tasks. Steps of other queues are opened without the locks of
-these: a task that waits is only a row with a date, and whoever else wants to change it is behind the same stages. Only
-a task that keeps its ordered partition waiting with it needs its queue; where that is not locked, and others write at
-the same time, it is opened in a transaction that follows.
+The lock order is queues, then stages beginning with the root's, then waiting tasks. Steps in other queues are opened
+without those queues' locks, because a waiting step is only a row with a due time, and every writer of that row holds
+the same stage locks. Only a task that blocks its ordered partition needs its queue locked. On a database server, if
+that queue is not already locked, the task is opened in a following transaction.
 
-As many steps as a transaction should write are opened at once. What is left is noted (``leave_to_open``), and opened in
-further transactions by whoever has noted it; or, if he dies, by him who looks after workflows.
+One transaction opens a bounded number of steps. It records the rest (``leave_to_open``), and the same process opens
+them in further transactions. If that process dies, maintenance opens them.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from taskmq.transport.sql.verbs.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.verbs.quotas import Quota
 
 MOST = 5000
-"""Steps that one transaction opens."""
+"""Maximum number of steps that one transaction opens."""
 REMEMBERED = 1000
 
 _seen: dict[str, Stage] = {}
-"""The stage that was last met, by workflow: members of a batch are all of one."""
+"""The most recently used stage of each workflow. All members of a group share one stage."""
 
 
 @dataclass(slots=True)
 class Opened:
-    """What a transaction has let go.
+    """The steps that a transaction has released.
 
-    ``queues``  in which something is due now
-    ``more``    workflows of which there is more to open
+    * ``queues``: the queues that now have due tasks.
+    * ``more``: the workflows that have more steps to open.
     """
 
     queues: set[str] = field(default_factory=set)
@@ -47,7 +47,7 @@ class Opened:
 
 
 def start(session: Session, params: Start, quota: Quota | None = None) -> list[Receipt]:
-    """Store steps and those of their stages that are new."""
+    """Store steps and their new stages."""
     guest, messages = session.guest, params.messages
     store = partial(publish, session, quota=quota) if guest is None else partial(publish_as_guest, guest)
     if messages[0].key is not None and messages[1:]:
@@ -71,13 +71,13 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
 def count_ends(
     session: Session, queue_states: Mapping[int, QueueState], ends: Iterable[tuple[str, bool]], now: int, opened: Opened
 ) -> None:
-    """Steps have ended, with success or otherwise: let go who has waited for them."""
+    """Count finished steps, successful or not, and release the steps that waited for them."""
     by_workflow: dict[str, list[tuple[int, bool]]] = {}
-    for task_id, good in ends:
-        by_workflow.setdefault(workflow_of(task_id), []).append((number_of(task_id), good))
+    for task_id, succeeded in ends:
+        by_workflow.setdefault(workflow_of(task_id), []).append((number_of(task_id), succeeded))
     for workflow, numbers in sorted(by_workflow.items()):
         if numbers[0][0] == 0 or any(number == 0 for number, _ in numbers):
-            session.look_at_workflow(workflow, now)  # what has not ended with its root
+            session.look_at_workflow(workflow, now)  # maintenance handles the steps that outlive the root
             numbers = [end for end in numbers if end[0]]
         if numbers:
             _count(session, queue_states, workflow, numbers, now, opened)
@@ -95,9 +95,9 @@ def _count(
     if ledger is None:
         return
     before = {stage.first: (stage.size, stage.waits) for stage in ledger.stages}
-    turns = [stage for number, good in ends for stage in ledger.end(number, good)]
+    turns = [stage for number, succeeded in ends for stage in ledger.end(number, succeeded)]
     _write(session, workflow, ledger, before)
-    if ledger.root.waits and any(ledger.blocks(number, good) for number, good in ends):
+    if ledger.root.waits and any(ledger.blocks(number, succeeded) for number, succeeded in ends):
         session.look_at_workflow(workflow, now)
     for stage in turns:
         _open_steps(session, workflow, stage.first, stage.last, now, opened)
@@ -106,7 +106,7 @@ def _count(
 
 
 def count_again(session: Session, task_id: str) -> None:
-    """A failed step is queued again."""
+    """Update the stages for a failed step that is requeued."""
     workflow, number = workflow_of(task_id), number_of(task_id)
     ledger = _ledger(session, workflow, [number]) if number else None
     if ledger is not None:
@@ -116,7 +116,7 @@ def count_again(session: Session, task_id: str) -> None:
 
 
 def _ledger(session: Session, workflow: str, numbers: Sequence[int]) -> Ledger | None:
-    """The stages that ends of these steps have to do with, locked; None: they are gone."""
+    """Lock and return the stages that these steps affect, or None if the workflow has been deleted."""
     firsts = {0}
     for number in numbers:
         stage = _seen.get(workflow)
@@ -137,9 +137,9 @@ def _write(session: Session, workflow: str, ledger: Ledger, before: Mapping[int,
 
 
 def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
-    """What successes of these steps are counted for; None, if they are of stages that were not met just now.
+    """Return the stage counts for these steps' successes, or None if their stages are not cached.
 
-    What is remembered of a stage never changes; which stage that is, other threads change at any time.
+    The cached fields of a stage are immutable, but other threads may replace the cache entry at any time.
     """
     steps: dict[str, list[int]] = {}
     for task_id in task_ids:
@@ -157,7 +157,7 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
 
 
 def let_go(session: Session, workflow: str, now: int, opened: Opened) -> bool:
-    """A task begins to wait for the steps that it has returned; whether any of them can run."""
+    """Release the steps that a handler returned, and return whether any of them can run."""
     stages = session.lock_stages(workflow, [0])
     if not stages:
         return False
@@ -177,7 +177,7 @@ def unblock(session: Session, workflow: str, firsts: Sequence[int], now: int, op
 
 
 def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake_root: bool = False) -> None:
-    """Open what earlier transactions have left. ``wake_root`` opens the root even while steps are live."""
+    """Open the steps that earlier transactions left. ``wake_root`` opens the root even while steps are live."""
     root = session.stage_of(workflow, 0)
     waiting = None if root is None or root.root is None else session.waiting_root(root.root)
     names = [waiting.queue] if waiting is not None and waiting.in_line else []
@@ -224,7 +224,7 @@ def _open_root(
 
 
 def _free_partition(session: Session, queue_state: QueueState, task: WaitingTask, now: int, opened: Opened) -> None:
-    """The partition that has waited with its first task goes on."""
+    """Unblock the ordered partition that waited with this task."""
     assert task.lane is not None
     queue_state.load_ids([task.lane])
     flow = queue_state.lane(task.lane)
@@ -240,7 +240,7 @@ def _open(session: Session, tasks: Sequence[WaitingTask], now: int, opened: Open
 
 
 def promote_opened(session: Session, queue_states: Iterable[QueueState], now: int, opened: Opened) -> None:
-    """What was let go in these queues comes with a claim of the same transaction."""
+    """Promote the steps released in these queues, so that a claim in the same transaction can take them."""
     for queue_state in queue_states:
         if queue_state.row.name in opened.queues:
             queue_state.flush_flows()
