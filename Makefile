@@ -47,10 +47,10 @@ test-redis-cluster: $(VENV)/ready  ## the tests of a cluster alone, on three mas
 	$(BIN)/pytest -n $(N) tests/test_redis_cluster.py tests/integration/test_redis_cluster_moves.py $(ARGS)
 
 redis-cluster-up: $(VENV)/ready  ## three masters on ports 7380 to 7382, to try things by hand
-	@$(BIN)/python -m taskmq.testing.redis_cluster up
+	@$(BIN)/python -m tests.support.redis_cluster up
 
 redis-cluster-down: $(VENV)/ready  ## end them
-	@$(BIN)/python -m taskmq.testing.redis_cluster down
+	@$(BIN)/python -m tests.support.redis_cluster down
 
 torture: $(VENV)/ready  ## kill, freeze and cut off what works on each store, and count what is lost; ARGS="redis freeze"
 	$(BIN)/python -m tests.torture $(ARGS)

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.server.permissions import SCOPES, Grant
 from tests.server.kit import LOOPBACK, Running, Socket, running
 

@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.stores import STORES
-from taskmq.testing.servers import binary
-from taskmq.testing.sql_servers import programs
+from tests.support.servers import binary
+from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/benchmarks.md"

@@ -16,16 +16,16 @@ from collections.abc import Callable
 import msgspec
 
 from bench.common import fill, message
-from taskmq.clock import SECOND
-from taskmq.durations import Moment
+from taskmq._utils.clock import SECOND
+from taskmq._utils.durations import Moment
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Maintain, Reserve, Store
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
+from tests.support.servers import RedisServer
 
 LATER = 1000
 """Seconds."""

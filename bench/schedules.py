@@ -19,11 +19,11 @@ from msgspec.structs import replace
 
 from bench.common import BODY, Median, acknowledge, alternate, claim, duration, fill, message, report, seconds
 from bench.stores import NAMES, each_store, new_url
-from taskmq.ids import new_id
+from taskmq._scheduler import BATCH, decide_due, writing
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Cron, Decision, Definition
-from taskmq.scheduler import BATCH, decide_due, writing
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.common import BODY
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 

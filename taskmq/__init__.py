@@ -14,14 +14,19 @@ A worker runs it: ``taskmq worker module:app``, or ``with app.worker(): …`` in
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
+from taskmq._compat import MovedModuleFinder
+
 if TYPE_CHECKING:
+    from taskmq._config.app_config import Config
+    from taskmq._handlers.context import Context, current
+    from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+    from taskmq._workflows.builder import ended, failed, optional
     from taskmq.app import App
-    from taskmq.config import Config
-    from taskmq.context import Context, current
     from taskmq.errors import (
         ConfigError,
         IdempotencyConflict,
@@ -44,13 +49,13 @@ if TYPE_CHECKING:
     from taskmq.message import Message
     from taskmq.policy.retry import Retry
     from taskmq.queue import Limit, Partition, QueueConfig, Rate
-    from taskmq.signals import Dead, Defer, RetryLater
     from taskmq.state import TaskInfo, TaskState
-    from taskmq.steps import ended, failed, optional
     from taskmq.task import Task
     from taskmq.worker.worker import Worker
 
 __version__ = "0.1.0"
+
+sys.meta_path.append(MovedModuleFinder())
 
 __all__ = [
     "App",
@@ -94,14 +99,24 @@ __all__ = [
 ]
 
 
-_HOMES = ("app", "context", "errors", "policy.retry", "queue", "signals", "state", "steps", "worker.worker")
-"""The modules that have these names. In this order: who only publishes never pays for the worker."""
+_MODULES = (
+    "app",
+    "_handlers.context",
+    "errors",
+    "policy.retry",
+    "queue",
+    "_handlers.control_flow",
+    "state",
+    "_workflows.builder",
+    "worker.worker",
+)
+"""The modules that define the public names. The worker is last, so that producers never import it."""
 
 
 def __getattr__(name: str) -> Any:
     """Import what is asked for, when it is asked for: a container's probe needs nothing of all this."""
     if name in __all__:
-        modules = (import_module(f"taskmq.{home}") for home in _HOMES)
+        modules = (import_module(f"taskmq.{module}") for module in _MODULES)
         found = globals()[name] = next(getattr(module, name) for module in modules if hasattr(module, name))
         return found
     if find_spec(f"taskmq.{name}") is not None:

@@ -12,29 +12,29 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
-from taskmq.carry import Carrier, carried, with_headers
-from taskmq.config import Config, ConfigSettings
+from taskmq._async import twin
+from taskmq._config.app_config import Config, ConfigSettings
+from taskmq._config.sources import DEFAULT_URL, named
+from taskmq._diagnostics.explain import why
+from taskmq._handlers.hooks import Event, Hook, Hooks
+from taskmq._handlers.propagation import Carrier, carried, with_headers
+from taskmq._utils.durations import Duration
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.urls import sqlite_file
+from taskmq._utils.validation import check_code, check_id, check_name, short
+from taskmq._workflows.builder import Plan, decoder
 from taskmq.control import DeadLetters, PartitionControl, QueueControl, TaskQuery, task_query
-from taskmq.durations import Duration
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
-from taskmq.forks import renew_in_forks
 from taskmq.handle import Handle, find_task, typed_by
-from taskmq.hooks import Event, Hook, Hooks
 from taskmq.logs import sanitize_own_records
 from taskmq.message import Message
-from taskmq.names import check_code, check_id, check_name, short
 from taskmq.options import PublishOptions, refuse_unknown
-from taskmq.settings import DEFAULT_URL, named
 from taskmq.state import TaskInfo, TaskState
-from taskmq.steps import Plan, decoder
 from taskmq.task import DEFAULT_QUEUE, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
-from taskmq.transport import batching, keyed
+from taskmq.transport import batching, idempotency
 from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional
-from taskmq.transport.outage import RESTART, until_back
+from taskmq.transport.reconnect import RESTART, until_back
 from taskmq.transport.registry import open_store
-from taskmq.twins import twin
-from taskmq.urls import sqlite_file
-from taskmq.why import why
 
 if TYPE_CHECKING:
     from taskmq.policy.schedule import Cron, Definition, Interval
@@ -325,7 +325,7 @@ class App:
                 f"connection is for stores in a SQL database; {store.name} has no transactions of yours"
             )
 
-        published, typed = zip(messages, keyed.publish(store, messages, send)), self._typed  # noqa: B905  # strict is slow
+        published, typed = zip(messages, idempotency.publish(store, messages, send)), self._typed  # noqa: B905  # strict is slow
         return [Handle(store, receipt.id, message.queue, receipt.duplicate, typed) for message, receipt in published]
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
@@ -391,7 +391,7 @@ class App:
 
         A store that cannot be opened is a finding, not an error. ``write=False`` only reads.
         """
-        from taskmq.doctor import examine  # for operators: who only publishes never pays for it
+        from taskmq._diagnostics.doctor import examine  # for operators: who only publishes never pays for it
 
         return examine(self, write)
 

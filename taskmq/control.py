@@ -9,17 +9,17 @@ import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any
 
-from taskmq import purging
+from taskmq._async import StoreUser, twin, twin_of_iterator
+from taskmq._utils.ids import is_step
+from taskmq._utils.validation import check_code, check_id, check_key, check_name, short
+from taskmq._workflows import purge as purging
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.errors import InvalidArgument
-from taskmq.ids import is_step
-from taskmq.names import check_code, check_id, check_key, check_name, short
 from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
-from taskmq.transport.emptying import Emptying
-from taskmq.twins import StoreUser, twin, twin_of_iterator
-from taskmq.workflow import cancel_tasks
+from taskmq.transport.purge import Emptying
 
 PAGE = 100
 """How many tasks one call acts on, and how many the first page has."""

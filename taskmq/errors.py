@@ -71,7 +71,7 @@ class IdempotencyConflict(TaskMQError):
         self.differs: tuple[str, ...] = ()
         self.holders: Mapping[str, str] = holders or {}
         self.stored: Sequence[str] = ()
-        self.tasks: Mapping[str, Any] = {}  # for transport/keyed.py: those that a user's transaction sees
+        self.tasks: Mapping[str, Any] = {}  # for transport/idempotency.py: those that a user's transaction sees
 
 
 class QueueFull(TaskMQError):

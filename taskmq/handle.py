@@ -9,15 +9,15 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
-from taskmq.context import about_to_block, about_to_wait
-from taskmq.durations import TEN_YEARS, Duration, seconds
+from taskmq._async import StoreUser, beside, twin, twin_of_iterator, under_async_to_sync
+from taskmq._handlers.context import about_to_block, about_to_wait
+from taskmq._utils.durations import TEN_YEARS, Duration, seconds
+from taskmq._utils.validation import check_id
+from taskmq._workflows.runtime import cancel_steps, filled, steps_of
 from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskNotFound, TransportUnavailable
-from taskmq.names import check_id
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import AsyncWatch, Store
-from taskmq.transport.outage import RESTART
-from taskmq.twins import StoreUser, beside, twin, twin_of_iterator, under_async_to_sync
-from taskmq.workflow import cancel_steps, filled, steps_of
+from taskmq.transport.reconnect import RESTART
 
 R = TypeVar("R")
 log = logging.getLogger("taskmq")

@@ -15,9 +15,9 @@ import time
 from collections.abc import Callable, Collection
 from typing import Any
 
-from taskmq.context import task_fields
-from taskmq.escaping import escape_controls, sanitize
-from taskmq.urls import mask_secrets
+from taskmq._handlers.context import task_fields
+from taskmq._utils.escaping import escape_controls, sanitize
+from taskmq._utils.urls import mask_secrets
 
 _MAKE_RECORD = logging.Logger.makeRecord.__code__
 _PLAIN = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq import codec
-from taskmq.durations import Moment
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
 from taskmq.queue import Limit, Partition
 
 DAY = 86400 * 1_000_000
@@ -49,8 +49,8 @@ HERE = Origin(created_at=0)
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """A task to be published. Built and checked by the app; a store takes it as it is.
 
-    ``body`` is the encoded Envelope (codec.py): opaque to stores. ``version`` belongs to the handler's name where
-    claims name what they can run. Durations are microseconds.
+    ``body`` is the encoded Envelope (_utils/envelope.py): opaque to stores. ``version`` belongs to the handler's name
+    where claims name what they can run. Durations are microseconds.
     """
 
     id: str
@@ -75,7 +75,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     bare_content: str | None = None
     """The same without labels, where ``content`` has any."""
     same: tuple[str, ...] = ()
-    """More digests that mean the same content, see transport/keyed.py."""
+    """More digests that mean the same content, see transport/idempotency.py."""
     origin: Origin | None = None
 
     def digests(self) -> tuple[str, ...]:

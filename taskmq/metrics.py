@@ -16,11 +16,11 @@ from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from taskmq import __version__
+from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
-from taskmq.extras import how_to_install
 from taskmq.message import Message
 from taskmq.transport.base import Finding, QueueStats, WorkerInfo
-from taskmq.worker.meter import BOUNDS, ENDS
+from taskmq.worker.counters import BOUNDS, ENDS
 
 try:
     from prometheus_client import (

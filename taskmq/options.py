@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, TypedDict
 
-from taskmq.codec import RetryWire
-from taskmq.durations import Duration, Moment, microseconds, moment
+from taskmq._utils.durations import Duration, Moment, microseconds, moment
+from taskmq._utils.envelope import RetryWire
+from taskmq._utils.validation import check_code, check_key, check_name, check_priority, has_control, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
-from taskmq.names import check_code, check_key, check_name, check_priority, has_control, short
 from taskmq.policy.retry import Retry
 from taskmq.queue import Limit, Partition
 

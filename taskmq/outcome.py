@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import force_setattr
 
-from taskmq.codec import Misfit
+from taskmq._utils.envelope import Misfit
 
 MAX_REASON = 2000
 """Characters of the reason of a dead letter."""

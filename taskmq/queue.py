@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
-from taskmq.durations import Duration, microseconds, seconds
+from taskmq._utils.durations import Duration, microseconds, seconds
+from taskmq._utils.validation import check_code, check_int, check_key, short
 from taskmq.errors import InvalidArgument
-from taskmq.names import check_code, check_int, check_key, short
 
 Order = Literal["strict", "aging"]
 OnDead = Literal["continue", "hold"]

@@ -1,4 +1,4 @@
-"""Schedules as users declare, see and steer them. The store's part is in ``scheduler.py``."""
+"""Schedules as users declare, see and steer them. The store's part is in ``_scheduler.py``."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from typing import Any, Literal, Protocol, TypedDict, get_args
 
 from msgspec.structs import replace
 
-from taskmq import schedule_health as health
-from taskmq.decorators import may_fit
-from taskmq.durations import Duration, as_datetime, microseconds, moment
+from taskmq._async import twin
+from taskmq._diagnostics import schedule_health as health
+from taskmq._diagnostics.schedule_health import Block
+from taskmq._handlers.signature import Signature
+from taskmq._handlers.unwrap import may_fit
+from taskmq._scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
+from taskmq._utils.durations import Duration, as_datetime, microseconds, moment
+from taskmq._utils.validation import check_name, short
 from taskmq.errors import InvalidArgument, ScheduleNotFound
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Message
-from taskmq.names import check_name, short
 from taskmq.options import refuse_unknown
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Misfire, Once, Overlap, Version
-from taskmq.schedule_health import Block
-from taskmq.scheduler import Stored, change, declare, declared_by, delete, made_by_hand, note_run, read_all, task_of
-from taskmq.signature import Signature
 from taskmq.state import Record, TaskInfo
 from taskmq.task import Publisher, Task
 from taskmq.transport.base import Store, WorkerInfo
-from taskmq.twins import twin
 
 _YEAR, _HOUR, _DAY = 365 * 86400.0, 3600.0, 86400.0
 _SCALARS = (str, int, float, bool, type(None))

@@ -11,8 +11,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
+from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
-from taskmq.extras import how_to_install
 
 try:
     import sentry_sdk
@@ -21,8 +21,8 @@ except ImportError as error:
     raise ConfigError(f"sentry_sdk is not installed: {how_to_install('sentry')}") from error
 
 if TYPE_CHECKING:
+    from taskmq._handlers.context import Context
     from taskmq.app import App
-    from taskmq.context import Context
     from taskmq.outcome import Dead
 
 _failed: ContextVar[BaseException] = ContextVar("taskmq.failed")

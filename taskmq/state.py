@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.codec import Misfit, Place, Returned, Tick
+from taskmq._utils.envelope import Misfit, Place, Returned, Tick
 from taskmq.queue import Limit
 
 UNKNOWN = 8_000_000_000_000_000
@@ -70,7 +70,7 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     again_at: int | None = None
     """End of the delay before the next one; None: there is no delay, or no next one."""
     digest: str | None = None
-    """Of the settle that ended it, where it may be repeated (transport/serving.py)."""
+    """Of the settle that ended it, where it may be repeated (transport/server_store.py)."""
 
 
 class Progress(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -12,22 +12,22 @@ from typing import Any, Generic, Literal, ParamSpec, Protocol, TypedDict, TypeVa
 
 from msgspec.structs import replace
 
-from taskmq import codec
-from taskmq.codec import Envelope
-from taskmq.config import Config
-from taskmq.derived import DERIVED, Derived
-from taskmq.durations import Duration
+from taskmq._async import beside
+from taskmq._config.app_config import Config
+from taskmq._handlers.computed_options import DERIVED, Derived
+from taskmq._handlers.signature import Signature
+from taskmq._utils import envelope
+from taskmq._utils.durations import Duration
+from taskmq._utils.envelope import Envelope
+from taskmq._utils.ids import new_id
+from taskmq._utils.validation import check_name, short
+from taskmq._workflows.builder import Call, Step, refuse_steps
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.handle import Handle
-from taskmq.ids import new_id
 from taskmq.message import Message
-from taskmq.names import check_name, short
 from taskmq.options import Fields, PublishOptions, check_options, check_timeout, refuse_unknown
 from taskmq.policy.retry import Retry
 from taskmq.queue import Limit, Partition
-from taskmq.signature import Signature
-from taskmq.steps import Call, Step, refuse_steps
-from taskmq.twins import beside
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -144,7 +144,7 @@ class BoundTask(Generic[P, R]):
         except InvalidArgument:
             refuse_steps(self.name, args, kwargs)
             raise
-        body = codec.encode(Envelope(args=wire_args, kwargs=wire_kwargs, **self._fields.envelope))
+        body = envelope.encode(Envelope(args=wire_args, kwargs=wire_kwargs, **self._fields.envelope))
         derived: dict[str, Any] = {}
         if self._derived:
             arguments = signature.by_name(wire_args, wire_kwargs)

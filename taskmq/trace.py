@@ -17,9 +17,9 @@ from time import time_ns
 from typing import TYPE_CHECKING, Any, Literal
 
 from taskmq import __version__
-from taskmq.context import killed_after
+from taskmq._handlers.context import killed_after
+from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError, PayloadTooLarge
-from taskmq.extras import how_to_install
 from taskmq.message import Message
 from taskmq.options import check_labels
 from taskmq.outcome import Dead, Retry
@@ -33,8 +33,8 @@ except ImportError as error:
     raise ConfigError(f"traces need OpenTelemetry, which is not installed: {how}") from error
 
 if TYPE_CHECKING:
+    from taskmq._handlers.context import Context
     from taskmq.app import App
-    from taskmq.context import Context
     from taskmq.outcome import Outcome
 
 Parent = Literal["soon", "always", "never"]

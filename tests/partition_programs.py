@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from random import Random
 
-from taskmq.codec import Envelope, encode
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Outcome, Retry, Yield
 from taskmq.queue import Partition, QueueConfig

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Outcome, Retry, Yield
 from taskmq.policy.claim import CATCH_UP
@@ -18,8 +18,8 @@ from taskmq.queue import Partition, QueueConfig, Rate
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.transport import RedisTransport
-from taskmq.transport.sql.statements.standing import Crowd
-from taskmq.transport.sql.verbs import many_queues
+from taskmq.transport.sql.operations import many_queues
+from taskmq.transport.sql.statements.queue_ranking import Crowd
 from tests.sizes import size
 from tests.stores import STORES
 

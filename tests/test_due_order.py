@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.testing.clock import FakeClock

@@ -22,9 +22,9 @@ from fastapi.testclient import TestClient
 import taskmq
 from taskmq import TaskFailed
 from taskmq.cli.main import cli
-from taskmq.testing.servers import free_port
 from taskmq.transport.redis.keys import ALONE, NAMED
 from taskmq.transport.sql.schema.tables import metadata
+from tests.support.servers import free_port
 
 ROOT = Path(__file__).parents[1]
 

@@ -30,21 +30,21 @@ from taskmq import (
     failed,
     optional,
 )
-from taskmq.blockers import WorkflowView, awaits_turn, partition_holder
-from taskmq.ids import number_of, workflow_of
+from taskmq._diagnostics.blockers import WorkflowView, awaits_turn, partition_holder
+from taskmq._scheduler import decide_due
+from taskmq._utils.ids import number_of, workflow_of
+from taskmq._workflows.runtime import ROOT, look_after
 from taskmq.message import Delivery
-from taskmq.policy.steps import parents_of
-from taskmq.scheduler import decide_due
+from taskmq.policy.workflow import parents_of
 from taskmq.testing.conformance.places import LEASE, Factory, Places, us
 from taskmq.testing.graphs import random_edges
-from taskmq.testing.rabbitmq_server import GROUP
-from taskmq.testing.signals import PATIENCE
 from taskmq.transport.base import Extend, Finding, Renewal, Reserve, Settle, Settlement, Wait, WorkerInfo
 from taskmq.worker.executor import Executor
 from taskmq.worker.loop import LoopThread
-from taskmq.workflow import ROOT, look_after
 from tests.sizes import size
 from tests.stores import STORES, remembering
+from tests.support.rabbitmq_server import GROUP
+from tests.support.signals import PATIENCE
 
 EXAMPLES = int(os.environ.get("TASKMQ_EXAMPLES", "0"))
 QUEUES = ("free", "holding", "narrow")

@@ -16,7 +16,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from taskmq import __version__
-from taskmq.extras import EXTRAS
+from taskmq._utils.extras import EXTRAS
 from tests.sizes import exhaustive
 
 ROOT = Path(__file__).parents[1]

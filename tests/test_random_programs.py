@@ -18,7 +18,7 @@ from taskmq.transport.base import Store
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.statements import due
-from taskmq.transport.sql.statements.standing import Crowd
+from taskmq.transport.sql.statements.queue_ranking import Crowd
 from tests.sizes import size
 from tests.stores import STORES
 

@@ -15,28 +15,28 @@ from redis.crc import key_slot
 from redis.exceptions import MovedError
 
 from taskmq import App, ConfigError, IdempotencyConflict, Limit, QueueConfig, TransportError
-from taskmq.codec import Envelope, encode
-from taskmq.durations import Moment
+from taskmq._handlers.hooks import Hooks
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
+from taskmq._workflows.builder import Plan
 from taskmq.errors import OutcomeUnknown, QueueFull, TransportUnavailable
-from taskmq.hooks import Hooks
-from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.queue import Partition
 from taskmq.state import TaskState
-from taskmq.steps import Plan
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.redis_cluster import RedisCluster, free_port, redis_cluster, wait_until
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Settlement, Store, Wait
-from taskmq.transport.group import Call
-from taskmq.transport.redis.client.nodes import Cluster, Step, slot_of
+from taskmq.transport.group_commit import Call
+from taskmq.transport.redis.client.cluster import Cluster, Step, slot_of
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.registry import open_store
 from tests.integration.redis_help import documented_rules
+from tests.support.redis_cluster import RedisCluster, free_port, redis_cluster, wait_until
+from tests.support.servers import RedisServer
 
 QUEUES = tuple(f"q{number}" for number in range(12))
 
@@ -580,7 +580,7 @@ def test_a_dead_master_stops_only_its_own_queues(
     maimed: tuple[str, RedisCluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the others store is acknowledged or told, and their tasks can be claimed."""
-    monkeypatch.setattr("taskmq.transport.redis.client.nodes.PATIENCE", 0.3)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.3)
     url, cluster = maimed
     store = open_store(url)
     for queue in QUEUES:
@@ -625,7 +625,7 @@ def test_what_was_claimed_is_given_out_although_another_master_fails(store: Redi
 @pytest.mark.parametrize("lua", ["on", "off"])
 def test_min_replicas_is_asked_of_every_way(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without replicas nothing is confirmed, and no call says it was."""
-    monkeypatch.setattr("taskmq.transport.redis.client.nodes.PATIENCE", 0.1)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.1)
     store = open_store(redis_cluster().url(f"min-{lua}:", lua=lua, min_replicas=1))
     with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
         publish(store, "q0")
@@ -652,7 +652,7 @@ def test_what_writes_nothing_is_confirmed_like_all_else(
     publish(again, "q0")
     (delivery, *_) = claim(first, 3, "q0")
     sent = message("q0", key="k")
-    monkeypatch.setattr("taskmq.transport.redis.client.nodes.PATIENCE", 0.1)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.1)
     monkeypatch.setattr("taskmq.transport.redis.client.replicas.CONFIRM", 0.1)
     lagging.nodes[1].freeze()
     try:

@@ -11,7 +11,7 @@ import time
 from bench.common import BODY, alternate, fill, report, work_off
 from bench.server.served import Served
 from bench.server.sockets import workers
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 
 CONNECTIONS, ROUNDS = 120, 3

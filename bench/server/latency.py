@@ -9,8 +9,8 @@ from typing import Any
 
 from bench.common import Median, duration, report
 from bench.server.served import Served
+from taskmq._utils.ids import new_id
 from taskmq.client import Client, Worker
-from taskmq.ids import new_id
 
 RATES = {"a lone task": 1.0, "100 tasks a second": 100.0}
 

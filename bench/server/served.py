@@ -16,11 +16,11 @@ from sqlalchemy import Connection
 
 from bench.stores import NAMES, new_url
 from taskmq.client import Client
-from taskmq.server.database import directory
+from taskmq.server.database import tenants
 from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.stores import Stores
-from taskmq.transport.serving import ServingStore
+from taskmq.transport.server_store import ServingStore
 
 APPLICATION, ENVIRONMENT, QUEUE = "a", "e", "initial"
 """A namespace has the name of its application here."""
@@ -55,9 +55,9 @@ class Served:
         grants = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER)]
 
         def made(connection: Connection, name: str) -> str:
-            environment_id = directory.make_scope(connection, name, name, ENVIRONMENT).environment_id
-            directory.make_queue(connection, environment_id, QUEUE)
-            return directory.make_token(connection, environment_id, "bench", grants, None).token
+            environment_id = tenants.make_scope(connection, name, name, ENVIRONMENT).environment_id
+            tenants.make_queue(connection, environment_id, QUEUE)
+            return tenants.make_token(connection, environment_id, "bench", grants, None).token
 
         with closing(Database(self.database)) as database, database.write() as connection:
             return [made(connection, name) for name in applications]
@@ -66,7 +66,7 @@ class Served:
     def environment(self) -> str:
         """The environment's id, which is its store's namespace."""
         with closing(Database(self.database)) as database, database.read() as connection:
-            place = directory.find_scope(connection, APPLICATION, APPLICATION, ENVIRONMENT)
+            place = tenants.find_scope(connection, APPLICATION, APPLICATION, ENVIRONMENT)
         assert place is not None
         return place.environment_id
 

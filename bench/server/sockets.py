@@ -9,7 +9,7 @@ from typing import Any
 from websockets.asyncio.client import ClientConnection, connect
 
 from bench.server.served import Served
-from taskmq.wire.codes import SUBPROTOCOL
+from taskmq._protocol.codes import SUBPROTOCOL
 
 
 class Worker:

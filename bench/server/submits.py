@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from bench.common import ARGUMENT, BODY, Median, alternate, report, seconds
 from bench.server.served import Served
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.transport.base import Publish
 

@@ -7,8 +7,8 @@ import time
 
 from bench.common import BODY, Median, fill, report
 from bench.server.served import Served
+from taskmq._utils.ids import new_id
 from taskmq.client import Execution, Worker
-from taskmq.ids import new_id
 from taskmq.message import Message
 
 CAPACITY, ROUNDS = 100, 3

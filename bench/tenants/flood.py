@@ -16,10 +16,10 @@ from types import TracebackType
 
 from bench.common import ARGUMENT
 from bench.server.served import Served
+from taskmq._protocol.credentials import Credentials
+from taskmq._utils.ids import new_id
 from taskmq.client import Client, Execution, Worker
 from taskmq.errors import TaskMQError
-from taskmq.ids import new_id
-from taskmq.wire.credentials import Credentials
 
 PRODUCERS, BATCH, SLOTS, AHEAD = 2, 100, 100, 5000
 """``AHEAD``: tasks that wait at most. More would only make the database larger."""

@@ -13,7 +13,7 @@ from bench.server.served import QUEUE, Served
 from bench.server.sockets import Worker, workers
 from bench.tenants.flood import Flood
 from bench.workers import processor
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.server.database.engine import Database
 

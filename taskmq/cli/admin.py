@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from taskmq.cli.admin_places import application, environment, namespace, queue
+from taskmq._utils.clock import SystemClock
 from taskmq.cli.admin_push import push
+from taskmq.cli.admin_tenants import application, environment, namespace, queue
 from taskmq.cli.admin_tokens import token
 from taskmq.cli.credentials import a_name, credentials, file_options, new_file, place_options, write
 from taskmq.cli.database import check_migrated, database_option, opened
 from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option
-from taskmq.clock import SystemClock
 
 if TYPE_CHECKING:
     from taskmq.server.database.queues import QueueRecord
@@ -48,7 +48,7 @@ def bootstrap(
     The token goes into the file and nowhere else.
     """
     with new_file(output) as file, opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
         from taskmq.server.errors import Conflict
         from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
         from taskmq.server.stores import Stores, apply
@@ -57,12 +57,12 @@ def bootstrap(
         grants = [Grant(scope) for scope in (*BOOTSTRAP, *(WORKER if worker_access else ()))]
         expires_at = None if expires is None else SystemClock().now() + expires
 
-        def make() -> tuple[QueueRecord, directory.NewToken]:
+        def make() -> tuple[QueueRecord, tenants.NewToken]:
             with db.write() as connection:
-                place = directory.make_scope(connection, application, namespace, environment)
-                record = directory.make_queue(connection, place.environment_id, queue)
-                made = directory.make_token(connection, place.environment_id, "bootstrap", grants, expires_at)
-                directory.note(connection, place.environment_id, "cli", "bootstrap", made.token_id)
+                place = tenants.make_scope(connection, application, namespace, environment)
+                record = tenants.make_queue(connection, place.environment_id, queue)
+                made = tenants.make_token(connection, place.environment_id, "bootstrap", grants, expires_at)
+                tenants.note(connection, place.environment_id, "cli", "bootstrap", made.token_id)
             return record, made
 
         try:
@@ -87,10 +87,10 @@ def bootstrap(
 def audit(database: str | None, limit: int, as_json: bool) -> None:
     """Show who has changed what in all applications, newest first. Who: a token's id, or cli."""
     with opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
 
         with db.read() as connection:
-            rows = directory.list_notes(connection, limit)
+            rows = tenants.list_notes(connection, limit)
     columns = ("at", "actor", "action", "subject", "environment_id", "detail")
     lines = [{name: row[name] for name in columns} | {"at": iso(row["at"])} for row in rows]
     if as_json:

@@ -8,7 +8,7 @@ import click
 
 from taskmq.cli.credentials import a_name
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
-from taskmq.cli.exits import CliError
+from taskmq.cli.errors import CliError
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.queue import MAX_COUNT, Rate
 
@@ -41,13 +41,13 @@ def limits(database: str | None, name: str, as_json: bool, **options: Any) -> No
     They hold for all its environments together. Servers notice a new one within some seconds, a changed one at once.
     """
     with opened(database) as db:
-        from taskmq.server.database import directory
         from taskmq.server.database import quotas as quota_rows
+        from taskmq.server.database import tenants
         from taskmq.server.errors import Conflict
 
         check_migrated(db.url)
         with db.read() as connection:
-            application_id = directory.find_application(connection, name)
+            application_id = tenants.find_application(connection, name)
         if application_id is None:
             raise CliError(f"there is no application {name}", MISSING)
         changes = {option: value for option, value in options.items() if value is not None}
@@ -63,8 +63,8 @@ def limits(database: str | None, name: str, as_json: bool, **options: Any) -> No
 def _change(db: Database, application_id: str, changes: dict[str, Any]) -> None:
     import msgspec
 
-    from taskmq.server.database import directory
     from taskmq.server.database import quotas as quota_rows
+    from taskmq.server.database import tenants
     from taskmq.server.database.queue_settings import StartRate
 
     if not changes:
@@ -78,17 +78,17 @@ def _change(db: Database, application_id: str, changes: dict[str, Any]) -> None:
         wanted = msgspec.structs.replace(known, **values).normal()
         if wanted != known:
             quota_rows.write(connection, application_id, wanted, revision)
-            directory.note(connection, None, "cli", "limits.change", application_id, msgspec.to_builtins(wanted))
+            tenants.note(connection, None, "cli", "limits.change", application_id, msgspec.to_builtins(wanted))
 
 
 def _usage(db: Database, application_id: str) -> Usage | None:
     """None: it has no environment yet."""
-    from taskmq.server.database import directory
     from taskmq.server.database import quotas as quota_rows
+    from taskmq.server.database import tenants
     from taskmq.server.stores import Stores
 
     with db.read() as connection:
-        found = directory.list_environments(connection, application_id)
+        found = tenants.list_environments(connection, application_id)
     if not found:
         return None
     stores = Stores(db.url)

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from taskmq._utils.durations import microseconds
+from taskmq._utils.urls import origin_of, without_secrets
 from taskmq.cli.credentials import days
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
-from taskmq.cli.exits import USAGE, CliError
+from taskmq.cli.errors import USAGE, CliError
 from taskmq.cli.output import echo_fields, json_option
 from taskmq.cli.terminal import echo
-from taskmq.durations import microseconds
-from taskmq.urls import origin_of, without_secrets
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -51,8 +51,8 @@ def set_target(
 
     timeout = microseconds("--timeout", longest, 1.0, 3600.0)
     with opened(database) as db:
-        from taskmq.server.database import directory, push_targets
-        from taskmq.server.push.hosts import Hosts, Refused
+        from taskmq.server.database import push_targets, tenants
+        from taskmq.server.push.allowlist import Hosts, Refused
 
         check_migrated(db.url, whole=True)
         hosts = Hosts(push_host)
@@ -65,7 +65,7 @@ def set_target(
             queue = _queue(connection, queue_id)
             secret = push_targets.put(connection, queue, settings)
             detail = {"name": queue.name, "url": origin_of(url)}
-            directory.note(connection, queue.environment_id, "cli", "push.set", queue_id, detail)
+            tenants.note(connection, queue.environment_id, "cli", "push.set", queue_id, detail)
     echo_fields(as_json, queue_id=queue_id, url=without_secrets(url), **({} if secret is None else {"secret": secret}))
 
 
@@ -111,12 +111,12 @@ def show(database: str | None, queue_id: str, as_json: bool) -> None:
 def rotate(database: str | None, queue_id: str, overlap: int, as_json: bool) -> None:
     """Replace the secret; requests have two signatures until the overlap is over."""
     with opened(database) as db:
-        from taskmq.server.database import directory, push_targets
+        from taskmq.server.database import push_targets, tenants
 
         with db.write() as connection:
             queue, target = _target(connection, queue_id)
             secret = push_targets.rotate(connection, target, overlap)
-            directory.note(connection, queue.environment_id, "cli", "push.rotate", queue_id, {"name": queue.name})
+            tenants.note(connection, queue.environment_id, "cli", "push.rotate", queue_id, {"name": queue.name})
     echo_fields(as_json, queue_id=queue_id, secret=secret)
 
 
@@ -126,10 +126,10 @@ def rotate(database: str | None, queue_id: str, overlap: int, as_json: bool) -> 
 def delete(database: str | None, queue_id: str) -> None:
     """Deliver a queue's tasks no more: they wait for workers."""
     with opened(database) as db:
-        from taskmq.server.database import directory, push_targets
+        from taskmq.server.database import push_targets, tenants
 
         with db.write() as connection:
             queue, _ = _target(connection, queue_id)
             push_targets.remove(connection, queue_id)
-            directory.note(connection, queue.environment_id, "cli", "push.delete", queue_id, {"name": queue.name})
+            tenants.note(connection, queue.environment_id, "cli", "push.delete", queue_id, {"name": queue.name})
     echo(f"queue_id={queue_id} deleted=true")

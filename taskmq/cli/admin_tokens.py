@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from taskmq._utils.clock import SystemClock
 from taskmq.cli.credentials import (
     a_name,
     credentials,
@@ -16,15 +17,14 @@ from taskmq.cli.credentials import (
     write,
 )
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
-from taskmq.cli.exits import USAGE, CliError
+from taskmq.cli.errors import USAGE, CliError
 from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option
 from taskmq.cli.terminal import echo
-from taskmq.clock import SystemClock
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
 
-    from taskmq.server.database.directory import Scope, Token
+    from taskmq.server.database.tenants import Scope, Token
     from taskmq.server.permissions import Grant
 
 
@@ -59,25 +59,25 @@ def create(
 ) -> None:
     """Make a token; the only way to grant tokens:manage, environments:manage and limits:manage."""
     with new_file(output) as file, opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
 
         check_migrated(db.url)
         with db.write() as connection:
             place = _place(connection, application, namespace, environment)
             grants = [_grant(connection, place.environment_id, scope) for scope in scopes]
             expires_at = None if expires is None else SystemClock().now() + expires
-            made = directory.make_token(connection, place.environment_id, name, grants, expires_at)
+            made = tenants.make_token(connection, place.environment_id, name, grants, expires_at)
             detail = {"name": name, "scopes": grants}
-            directory.note(connection, place.environment_id, "cli", "token.create", made.token_id, detail)
+            tenants.note(connection, place.environment_id, "cli", "token.create", made.token_id, detail)
         names = {"application": application, "namespace": namespace, "environment": environment}
         write(file, credentials(made, grants, names, url, None))
     echo_fields(as_json, token_id=made.token_id, output=output)
 
 
 def _place(connection: Connection, application: str, namespace: str, environment: str) -> Scope:
-    from taskmq.server.database import directory
+    from taskmq.server.database import tenants
 
-    place = directory.find_scope(connection, application, namespace, environment)
+    place = tenants.find_scope(connection, application, namespace, environment)
     if place is None:
         raise CliError(f"there is no environment {application}/{namespace}/{environment}", MISSING)
     return place
@@ -106,10 +106,10 @@ def _grant(connection: Connection, environment_id: str, text: str) -> Grant:
 def list_tokens(database: str | None, as_json: bool) -> None:
     """List tokens, without their secrets."""
     with opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
 
         with db.read() as connection:
-            rows = directory.list_tokens(connection)
+            rows = tenants.list_tokens(connection)
     columns = ("token_id", "name", "environment_id", "created_at", "expires_at", "revoked_at")
     if as_json:
         for row in rows:
@@ -124,19 +124,19 @@ def list_tokens(database: str | None, as_json: bool) -> None:
 def revoke(database: str | None, token_id: str) -> None:
     """End a token; servers notice within five seconds."""
     with opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
 
         with db.write() as connection:
             found = _find(connection, token_id)
-            directory.revoke_token(connection, token_id)
-            directory.note(connection, found.environment_id, "cli", "token.revoke", token_id, {"name": found.name})
+            tenants.revoke_token(connection, token_id)
+            tenants.note(connection, found.environment_id, "cli", "token.revoke", token_id, {"name": found.name})
     echo(f"token_id={token_id} revoked=true")
 
 
 def _find(connection: Connection, token_id: str) -> Token:
-    from taskmq.server.database import directory
+    from taskmq.server.database import tenants
 
-    found = directory.find_token(connection, token_id)
+    found = tenants.find_token(connection, token_id)
     if found is None:
         raise CliError(f"there is no token {token_id}", MISSING)
     return found
@@ -149,14 +149,14 @@ def _find(connection: Connection, token_id: str) -> Token:
 def narrow(database: str | None, token_id: str, scopes: tuple[str, ...]) -> None:
     """Leave a token only these of its rights; servers notice within five seconds."""
     with opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
 
         with db.write() as connection:
             found = _find(connection, token_id)
             grants = [_grant(connection, found.environment_id, scope) for scope in scopes]
-            directory.narrow_token(connection, found, grants)
+            tenants.narrow_token(connection, found, grants)
             detail = {"name": found.name, "scopes": grants}
-            directory.note(connection, found.environment_id, "cli", "token.narrow", token_id, detail)
+            tenants.note(connection, found.environment_id, "cli", "token.narrow", token_id, detail)
     echo(f"token_id={token_id} narrowed=true")
 
 
@@ -177,15 +177,15 @@ def rotate(
 ) -> None:
     """Replace a token: the new one has the same scopes and, without --expires, the same expiry."""
     with new_file(output) as file, opened(database) as db:
-        from taskmq.server.database import directory
+        from taskmq.server.database import tenants
 
         check_migrated(db.url)
         with db.write() as connection:
             old = _find(connection, token_id)
             expires_at = old.expires_at if expires is None else SystemClock().now() + expires
-            made = directory.replace_token(connection, old, expires_at, overlap or 0)
+            made = tenants.replace_token(connection, old, expires_at, overlap or 0)
             subject = f"{token_id} {made.token_id}"
-            directory.note(connection, old.environment_id, "cli", "token.rotate", subject, {"name": old.name})
-            names = directory.names_of(connection, old.environment_id)
+            tenants.note(connection, old.environment_id, "cli", "token.rotate", subject, {"name": old.name})
+            names = tenants.names_of(connection, old.environment_id)
         write(file, credentials(made, old.grants, names, url, None))
     echo_fields(as_json, token_id=made.token_id, replaces=token_id, output=output)

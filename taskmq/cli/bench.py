@@ -16,7 +16,7 @@ from taskmq.errors import ConfigError
 
 if TYPE_CHECKING:
     from taskmq.app import App
-    from taskmq.cli.measure import Measured
+    from taskmq.cli.bench_runner import Measured
 
 
 @click.command("bench")
@@ -48,7 +48,7 @@ def command(target: Target, tasks: int, payload: int, concurrency: int, as_json:
     It works in a namespace of its own, which is removed at the end, also when it is interrupted; other tasks of the
     store are not touched, but they share its disk and its processor.
     """
-    from taskmq.cli.measure import measure
+    from taskmq.cli.bench_runner import measure
 
     refuse_nothing(target)
     with closing(open_app(target)) as app:
@@ -63,8 +63,8 @@ def command(target: Target, tasks: int, payload: int, concurrency: int, as_json:
 
 def _throw_away(app: App) -> App:
     """An app for a namespace that nobody else has."""
+    from taskmq._config.app_config import MAX_BODY
     from taskmq.app import App
-    from taskmq.config import MAX_BODY
     from taskmq.transport.registry import SERVERS
 
     if urlsplit(app.config.url).scheme in SERVERS:

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from taskmq._utils.durations import microseconds
+from taskmq._utils.validation import check_name
 from taskmq.cli.database import CONFLICT
-from taskmq.cli.exits import FAILED, CliError
+from taskmq.cli.errors import FAILED, CliError
 from taskmq.cli.output import iso
-from taskmq.durations import microseconds
-from taskmq.names import check_name
 
 if TYPE_CHECKING:
-    from taskmq.server.database.directory import NewToken
+    from taskmq.server.database.tenants import NewToken
     from taskmq.server.permissions import Grant
 
 _LONGEST = 10 * 365 * 86400.0
@@ -60,7 +60,7 @@ def days(_: click.Context, param: click.Parameter, value: str | None) -> int | N
 @contextlib.contextmanager
 def new_file(path: str) -> Any:
     """A new private file; removed again if anything fails."""
-    from taskmq.wire.credentials import create_private
+    from taskmq._protocol.credentials import create_private
 
     try:
         file = create_private(path)
@@ -81,7 +81,7 @@ def new_file(path: str) -> Any:
 
 def write(file: int, content: dict[str, Any]) -> None:
     """Write it, down to the disk."""
-    from taskmq.wire.strict import dumps
+    from taskmq._protocol.strict_json import dumps
 
     data = dumps(content) + b"\n"
     while data:

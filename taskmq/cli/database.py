@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from taskmq.cli.exits import FAILED, USAGE, CliError
+from taskmq._config.sources import named
+from taskmq._utils.extras import how_to_install
+from taskmq._utils.urls import without_secrets
+from taskmq.cli.errors import FAILED, USAGE, CliError
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
-from taskmq.extras import how_to_install
-from taskmq.settings import named
-from taskmq.urls import without_secrets
 
 if TYPE_CHECKING:
     from taskmq.server.database.engine import Database

@@ -9,11 +9,8 @@ from typing import Any, TypeVar
 import click
 
 from taskmq.cli.completion import complete_handlers, complete_queues
-from taskmq.cli.exits import FAILED, OK, CliError
-from taskmq.cli.output import echo_json, json_option
-from taskmq.cli.target import Target, opened_store, target_options
-from taskmq.cli.terminal import echo
-from taskmq.cli.views import (
+from taskmq.cli.errors import FAILED, OK, CliError
+from taskmq.cli.formatters import (
     check_ids,
     echo_dead,
     echo_outcomes,
@@ -22,6 +19,9 @@ from taskmq.cli.views import (
     replay_outcomes,
     task_json,
 )
+from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.terminal import echo
 from taskmq.control import TaskQuery, task_query
 from taskmq.handle import find_task
 from taskmq.state import TaskState

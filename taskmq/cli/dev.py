@@ -10,11 +10,11 @@ from typing import Any
 
 import click
 
-from taskmq.cli.exits import OK
+from taskmq._utils.durations import seconds
+from taskmq._utils.extras import how_to_install
+from taskmq.cli.errors import OK
 from taskmq.cli.target import app_option, find_app
-from taskmq.durations import seconds
 from taskmq.errors import ConfigError
-from taskmq.extras import how_to_install
 
 TICK = 100
 """Milliseconds between two looks whether the worker has ended by itself."""

@@ -7,7 +7,7 @@ from dataclasses import asdict
 
 import click
 
-from taskmq.cli.exits import FAILED, OK
+from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
 from taskmq.cli.terminal import echo
@@ -46,7 +46,7 @@ def _examine(target: Target) -> list[Finding]:
     try:
         app = open_app(target)
     except ConfigError as error:  # a wrong URL, an app that cannot be imported: what doctor is there to find
-        from taskmq.doctor import unusable
+        from taskmq._diagnostics.doctor import unusable
 
         return [unusable(error)]
     with closing(app):

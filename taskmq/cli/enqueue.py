@@ -14,21 +14,21 @@ from typing import TYPE_CHECKING, Any, get_args
 import click
 import msgspec
 
+from taskmq._importer.csv_reader import SEPARATORS, Totals
+from taskmq._importer.locale_formats import Decimal, Order
+from taskmq._importer.reader import Format, Reading
+from taskmq._utils.validation import short
 from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.output import echo_json, json_option, progress
-from taskmq.cli.rows import Format, Reading
-from taskmq.cli.spellings import Decimal, Order
-from taskmq.cli.tables import SEPARATORS, Totals
 from taskmq.cli.target import Target, open_app, target_options
 from taskmq.cli.terminal import echo
 from taskmq.errors import UnknownHandler
-from taskmq.names import short
 
 if TYPE_CHECKING:
+    from taskmq._importer.coercion import Cells
+    from taskmq._importer.columns import Columns
+    from taskmq._importer.row_mapper import Source
     from taskmq.app import App
-    from taskmq.cli.cells import Cells
-    from taskmq.cli.columns import Columns
-    from taskmq.cli.recipe import Source
     from taskmq.task import BoundTask
 
 _FORMATS: dict[str, Format] = {
@@ -199,8 +199,8 @@ def _parse(text: str | None, name: str, kind: type, what: str) -> Any:
 
 
 def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], as_json: bool) -> None:
-    from taskmq.cli.bulk import Publication
-    from taskmq.cli.recipe import Recipe
+    from taskmq._importer.row_mapper import Recipe
+    from taskmq._importer.run import Publication
 
     source = _source(options["path"], options)
     key_ttl = options["key_ttl"] or _KEY_TTL
@@ -231,7 +231,7 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
 
 
 def _source(path: str, options: dict[str, Any]) -> Source:
-    from taskmq.cli.recipe import Source
+    from taskmq._importer.row_mapper import Source
 
     found = options["form"] or _FORMATS.get(Path(path).suffix.lower())
     if found is None:
@@ -246,7 +246,7 @@ def _source(path: str, options: dict[str, Any]) -> Source:
 
 
 def _columns(options: dict[str, Any], form: Format) -> Columns:
-    from taskmq.cli.columns import Columns
+    from taskmq._importer.columns import Columns
 
     parallel, ordered = options["partition_column"], options["ordered_by_column"]
     if parallel and ordered:
@@ -268,7 +268,7 @@ def _column_arg(text: str) -> tuple[str, str]:
 
 
 def _cells(app: App, task: BoundTask[..., Any], options: dict[str, Any]) -> Cells | None:
-    from taskmq.cli.cells import Cells
+    from taskmq._importer.coercion import Cells
 
     registered = app.handlers.get(task.name)
     return (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from taskmq.cli.exits import STORE, CliError
+from taskmq.cli.errors import STORE, CliError
 from taskmq.cli.terminal import echo
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from taskmq import __version__
-from taskmq.cli.exits import EPILOG, OWN_PROCESS, one_line, set_debug
+from taskmq.cli.errors import EPILOG, OWN_PROCESS, one_line, set_debug
 from taskmq.cli.terminal import echo
 
 _COMMANDS = {

@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
+from taskmq._config.sources import find, named
 from taskmq.cli.database import database_or_url_option, database_url, protocol_exits
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.terminal import echo
-from taskmq.settings import find, named
 from taskmq.transport.registry import open_broker_migrator
 
 namespace_option = click.option("--namespace", metavar="NAME", help="On RabbitMQ: the namespace to migrate. [default]")

@@ -8,17 +8,17 @@ from itertools import islice
 
 import click
 
-from taskmq.cli.exits import FAILED, INTERRUPTED, OK, CliError, explain
-from taskmq.cli.move_order import PartitionKey
-from taskmq.cli.moving import Left, Move, waiting
+from taskmq._move.order import PartitionKey
+from taskmq._move.run import Left, Move, waiting
+from taskmq._utils.text import counted
+from taskmq._utils.urls import scheme_of, sqlite_file
+from taskmq.cli.errors import FAILED, INTERRUPTED, OK, CliError, explain
 from taskmq.cli.output import echo_json, echo_table, json_option, progress
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, TaskMQError
-from taskmq.plural import counted
 from taskmq.transport.base import QueueStats
-from taskmq.transport.moving import MovingStore, moving
 from taskmq.transport.registry import open_store
-from taskmq.urls import scheme_of, sqlite_file
+from taskmq.transport.transfer import MovingStore, moving
 
 _STAYS = {
     "running": "that run: they end there; repeat this then, for those that are retried",

@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 import click
 import msgspec
 
+from taskmq._utils.escaping import sanitize
 from taskmq.cli.terminal import echo, echo_unmasked
-from taskmq.escaping import sanitize
 from taskmq.state import UNKNOWN
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])

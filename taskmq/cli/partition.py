@@ -9,14 +9,14 @@ from typing import Any
 
 import click
 
+from taskmq._utils.text import counted
+from taskmq._utils.validation import check_code, check_name
 from taskmq.cli.completion import complete_queues
-from taskmq.cli.exits import FAILED, NOT_FOUND, CliError
+from taskmq.cli.errors import FAILED, NOT_FOUND, CliError
 from taskmq.cli.output import echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import PartitionControl
-from taskmq.names import check_code, check_name
-from taskmq.plural import counted
 from taskmq.transport.base import MOST_SHOWN, PartitionInfo
 
 _queue = click.argument("queue", metavar="QUEUE", shell_complete=complete_queues)

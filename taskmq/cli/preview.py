@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from taskmq import codec
+from taskmq._utils import envelope
+from taskmq._utils.text import counted
 from taskmq.cli.output import echo_json, echo_table
 from taskmq.cli.terminal import echo
-from taskmq.plural import counted
 
 if TYPE_CHECKING:
-    from taskmq.cli.recipe import Recipe
-    from taskmq.cli.spool import Item
+    from taskmq._importer.row_mapper import Recipe
+    from taskmq._importer.spool import Item
 
 
 def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool) -> None:
@@ -33,7 +33,7 @@ def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool
 
 def _row(message: Any, recipe: Recipe) -> dict[str, Any]:
     """The arguments; in brackets what columns say of the task itself."""
-    row: dict[str, Any] = codec.decode_value(codec.decode(message.body).kwargs)
+    row: dict[str, Any] = envelope.decode_value(envelope.decode(message.body).kwargs)
     columns = recipe.columns
     if columns.partition is not None:
         row["(partition)"] = message.partition.code

@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
+from taskmq._utils.text import counted
+from taskmq._utils.validation import check_name
 from taskmq.cli.completion import complete_queues
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import QueueControl
-from taskmq.names import check_name
-from taskmq.plural import counted
-from taskmq.transport.settings import queue_names
+from taskmq.transport.queue_config import queue_names
 
 _name = click.argument("name", metavar="NAME", shell_complete=complete_queues)
 

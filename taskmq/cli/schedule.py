@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from taskmq._utils.validation import short
 from taskmq.cli.completion import complete_schedules
 from taskmq.cli.output import duration, echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
 from taskmq.cli.terminal import echo
 from taskmq.errors import InvalidArgument
-from taskmq.names import short
 
 if TYPE_CHECKING:
     from taskmq.app import App

@@ -10,12 +10,12 @@ from typing import Any
 
 import click
 
+from taskmq._protocol.codes import MAX_CONTENT
 from taskmq.cli.database import check_migrated, database_option, opened
-from taskmq.cli.exits import FAILED, CliError
-from taskmq.cli.scraping import metrics_token
+from taskmq.cli.errors import FAILED, CliError
+from taskmq.cli.metrics_auth import metrics_token
 from taskmq.errors import ConfigError
 from taskmq.logs import JsonFormatter, TextFormatter
-from taskmq.wire.codes import MAX_CONTENT
 
 
 @click.command("server")
@@ -88,8 +88,8 @@ def command(
 
 def _is_ready(url: str) -> bool:
     """Whether the database can be served, as soon as it can be reached; False: the server is to stop before."""
-    from taskmq.worker.opening import wait_for
     from taskmq.worker.os_signals import SignalWaiter
+    from taskmq.worker.startup import wait_for
 
     def ready() -> bool:
         check_migrated(url)

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.cli.formatters import queue_json, queue_rows, worker_json
 from taskmq.cli.output import duration, echo_json, echo_table, json_option
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
-from taskmq.cli.views import queue_json, queue_rows, worker_json
-from taskmq.names import MAX_PRIORITY
 
 if TYPE_CHECKING:
     from taskmq.transport.base import QueueStats, Store, WorkerInfo

@@ -1,7 +1,8 @@
 """Which app, and which store, a command works on.
 
 An app goes before a URL, wherever each is named, because it is what the workers run: it knows its store and its
-namespace. Only ``--url`` overrules it. What the command line leaves out is found as every setting is (``settings.py``).
+namespace. Only ``--url`` overrules it. What the command line leaves out is found as every setting is
+(``_config/sources.py``).
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 import click
 
-from taskmq.cli.exits import set_debug
+from taskmq._config.sources import DEFAULT_URL, find, named
+from taskmq._utils.urls import sqlite_file
+from taskmq.cli.errors import set_debug
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError
-from taskmq.settings import DEFAULT_URL, find, named
-from taskmq.urls import sqlite_file
 
 if TYPE_CHECKING:
     from taskmq.app import App

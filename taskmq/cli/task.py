@@ -6,10 +6,9 @@ from itertools import islice
 
 import click
 
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.cli.completion import complete_handlers, complete_queues
-from taskmq.cli.output import echo_json, json_option
-from taskmq.cli.target import Target, opened_store, target_options
-from taskmq.cli.views import (
+from taskmq.cli.formatters import (
     cancel_outcome,
     check_ids,
     echo_outcomes,
@@ -18,10 +17,11 @@ from taskmq.cli.views import (
     replay_outcomes,
     task_json,
 )
+from taskmq.cli.output import echo_json, json_option
+from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.control import task_query
 from taskmq.handle import find_task
 from taskmq.state import TaskState
-from taskmq.workflow import cancel_tasks
 
 
 @click.group("task")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from taskmq.escaping import escape_controls, sanitize
+from taskmq._utils.escaping import escape_controls, sanitize
 
 
 def echo(text: str = "", *, err: bool = False, multiline: bool = False) -> None:

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from taskmq.cli.exits import FAILED, CliError
-from taskmq.cli.scraping import metrics_token
+from taskmq._utils.urls import address_of, is_loopback
+from taskmq.cli.errors import FAILED, CliError
+from taskmq.cli.metrics_auth import metrics_token
 from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
 from taskmq.cli.terminal import echo, echo_unmasked
 from taskmq.errors import ConfigError
-from taskmq.urls import address_of, is_loopback
 
 if TYPE_CHECKING:
     from taskmq.web.access import Access
@@ -68,9 +68,9 @@ def command(
     refuse_nothing(target)
     sign_in = _sign_in(host, password_file, user_header, proxy, insecure or tls_cert is not None)
     with closing(open_app(target)) as app, closing(_bound(host, port)) as listening:
+        from taskmq.web.auth_middleware import Door
         from taskmq.web.dashboard import Dashboard
-        from taskmq.web.door import Door
-        from taskmq.web.serving import serve
+        from taskmq.web.server import serve
         from taskmq.worker.logs import log_to_stderr
 
         def access(request: Request) -> Access | None:

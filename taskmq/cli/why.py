@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
+from taskmq._diagnostics.explain import why
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.handle import find_task
-from taskmq.why import why
 
 
 @click.command("why")

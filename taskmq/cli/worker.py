@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from taskmq.cli.exits import OWN_PROCESS, USAGE, CliError
+from taskmq._config.sources import LOG_FORMATS, LOG_LEVELS, named
+from taskmq._utils.urls import address_of
+from taskmq.cli.errors import OWN_PROCESS, USAGE, CliError
 from taskmq.cli.target import app_option, find_app, load_app
-from taskmq.settings import LOG_FORMATS, LOG_LEVELS, named
-from taskmq.urls import address_of
 
 if TYPE_CHECKING:
     from taskmq.worker.worker import Worker
@@ -62,8 +62,8 @@ def command(
     """
     if module_app and app:
         raise click.UsageError("the app is given twice, as the argument and as --app")
-    from taskmq.worker.leaving import leave_by  # not at the top: help needs no worker
     from taskmq.worker.logs import log_to_stderr
+    from taskmq.worker.process_exit import leave_by  # not at the top: help needs no worker
 
     spec = find_app(module_app or app)
     loaded = load_app(spec)

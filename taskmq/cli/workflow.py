@@ -8,17 +8,17 @@ from itertools import islice
 
 import click
 
-from taskmq.blockers import WorkflowView
+from taskmq._diagnostics.blockers import WorkflowView
+from taskmq._workflows.runtime import ROOT, cancel_tasks, root_of, waits_for
+from taskmq.cli.formatters import cancel_outcome, check_ids, echo_outcomes, echo_tasks, replay_outcomes, task_json
 from taskmq.cli.output import duration, echo_json, echo_table, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
-from taskmq.cli.views import cancel_outcome, check_ids, echo_outcomes, echo_tasks, replay_outcomes, task_json
 from taskmq.control import task_query
 from taskmq.handle import find_task
-from taskmq.policy.steps import Stage
+from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
-from taskmq.workflow import ROOT, cancel_tasks, root_of, waits_for
 
 MANY = 10
 """A stage of more steps is one line."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from taskmq._protocol.credentials import Credentials
 from taskmq.client.aio import AsyncClient
 from taskmq.client.aio_worker import AsyncWorker
 from taskmq.client.client import Client
@@ -26,7 +27,7 @@ from taskmq.client.errors import (
     Unauthenticated,
 )
 from taskmq.client.execution import Dead, Defer, Execution, RetryLater
-from taskmq.client.objects import (
+from taskmq.client.models import (
     Firing,
     Identity,
     Limits,
@@ -41,7 +42,6 @@ from taskmq.client.objects import (
     Usage,
 )
 from taskmq.client.worker import Worker
-from taskmq.wire.credentials import Credentials
 
 __all__ = [
     "AlreadyExists",

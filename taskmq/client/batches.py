@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
+from taskmq._protocol import strict_json
+from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.client.execution import Token
-from taskmq.wire import strict
-from taskmq.wire.codes import MAX_MESSAGE
 
 MOST = 100
 """Items of a message."""
@@ -51,7 +51,7 @@ class Batches:
         items: list[msgspec.Raw] = []
         size = 0
         for message in islice(self._waiting.values(), self._most):
-            data = strict.pack({name: value for name, value in message.items() if name != "type"})
+            data = strict_json.pack({name: value for name, value in message.items() if name != "type"})
             size += len(data) + 1
             if items and size > ROOM:
                 break

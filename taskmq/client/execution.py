@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from taskmq.clock import monotonic
+from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+from taskmq._protocol.strict_json import NotStrict, check_depth, dumps, loads
+from taskmq._utils.clock import monotonic
 from taskmq.outcome import storable
 from taskmq.policy.lease import shutdown_is_free
-from taskmq.signals import Dead, Defer, RetryLater
-from taskmq.wire.strict import NotStrict, check_depth, dumps, loads
 from taskmq.worker.failure import STOPPED, Interrupted, interrupted, timed_out, trace
 
 MAX_RESULT = 900 * 1024

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from taskmq.client.objects import Queue
+from taskmq.client.models import Queue
 from taskmq.queue import QueueConfig, Rate
 
 _DEFAULT_LEASE = Queue(queue_id="", name="").lease_ms

@@ -21,12 +21,12 @@ from typing import Any, Generic, TypeVar
 import httpx2
 import msgspec
 
-from taskmq.client.calls import Call
+from taskmq._protocol import strict_json
+from taskmq._protocol.credentials import Credentials
+from taskmq.client.config import resolve, trust
 from taskmq.client.errors import Problem, of_error, unavailable, unknown
-from taskmq.client.target import resolve, trust
+from taskmq.client.requests import Call
 from taskmq.errors import TaskMQError
-from taskmq.wire import strict
-from taskmq.wire.credentials import Credentials
 
 T = TypeVar("T")
 FAILURES = (httpx2.TransportError, TaskMQError)
@@ -134,7 +134,7 @@ def _read(call: Call[T], status: int, headers: Mapping[str, str], content: bytes
         except msgspec.DecodeError as error:
             raise unknown(f"the answer cannot be read: {error}") from None
     try:
-        value = strict.loads(content)
+        value = strict_json.loads(content)
     except ValueError:
         value = None
     lower = {name.lower(): text for name, text in headers.items()}

@@ -1,7 +1,8 @@
 """``App("https://…")``: a server's environment as a store of the library, as far as a token goes.
 
-What producers, workers and onlookers ask often has a route for each verb (``wire/verbs.py``); queues and partitions are
-steered by the same routes as by anybody. A server looks after its tasks itself, so there is nothing to maintain here.
+What producers, workers and onlookers ask often has a route for each verb (``_protocol/store_api.py``); queues and
+partitions are steered by the same routes as by anybody. A server looks after its tasks itself, so there is nothing to
+maintain here.
 """
 
 from __future__ import annotations
@@ -17,9 +18,15 @@ from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
 
-from taskmq.client import calls
-from taskmq.client.calls import Call
+from taskmq._protocol import store_api
+from taskmq._protocol.codes import MAX_BATCH_BODY
+from taskmq._protocol.credentials import Credentials
+from taskmq._utils.clock import Clock
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.urls import without_secrets
+from taskmq.client import requests
 from taskmq.client.client import Client
+from taskmq.client.config import resolve, trust
 from taskmq.client.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -33,12 +40,10 @@ from taskmq.client.errors import (
     Unauthenticated,
 )
 from taskmq.client.limitations import LIMITATIONS
-from taskmq.client.objects import Queue
+from taskmq.client.models import Queue
 from taskmq.client.queue_settings import as_library, as_server, stored_config
-from taskmq.client.target import resolve, trust
-from taskmq.clock import Clock
+from taskmq.client.requests import Call
 from taskmq.errors import ConfigError, QueueFull, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.forks import renew_in_forks
 from taskmq.message import Message
 from taskmq.options import refuse_unknown
 from taskmq.queue import QueueConfig
@@ -65,13 +70,9 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.outage import RESTART, ServerAway, until_stored
+from taskmq.transport.queue_config import config_drift
+from taskmq.transport.reconnect import RESTART, ServerAway, until_stored
 from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
-from taskmq.transport.settings import config_drift
-from taskmq.urls import without_secrets
-from taskmq.wire import verbs
-from taskmq.wire.codes import MAX_BATCH_BODY
-from taskmq.wire.credentials import Credentials
 
 T = TypeVar("T")
 
@@ -192,7 +193,7 @@ class ServerStore:
         messages = params.messages
         if not messages:
             return []
-        call = _call("publish", _encode(verbs.Publish(messages)), list[Receipt])
+        call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
         return until_stored(lambda: self._into_queues(call), messages, RESTART)
 
     def _into_queues(self, call: Call[T]) -> T:
@@ -232,21 +233,21 @@ class ServerStore:
                 break
             wish = _encode(claim) if last and claim is not None else b"null"
             body = b'{"ended":[%b],"claim":%b}' % (b",".join(portion), wish)
-            answer = self._run(_call("exchange", body, verbs.Exchanged))
+            answer = self._run(_call("exchange", body, store_api.Exchanged))
             settled += answer.settled
             found = answer.reserved or found
         return settled, found
 
     def extend(self, params: Extend) -> list[Renewed]:
         answers: list[Renewed] = []
-        for start in range(0, len(params.items), verbs.MOST):
-            items = params.items[start : start + verbs.MOST]
-            wishes = [verbs.Renewal(str(item.delivery.token), item.started, item.progress) for item in items]
-            answers += self._ask("extend", verbs.Extend(wishes), list[Renewed])
+        for start in range(0, len(params.items), store_api.MOST):
+            items = params.items[start : start + store_api.MOST]
+            wishes = [store_api.Renewal(str(item.delivery.token), item.started, item.progress) for item in items]
+            answers += self._ask("extend", store_api.Extend(wishes), list[Renewed])
         return answers
 
     def wait(self, params: Wait) -> bool:
-        body = verbs.Wait(params.queues, params.timeout, params.without)
+        body = store_api.Wait(params.queues, params.timeout, params.without)
         call = _call("wait", _encode(body), bool, again=True, extra=params.timeout)
         return self._interruptible(lambda: self._run(call), self._waiting)
 
@@ -276,10 +277,10 @@ class ServerStore:
             answers.put(False)
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
-        self._ask("heartbeat", verbs.Heartbeat(worker, ttl), type(None), again=True)
+        self._ask("heartbeat", store_api.Heartbeat(worker, ttl), type(None), again=True)
 
     def forget(self, worker_id: str) -> None:
-        self._ask("forget", verbs.Names([worker_id]), type(None), again=True)
+        self._ask("forget", store_api.Names([worker_id]), type(None), again=True)
 
     # ── what a server does itself ──
 
@@ -318,13 +319,13 @@ class ServerStore:
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
         found: list[TaskInfo | None] = []
-        for start in range(0, len(task_ids), verbs.MOST):
-            page = verbs.Tasks(task_ids[start : start + verbs.MOST])
+        for start in range(0, len(task_ids), store_api.MOST):
+            page = store_api.Tasks(task_ids[start : start + store_api.MOST])
             found += self._ask("get", page, list[TaskInfo | None], again=True)
         return found
 
     def find(self, params: Find) -> Found:
-        return self._ask("find", verbs.Search(params), Found, again=True)
+        return self._ask("find", store_api.Search(params), Found, again=True)
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         return self._in_pages("cancel", task_ids, list[TaskState | None], again=True)
@@ -334,15 +335,15 @@ class ServerStore:
 
     def _in_pages(self, verb: str, task_ids: Sequence[str], kind: type[list[T]], **more: Any) -> list[T]:
         again, found = more.pop("again", False), []
-        for start in range(0, len(task_ids), verbs.MOST):
-            page = verbs.Tasks(task_ids[start : start + verbs.MOST], **more)
+        for start in range(0, len(task_ids), store_api.MOST):
+            page = store_api.Tasks(task_ids[start : start + store_api.MOST], **more)
             found += self._into_queues(_call(verb, _encode(page), kind, again=again))
         return found
 
     def watch(self, task_id: str, timeout: float) -> bool:
         def ask() -> bool:
             try:
-                task = self._run(calls.get_task(task_id, min(max(0.0, timeout), LONGEST_WATCH)))
+                task = self._run(requests.get_task(task_id, min(max(0.0, timeout), LONGEST_WATCH)))
             except NotFound:
                 return True
             return task.terminal or self.get([task_id]) == [None]  # it may have gone with its end
@@ -350,16 +351,16 @@ class ServerStore:
         return self._interruptible(ask, self._watching)
 
     def now(self) -> int:
-        return self._ask("now", verbs.Nothing(), int, again=True)
+        return self._ask("now", store_api.Nothing(), int, again=True)
 
     def workers(self) -> list[WorkerInfo]:
-        return self._ask("workers", verbs.Nothing(), list[WorkerInfo], again=True)
+        return self._ask("workers", store_api.Nothing(), list[WorkerInfo], again=True)
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        return self._ask("limits", verbs.Names(keys), list[LimitInfo], again=True)
+        return self._ask("limits", store_api.Names(keys), list[LimitInfo], again=True)
 
     def line(self, params: Line) -> Found:
-        return self._ask("line", verbs.Listing(params), Found, again=True)
+        return self._ask("line", store_api.Listing(params), Found, again=True)
 
     def partitions(
         self,
@@ -371,16 +372,18 @@ class ServerStore:
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        wanted = verbs.Partitions(queue, codes, stopped, after, limit, by)
+        wanted = store_api.Partitions(queue, codes, stopped, after, limit, by)
         return self._ask("partitions", wanted, list[PartitionInfo], again=True)
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        return [_stats(found) for found in self._ask("stats", verbs.Names(queues), list[dict[str, Any]], again=True)]
+        return [
+            _stats(found) for found in self._ask("stats", store_api.Names(queues), list[dict[str, Any]], again=True)
+        ]
 
     # ── queues ──
 
     def _find_queue(self, name: str) -> Queue | None:
-        return next(iter(self._run(calls.list_page("/v1/queues", Queue, {"name": name}))[0]), None)
+        return next(iter(self._run(requests.list_page("/v1/queues", Queue, {"name": name}))[0]), None)
 
     def _make_queue(self, name: str, config: QueueConfig = _DEFAULTS) -> tuple[Queue, bool]:
         """The queue of this name, and whether it had to be made."""
@@ -388,7 +391,7 @@ class ServerStore:
         if found is not None:
             return found, False
         try:
-            return self._run(calls.create_queue(name, as_server(asdict(config)))), True
+            return self._run(requests.create_queue(name, as_server(asdict(config)))), True
         except AlreadyExists:  # somebody was faster
             return self._make_queue(name, config)
 
@@ -404,7 +407,7 @@ class ServerStore:
                 if not overwrite and queues_to_sort(self, {name: wanted}):  # a server only reorders empty queues
                     settings |= {setting: getattr(known, setting) for setting in ORDER_SETTINGS}
                     drift[name] = [setting for setting in differs if setting in ORDER_SETTINGS]
-                self._run(calls.update_queue(queue.queue_id, None, as_server(settings)))
+                self._run(requests.update_queue(queue.queue_id, None, as_server(settings)))
             elif differs:
                 drift[name] = differs
         return drift
@@ -412,15 +415,15 @@ class ServerStore:
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         checked = asdict(QueueConfig(**changes))
         wanted = as_server({name: checked[name] for name in changes})
-        return as_library(self._run(calls.update_queue(self._make_queue(queue)[0].queue_id, None, wanted)))
+        return as_library(self._run(requests.update_queue(self._make_queue(queue)[0].queue_id, None, wanted)))
 
     def pause_queue(self, queue: str, paused: bool) -> None:
-        self._run(calls.queue_action(self._make_queue(queue)[0].queue_id, "pause" if paused else "resume"))
+        self._run(requests.queue_action(self._make_queue(queue)[0].queue_id, "pause" if paused else "resume"))
 
     def delete_queue(self, queue: str) -> bool:
         found = self._find_queue(queue)
         try:
-            return found is None or bool(self._run(calls.delete_queue(found.queue_id, None))["deleted"])
+            return found is None or bool(self._run(requests.delete_queue(found.queue_id, None))["deleted"])
         except FailedPrecondition:  # it has unfinished tasks
             return False
 
@@ -437,7 +440,7 @@ class ServerStore:
         if queue is None:
             return False
         try:
-            self._run(calls.partition_action(queue.queue_id, code, action))
+            self._run(requests.partition_action(queue.queue_id, code, action))
         except FailedPrecondition:  # there is nothing to release or to skip
             return False
         return True
@@ -458,25 +461,27 @@ def _is_due_to(error: BaseException | None, kind: type[BaseException]) -> bool:
 
 def _call(verb: str, body: bytes, kind: Any, *, again: bool = False, extra: float = 0.0) -> Call[Any]:
     headers, parse = {"Content-Type": "application/json"}, _reader(kind)
-    return Call("POST", f"{verbs.PATH}{verb}", calls.data_of, body, headers, again, extra, patient=False, parse=parse)
+    return Call(
+        "POST", f"{store_api.PATH}{verb}", requests.data_of, body, headers, again, extra, patient=False, parse=parse
+    )
 
 
 @cache
 def _reader(kind: Any) -> Callable[[bytes], Any]:
-    decode = msgspec.json.Decoder(verbs.Answer[kind]).decode
+    decode = msgspec.json.Decoder(store_api.Answer[kind]).decode
     return lambda content: decode(content).data
 
 
 def _ended(params: Settle) -> list[bytes]:
     """What is said of each delivery that has ended."""
-    return [_encode(verbs.Ended(str(item.delivery.token), item.outcome, item.started_ago)) for item in params.items]
+    return [_encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago)) for item in params.items]
 
 
 def _portions(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     """As much as fits into a request, at a time."""
     start = size = 0
     for index, data in enumerate(ended):
-        if index > start and (index - start == verbs.MOST or size + len(data) > ROOM):
+        if index > start and (index - start == store_api.MOST or size + len(data) > ROOM):
             yield ended[start:index]
             start, size = index, 0
         size += len(data) + 1

@@ -9,7 +9,7 @@ the server says which of it still stands. What was only offered is started again
 nobody here has begun is begun now, for that is the authority; what is finished is said again; what is lost is told to
 its handler, and its result is dropped with a word in the log.
 
-``link.py`` is the connection, ``held_tasks.py`` is what is held; here is who does what, and when it ends.
+``connection.py`` is the connection, ``in_flight.py`` is what is held; here is who does what, and when it ends.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from taskmq._utils.clock import monotonic
 from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
+from taskmq.client.connection import Final, Link
 from taskmq.client.execution import Execution, finish
-from taskmq.client.held_tasks import HeldTasks
-from taskmq.client.link import Final, Link
-from taskmq.clock import monotonic
+from taskmq.client.in_flight import HeldTasks
 from taskmq.errors import ConfigError
 from taskmq.logs import sanitize_own_records
 from taskmq.worker.os_signals import signals_of_this_process

@@ -12,6 +12,10 @@ from uuid import UUID
 import msgspec
 from django.db import connections
 
+from taskmq._config.sources import named
+from taskmq._utils.ids import new_workflow
+from taskmq._utils.validation import check_id, check_name
+from taskmq._workflows.builder import Plan, decoder
 from taskmq.app import App
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
@@ -25,15 +29,11 @@ from taskmq.django.testing import running_tests
 from taskmq.django.zones import project_zone, zone_for
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.handle import Handle
-from taskmq.ids import new_workflow
 from taskmq.message import Message
-from taskmq.names import check_id, check_name
 from taskmq.options import PublishOptions
 from taskmq.policy.schedule import Cron, Definition
 from taskmq.schedules import DeclareOptions, Schedule, cron_trigger
-from taskmq.settings import named
 from taskmq.state import TaskInfo
-from taskmq.steps import Plan, decoder
 from taskmq.task import Task as Handler
 from taskmq.task import TaskOptions, default_name
 from taskmq.transport.base import Store

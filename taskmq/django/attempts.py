@@ -15,8 +15,8 @@ import msgspec
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.db import connections
 
+from taskmq._handlers.context import Context
 from taskmq.app import App
-from taskmq.context import Context
 from taskmq.django.framework import Task, TaskContext, task_backends, task_finished, task_started
 from taskmq.django.mapping import info_of_message, to_result
 from taskmq.django.sqlite import guard_commits

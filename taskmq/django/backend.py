@@ -15,6 +15,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from taskmq._config.sources import named
 from taskmq.django.app import DjangoApp
 from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import after_commit
@@ -32,7 +33,6 @@ from taskmq.django.sqlite import configured_mode
 from taskmq.django.task import TaskmqTask
 from taskmq.django.testing import running_tests
 from taskmq.errors import ConfigError, InvalidArgument, TaskNotFound
-from taskmq.settings import named
 from taskmq.task import default_name
 from taskmq.transport.registry import open_schema
 

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from taskmq.extras import how_to_install
+from taskmq._utils.extras import how_to_install
 
 IN_MEMORY = "memory://"
 """The store beside a database in memory, which test runs have."""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
+from taskmq._utils.durations import Duration
+from taskmq._workflows.runtime import ROOT
 from taskmq.django.mapping import info_of_message
 from taskmq.django.testing import in_own_savepoint, in_test_case
-from taskmq.durations import Duration
 from taskmq.errors import TaskMQError, TaskNotFound
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
-from taskmq.workflow import ROOT
 
 R = TypeVar("R")
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
 from taskmq.django.deferred import uncommitted
-from taskmq.policy.steps import Stage
+from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info

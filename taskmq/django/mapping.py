@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.codec import decode
+from taskmq._utils.envelope import decode
 from taskmq.django.framework import Task, TaskError, TaskResult, TaskResultStatus
 from taskmq.message import Delivery, Message
 from taskmq.state import TaskInfo, TaskState

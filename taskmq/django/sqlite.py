@@ -13,8 +13,8 @@ from typing import Any
 
 from django.db import OperationalError
 
-from taskmq.context import _current
-from taskmq.transport.sql.codes import RUNNING
+from taskmq._handlers.context import _current
+from taskmq.transport.sql.constants import RUNNING
 
 _HAS_LEASE = f"SELECT 1 FROM taskmq_tasks WHERE id=? AND epoch=? AND state={RUNNING}"  # noqa: S608
 _RENEW = f"UPDATE taskmq_tasks SET due_at=max(due_at, ?) WHERE state={RUNNING} AND (due_at>? OR id=?)"  # noqa: S608

@@ -6,8 +6,8 @@ import logging
 
 from django.conf import settings
 
+from taskmq._scheduler import read_all
 from taskmq.policy.schedule import Cron
-from taskmq.scheduler import read_all
 from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.app")

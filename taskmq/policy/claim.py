@@ -14,8 +14,8 @@ Between queues
     cases: ``29 / 7 * 7`` is not 29.
 
 Between flows of a queue
-    Highest head priority, then smallest tag (turns.py), then the unpartitioned flow, then the code. In an aging queue
-    the heads compete by their own keys: waiting is already the fairness there.
+    Highest head priority, then smallest tag (partition_fairness.py), then the unpartitioned flow, then the code. In an
+    aging queue the heads compete by their own keys: waiting is already the fairness there.
 
 A batch is n singles
     ``choose(queues, n)`` gives what n calls with 1 would give at this instant: after each pick the flow's key and the
@@ -48,12 +48,12 @@ from contextlib import suppress
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Protocol
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.order import Key, is_aging
-from taskmq.policy.turns import after_turn
+from taskmq.policy.partition_fairness import after_turn
 
 if TYPE_CHECKING:
-    from taskmq.policy.rivals import Line
+    from taskmq.policy.queue_ranking import Line
 
 CATCH_UP = 10.0
 """Most turns that a queue may be behind the leader of its band and still catch up (defaults.md)."""

@@ -16,8 +16,8 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
+from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
-from taskmq.names import short
 
 MAX_LENGTH = 256
 ALIASES = {

@@ -9,7 +9,7 @@ slots, and that is all a claim needs.
 
 * Owed, not returned at once: only a claim of that queue holds what is needed to change its lines, and a queue that
   nobody claims from must not fill its lines for nothing. Never more than n are owed, nor more than slots are free.
-* A limit with a rate is full without a token, too, and a token that comes is a slot that frees (pace.py). Nobody is
+* A limit with a rate is full without a token, too, and a token that comes is a slot that frees (key_rate.py). Nobody is
   there when it does: a line knows the moment, and the first claim of its queue after that counts what has come since
   it was last ``seen``. While n is reached the line knows no moment: whoever frees a slot sees to it.
 * What was returned may not start after all: it is cancelled, its partition is paused, blocked or full, or something
@@ -20,12 +20,12 @@ slots, and that is all a claim needs.
   parallel one lets the next go.
 
 Who returns first
-    Partitions that share a key take turns at its slots as they do at workers (turns.py): otherwise the tenant that
-    published most before the others would have every slot of the key until it is done. Each task gets a *tag* when it
-    is parked – its partition's last one plus a turn, or, if none of it is parked here, the line's join counter – and
-    the highest priority, then the smallest tag returns. So no partition's tag ever changes while it waits. A tag
-    belongs to a partition's turn and not to the task that brought it: what returns is that partition's first task.
-    In an aging queue waiting is the fairness, and there are no tags.
+    Partitions that share a key take turns at its slots as they do at workers (partition_fairness.py): otherwise the
+    tenant that published most before the others would have every slot of the key until it is done. Each task gets a
+    *tag* when it is parked – its partition's last one plus a turn, or, if none of it is parked here, the line's join
+    counter – and the highest priority, then the smallest tag returns. So no partition's tag ever changes while it
+    waits. A tag belongs to a partition's turn and not to the task that brought it: what returns is that partition's
+    first task. In an aging queue waiting is the fairness, and there are no tags.
 
 Stores keep the parked tasks themselves, in the order of their lines; here is only the arithmetic.
 
@@ -37,8 +37,8 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
-from taskmq.policy import pace
-from taskmq.policy.turns import U
+from taskmq.policy import key_rate
+from taskmq.policy.partition_fairness import U
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
 
@@ -78,7 +78,7 @@ class ParkedLine:
 class LimitedKey(Generic[L]):
     """One key: its tasks in workers' hands, what their rates have booked, and its parked ones by (handler, limit).
 
-    ``booked``  until when, by ``pace.py`` · ``windows``  the recent starts of its rates that are sliding windows
+    ``booked``  until when, by ``key_rate.py`` · ``windows``  the recent starts of its rates that are sliding windows
     ``now``     the time of whoever looks
     """
 
@@ -96,7 +96,7 @@ class LimitedKey(Generic[L]):
         rate = limit.pace
         if rate is None:
             return (limit.n or 0) - self.running
-        tokens = pace.tokens(rate, self.booked, self.now, self.windows)
+        tokens = key_rate.tokens(rate, self.booked, self.now, self.windows)
         return tokens if limit.n is None else min(tokens, limit.n - self.running)
 
     @property
@@ -112,10 +112,10 @@ class LimitedKey(Generic[L]):
         """A slot is taken, and a token."""
         self.running += 1
         if limit.pace is not None:
-            self.booked = pace.book(limit.pace, self.booked, self.now)
+            self.booked = key_rate.book(limit.pace, self.booked, self.now)
             if limit.pace.is_window:
                 needed = [one for one in self.windows if self.lines or one.end > self.now]  # lines count from the past
-                self.windows = pace.count_start(limit.pace, needed, self.now)
+                self.windows = key_rate.count_start(limit.pace, needed, self.now)
 
     def release(self) -> None:
         """A slot is given back; every line that can use it is owed a return."""
@@ -133,13 +133,13 @@ class LimitedKey(Generic[L]):
         """When the next token comes for which this line is owed a return; None: none comes, or no slot is free."""
         if limit.pace is None or (limit.n is not None and self.running >= limit.n):
             return None
-        return pace.next_token_at(limit.pace, self.booked, self.lines[handler, limit].seen, self.windows)
+        return key_rate.next_token_at(limit.pace, self.booked, self.lines[handler, limit].seen, self.windows)
 
     def open(self, handler: L, limit: Limit) -> None:
         """Tokens have come: so many more tasks of this line are owed their return."""
         line = self.lines.get((handler, limit))
         if line is not None and limit.pace is not None:
-            came = pace.came(limit.pace, self.booked, line.seen, self.now, self.windows)
+            came = key_rate.came(limit.pace, self.booked, line.seen, self.now, self.windows)
             line.owed = min(_most(limit), line.owed + came)
             line.seen = self.now
 
@@ -174,7 +174,7 @@ class LimitedKey(Generic[L]):
 
 def _most(limit: Limit) -> int:
     """Most tasks with this limit that may ever start at once."""
-    return limit.n if limit.n is not None else pace.burst(limit.pace) if limit.pace is not None else 0
+    return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else 0
 
 
 class Parking:

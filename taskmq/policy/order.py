@@ -11,7 +11,7 @@ In an aging queue, at equal ``dispatch_at`` the smaller priority has the earlier
 
 from __future__ import annotations
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 
 Key = tuple[int, ...]
 """Those three integers; a store may append what it wants to know of the task, for ``seq`` settles every comparison."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from taskmq.durations import Duration, seconds
+from taskmq._utils.durations import Duration, seconds
+from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument
 from taskmq.message import DEFAULT_MAX_ATTEMPTS
-from taskmq.names import check_int
 
 if TYPE_CHECKING:
     from random import Random

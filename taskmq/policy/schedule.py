@@ -19,9 +19,9 @@ from typing import Literal, NamedTuple, get_args
 import msgspec
 from msgspec.structs import fields, replace
 
-from taskmq import codec
-from taskmq.codec import Tick
-from taskmq.durations import Moment
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Tick
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.queue import Partition

@@ -12,34 +12,34 @@ from starlette.routing import BaseRoute, Mount, Route, Router, WebSocketRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from taskmq import __version__
+from taskmq._protocol import strict_json
+from taskmq._protocol.codes import SUBPROTOCOL
 from taskmq.errors import TaskMQError
 from taskmq.server.errors import ApiError, as_api_error, denied, invalid
-from taskmq.server.http import openapi, table
+from taskmq.server.http import openapi, urls
 from taskmq.server.http.endpoint import Endpoint, no_such_path, read_headers, request_id_of
-from taskmq.server.library import routes as library
 from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.server.push import routes as push_routes
-from taskmq.server.push.pushes import Pushes
+from taskmq.server.push.manager import Pushes
 from taskmq.server.settings import Settings
+from taskmq.server.store_api import routes as library
 from taskmq.server.ui import Ui
 from taskmq.server.workers import polling
 from taskmq.server.workers import schema as worker_schema
 from taskmq.server.workers.connection import Connection
 from taskmq.server.workers.hub import Hub
-from taskmq.wire import strict
-from taskmq.wire.codes import SUBPROTOCOL
 
 CONNECT = "/v1/workers/connect"
-ROUTES = (*table.ROUTES, *polling.ROUTES, *push_routes.ROUTES, *library.ROUTES)
-OPENAPI = strict.pack(openapi.document(ROUTES))
+ROUTES = (*urls.ROUTES, *polling.ROUTES, *push_routes.ROUTES, *library.ROUTES)
+OPENAPI = strict_json.pack(openapi.document(ROUTES))
 
 
 class Application:
     """The ASGI application of one node. ``node`` and ``hub`` are there for who runs it."""
 
     def __init__(self, settings: Settings) -> None:
-        schema = strict.pack(worker_schema.document(settings))
+        schema = strict_json.pack(worker_schema.document(settings))
         self.node = Node(settings, {"/openapi.json": OPENAPI, "/v1/schemas/worker.json": schema})
         self.hub = Hub(self.node)
         self.pushes = Pushes(self.hub)
@@ -145,7 +145,7 @@ class WorkerSocket:
 async def refuse(scope: Scope, send: Send, error: ApiError) -> None:
     """Answer an upgrade with an envelope."""
     request_id = request_id_of(read_headers(scope))
-    body = strict.pack({"error": error.body(request_id)})
+    body = strict_json.pack({"error": error.body(request_id)})
     fixed = {"content-type": "application/json", "request-id": request_id, "cache-control": "no-store"}
     headers = {**fixed, "taskmq-version": __version__, **{k.lower(): v for k, v in error.headers.items()}}
     raw = [(name.encode(), value.encode("latin-1")) for name, value in headers.items()]

@@ -11,10 +11,10 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from taskmq.clock import SystemClock
+from taskmq._protocol.credentials import TOKEN
+from taskmq._utils.clock import SystemClock
 from taskmq.server.errors import ApiError
 from taskmq.server.permissions import Identity
-from taskmq.wire.credentials import TOKEN
 
 REMEMBERED = 1.5
 """Seconds for which an identity is believed without a look: revocation acts within five."""

@@ -17,15 +17,15 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from taskmq.blockers import WorkflowView
+from taskmq._diagnostics.blockers import WorkflowView
+from taskmq._utils.ids import is_step, workflow_of
+from taskmq._workflows.runtime import filled
 from taskmq.errors import TaskNotFound
-from taskmq.ids import is_step, workflow_of
 from taskmq.server.errors import ApiError, denied
 from taskmq.server.permissions import Identity
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Workflows
-from taskmq.transport.serving import ServingStore
-from taskmq.workflow import filled
+from taskmq.transport.server_store import ServingStore
 
 Scopes = tuple[str, ...]
 """Alternatives: any one of these scopes permits the operation."""

@@ -12,16 +12,16 @@ from contextlib import suppress
 
 from sqlalchemy import Connection
 
-from taskmq import scheduler
+from taskmq import _scheduler
 from taskmq.errors import ConfigError
-from taskmq.server.database import directory
 from taskmq.server.database import queues as queue_rows
+from taskmq.server.database import tenants
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import Conflict
 from taskmq.server.stores import Stores, apply
 from taskmq.transport.scheduling import scheduling
-from taskmq.transport.serving import ServingStore
+from taskmq.transport.server_store import ServingStore
 
 
 class NotEmpty(Conflict):
@@ -34,14 +34,14 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
     closed: list[QueueRecord] = []
     while True:
         with database.write() as connection:
-            if not directory.hold_environment(connection, environment_id):
+            if not tenants.hold_environment(connection, environment_id):
                 return False
             empty = not _unfinished(store)
             living = queue_rows.of_environment(connection, environment_id) if empty else []
             for queue in living:
                 queue_rows.delete(connection, queue.queue_id)
             if empty and not living:
-                directory.delete_environment(connection, environment_id)
+                tenants.delete_environment(connection, environment_id)
                 note(connection)
                 break
         if not empty:
@@ -52,7 +52,7 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
         closed += living
     with suppress(ConfigError):  # an older database has no table for them
         for name in scheduling(store).schedule_names():
-            scheduler.delete(store, name)
+            _scheduler.delete(store, name)
     return True
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from taskmq._protocol.codes import CODES
+from taskmq._protocol.strict_json import NotStrict
 from taskmq.errors import (
     ConfigError,
     IdempotencyConflict,
@@ -17,9 +19,7 @@ from taskmq.errors import (
     TransportError,
     TransportUnavailable,
 )
-from taskmq.transport.serving import QuotaReached
-from taskmq.wire.codes import CODES
-from taskmq.wire.strict import NotStrict
+from taskmq.transport.server_store import QuotaReached
 
 
 class Conflict(TaskMQError):
@@ -27,7 +27,7 @@ class Conflict(TaskMQError):
 
 
 class ApiError(Exception):
-    """What a request is refused with: a code of ``wire/codes.py``, words, and where the fault is."""
+    """What a request is refused with: a code of ``_protocol/codes.py``, words, and where the fault is."""
 
     def __init__(
         self,

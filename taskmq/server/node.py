@@ -13,9 +13,8 @@ from sqlalchemy import Connection, select
 from taskmq.errors import TaskMQError
 from taskmq.server.auth import Tokens
 from taskmq.server.authorization import Authorizer
-from taskmq.server.changes import Changes
 from taskmq.server.claims.driver import Claims
-from taskmq.server.database import directory, migrations
+from taskmq.server.database import migrations, tenants
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.database.tables import environments
@@ -24,9 +23,10 @@ from taskmq.server.permissions import Identity
 from taskmq.server.resources import Resources
 from taskmq.server.schedules import Schedules
 from taskmq.server.settings import Settings
+from taskmq.server.task_waiters import Changes
 from taskmq.server.workflows import Workflows
 from taskmq.transport.base import Maintain
-from taskmq.transport.serving import ServingStore
+from taskmq.transport.server_store import ServingStore
 
 log = logging.getLogger("taskmq.server")
 
@@ -72,8 +72,8 @@ class Node(Resources):
     async def start(self) -> None:
         """Prepare what needs the database, and begin sweeping."""
         self.claims.start()
-        self.cursor_key = await self.on("http", directory.shared_secret, self.database, "cursors")
-        self.tokens.session_key = await self.on("http", directory.shared_secret, self.database, "sessions")
+        self.cursor_key = await self.on("http", tenants.shared_secret, self.database, "cursors")
+        self.tokens.session_key = await self.on("http", tenants.shared_secret, self.database, "sessions")
         await self.on("http", self._finish_changes)
         self._sweeping = asyncio.create_task(self._sweep())
 
@@ -99,7 +99,7 @@ class Node(Resources):
         return await self.on("http", self._identify, token_id, secret)
 
     def _identify(self, token_id: str, secret: str | None) -> Identity | None:
-        found = directory.identify(self.database, token_id, secret)
+        found = tenants.identify(self.database, token_id, secret)
         if found is not None:
             self.stores.of(found.environment_id)  # opened here, or the loop would have to wait for it
         return found
@@ -185,7 +185,7 @@ class Node(Resources):
 
     def _refresh(self, connection: Connection) -> None:
         self.quotas.refresh(connection)
-        self.shared = directory.has_several(connection)
+        self.shared = tenants.has_several(connection)
 
     def _due_places(self, any_environment: str) -> set[str]:
         return self.stores.of(any_environment).due_places()
@@ -199,7 +199,7 @@ class Node(Resources):
         now = time.time_ns() // 1000
         with self.database.write() as connection:
             more = session_rows.forget_old(connection, now - SESSIONS_KEPT * DAY, FORGET_BATCH)
-            return directory.forget_notes(connection, now - self.settings.audit_days * DAY, FORGET_BATCH) or more
+            return tenants.forget_notes(connection, now - self.settings.audit_days * DAY, FORGET_BATCH) or more
 
     # ── health ──
 

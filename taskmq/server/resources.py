@@ -15,13 +15,13 @@ from typing import ParamSpec, TypeVar
 
 import msgspec
 
+from taskmq.server.bulk_throttle import Precedence
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import not_found
 from taskmq.server.metrics import Metrics
-from taskmq.server.precedence import Precedence
 from taskmq.server.quotas import KnownQuotas
 from taskmq.server.settings import Settings
 from taskmq.server.stores import Stores, apply

@@ -20,10 +20,10 @@ from types import FrameType
 import click
 import uvicorn
 
+from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.server.app import Application
 from taskmq.server.http.protocols import HttpProtocol, SocketProtocol
 from taskmq.server.settings import Settings
-from taskmq.wire.codes import MAX_MESSAGE
 from taskmq.worker.os_signals import meant_for_us
 
 log = logging.getLogger("taskmq.server")

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from uuid import UUID, uuid5
 
-from taskmq.clock import monotonic
+from taskmq._scheduler import Looked
+from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
-from taskmq.scheduler import Looked
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Store
 from taskmq.transport.scheduling import scheduling
 from taskmq.worker.maintenance import Right
-from taskmq.worker.ticks import LOOK, MIGRATED, Looks
+from taskmq.worker.scheduler import LOOK, MIGRATED, Looks
 
 
 def schedule_id(environment_id: str, name: str) -> str:

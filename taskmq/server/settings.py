@@ -7,9 +7,9 @@ import socket
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from taskmq._protocol.codes import MAX_BATCH_BODY, MAX_MESSAGE, MAX_PAYLOAD
+from taskmq._utils.urls import address_of, is_loopback
 from taskmq.errors import ConfigError
-from taskmq.urls import address_of, is_loopback
-from taskmq.wire.codes import MAX_BATCH_BODY, MAX_MESSAGE, MAX_PAYLOAD
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,11 +18,11 @@ class Settings:
 
     ``http_addr``       ``host:port``; port 0 takes a free one
     ``trusted_proxies`` networks whose ``X-Forwarded-For`` is believed
-    ``push_hosts``      to which tasks may be delivered (``push/hosts.py``)
+    ``push_hosts``      to which tasks may be delivered (``push/allowlist.py``)
     ``push_requests``   at once, for all queues of one application
     ``metrics_token``   opens ``/metrics`` from elsewhere than this machine
     ``connections_per_application``  of workers, of the ``max_connections`` that the server takes; None: as many as
-                        leave room for others (``workers/places.py``)
+                        leave room for others (``workers/connection_limits.py``)
     ``audit_days``      for which the audit is kept
     ``store_timeout``   without an answer of the store in time, the request is answered with TIMEOUT
 

@@ -12,7 +12,7 @@ from taskmq.server.database import queues as queue_rows
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.transport.registry import open_store
-from taskmq.transport.serving import ServingStore
+from taskmq.transport.server_store import ServingStore
 
 
 def apply(database: Database, stores: Stores, record: QueueRecord) -> None:

@@ -20,6 +20,8 @@ from typing import Any
 import httpx2
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from taskmq._protocol import strict_json
+from taskmq._protocol.credentials import TOKEN, Credentials
 from taskmq.app import App
 from taskmq.client.client import Client
 from taskmq.client.store import ServerStore
@@ -28,14 +30,12 @@ from taskmq.server.errors import ApiError
 from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.web.access import Access, check_origin
+from taskmq.web.adapters import asgi
+from taskmq.web.context import link
 from taskmq.web.dashboard import Dashboard
-from taskmq.web.faces import asgi
 from taskmq.web.http import Refused, Request, Response, redirect
-from taskmq.web.look import link
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.signin import keep, kept
-from taskmq.wire import strict
-from taskmq.wire.credentials import TOKEN, Credentials
 
 ROOT = "/ui"
 COOKIE = "taskmq-session"
@@ -147,7 +147,7 @@ class Ui:
         return asyncio.run_coroutine_threadsafe(self._node.tokens.identify(token), self._loop).result()
 
     def _dashboard(self, session: str, identity: Identity) -> Dashboard:
-        key = (session, strict.pack(identity.grants))  # a narrowed token must not see what was cached before
+        key = (session, strict_json.pack(identity.grants))  # a narrowed token must not see what was cached before
         with self._lock:
             found = self._dashboards.pop(key, None) or self._open(session, identity)
             self._dashboards[key] = found

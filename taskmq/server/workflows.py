@@ -12,20 +12,20 @@ from collections.abc import Sequence
 
 import msgspec
 
-from taskmq import codec
-from taskmq.clock import SECOND, monotonic
+from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.ids import is_step
+from taskmq._workflows.runtime import ROOT, look_after
 from taskmq.errors import InvalidArgument, TransportError
-from taskmq.ids import is_step
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer, Outcome
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.serving import ServingStore
+from taskmq.transport.server_store import ServingStore
 from taskmq.worker.blocked_queues import BlockedQueueLog
 from taskmq.worker.failure import describe
 from taskmq.worker.maintenance import LOOK
 from taskmq.worker.workflows import Arguments, look
-from taskmq.workflow import ROOT, look_after
 
 log = logging.getLogger("taskmq.server")
 

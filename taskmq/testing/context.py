@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
 
-from taskmq import codec
-from taskmq.codec import Envelope, Tick
-from taskmq.context import Context, _current
-from taskmq.ids import new_id
+from taskmq._handlers.context import Context, _current
+from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import Envelope, Tick
+from taskmq._utils.ids import new_id
+from taskmq._utils.validation import check_int
 from taskmq.message import Message
-from taskmq.names import check_int
 from taskmq.task import BoundTask
 from taskmq.testing.enqueued import check_task
 from taskmq.transport.base import Publish, Reserve

@@ -8,16 +8,16 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from taskmq import codec
-from taskmq.codec import Envelope
-from taskmq.durations import Moment
+from taskmq._handlers.signature import Signature
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope
+from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
 from taskmq.handle import Handle
 from taskmq.message import Message
-from taskmq.names import short
 from taskmq.options import PublishOptions, check_options
 from taskmq.queue import Partition
-from taskmq.signature import Signature
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.task import BoundTask, Task
 

@@ -21,26 +21,27 @@ from socket import gethostname
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from taskmq import __version__, outcome, signals
-from taskmq.clock import monotonic
-from taskmq.context import _current
-from taskmq.durations import TEN_YEARS
+from taskmq import __version__, outcome
+from taskmq._diagnostics.explain import why
+from taskmq._handlers import control_flow
+from taskmq._handlers.context import _current
+from taskmq._scheduler import decide_due, declare
+from taskmq._utils.clock import monotonic
+from taskmq._utils.durations import TEN_YEARS
+from taskmq._workflows.runtime import ROOT
 from taskmq.errors import ResultTimeout, TaskFailed, TaskMQError
 from taskmq.handle import find_task
 from taskmq.logs import mark_records
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
-from taskmq.scheduler import decide_due, declare
 from taskmq.state import Progress, TaskState
 from taskmq.testing.sandbox_store import INLINE, LOOK, SandboxStore
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement, WorkerInfo
-from taskmq.why import why
 from taskmq.worker.attempt import Execution, Pause
+from taskmq.worker.blocking_guard import Waits
 from taskmq.worker.coroutines import CoroutineRun
 from taskmq.worker.executor import Executor
 from taskmq.worker.failure import from_handler
-from taskmq.worker.waits import Waits
-from taskmq.workflow import ROOT
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -300,4 +301,4 @@ def _failure(delivery: Delivery, ended: Outcome, raised: BaseException | None) -
             reason=ended.reason,
             error=ended.error,
         )
-    return raised if isinstance(ended, outcome.Retry) and not isinstance(raised, signals.RetryLater) else None
+    return raised if isinstance(ended, outcome.Retry) and not isinstance(raised, control_flow.RetryLater) else None

@@ -16,10 +16,10 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from taskmq.codec import Envelope, encode
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Dead, Defer, Leave, Outcome, Retry, Yield
 from taskmq.queue import Limit, Partition, QueueConfig, Rate

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
+from taskmq._utils.clock import SystemClock
+from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
+from taskmq._utils.validation import short
+from taskmq._workflows.runtime import ROOT
 from taskmq.app import App
-from taskmq.clock import SystemClock
-from taskmq.durations import TEN_YEARS, Duration, microseconds
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
 from taskmq.message import Delivery
-from taskmq.names import short
 from taskmq.task import BoundTask
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.enqueued import LISTED, Enqueued, Published, call_text, check_task
 from taskmq.testing.inline import InlineWorker, Work, on_loop
 from taskmq.testing.sandbox_store import SandboxStore
 from taskmq.transport.base import Maintain, Store
-from taskmq.workflow import ROOT
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -7,9 +7,9 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from taskmq import codec
-from taskmq.clock import Clock, SystemClock
-from taskmq.durations import Moment
+from taskmq._utils import envelope
+from taskmq._utils.clock import Clock, SystemClock
+from taskmq._utils.durations import Moment
 from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.state import UNKNOWN
@@ -99,6 +99,6 @@ def _by_own_clock(message: Message) -> Message:
     """
     moments = {name: getattr(message, name) for name in ("run_after", "expires", "deadline")}
     given = {name: at for name, at in moments.items() if at is not None and not at.relative and at.us < UNKNOWN}
-    if not given or codec.decode(message.body).tick is not None:
+    if not given or envelope.decode(message.body).tick is not None:
         return message
     return replace(message, **{name: _OwnMoment(*at) for name, at in given.items()})

@@ -20,8 +20,8 @@ import msgspec
 from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Outcome
-from taskmq.policy.steps import Stage
 from taskmq.policy.window import Window
+from taskmq.policy.workflow import Stage
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState
 
@@ -73,7 +73,8 @@ class Reserve(msgspec.Struct, frozen=True, kw_only=True):
     * ``keys``: whether to claim tasks that have a concurrency limit.
     * ``runs``: whether to fill spare slots with further tasks of the ordered partitions just claimed (model.md §6). The
       worker must not start such a task until the outcome of its predecessor is stored.
-    * ``reservation``: whether this is a server's claim (serving.py). If so, ``lease`` overrides the queue's setting,
+    * ``reservation``: whether this is a server's claim (server_store.py). If so, ``lease`` overrides the queue's
+    setting,
       and its expiry consumes no attempt.
     """
 
@@ -473,8 +474,8 @@ class PartitionInfo:
 class LimitInfo:
     """The state of a limit key: the number of claimed tasks, and of tasks parked because the key was full.
 
-    ``booked_until`` is when all rate tokens taken so far will have been replenished (policy/pace.py), or None if they
-    already are.
+    ``booked_until`` is when all rate tokens taken so far will have been replenished (policy/key_rate.py), or None if
+    they already are.
     """
 
     key: str
@@ -554,7 +555,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
 class Workflows(Protocol):
     """A store that makes a step due in the same transaction that finishes its last dependency.
 
-    ``policy/steps.py`` counts the finished steps. This protocol is optional for third-party stores.
+    ``policy/workflow.py`` counts the finished steps. This protocol is optional for third-party stores.
     """
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:

@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
-from taskmq.names import short
 from taskmq.policy import claim
 from taskmq.policy.order import Key
 from taskmq.state import TaskInfo

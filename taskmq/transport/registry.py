@@ -6,11 +6,11 @@ import importlib
 from collections.abc import Callable
 from typing import Any, cast
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
+from taskmq._utils.extras import how_to_install
+from taskmq._utils.urls import check_url, scheme_of, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.extras import how_to_install
 from taskmq.transport.base import Schema, Store
-from taskmq.urls import check_url, scheme_of, without_secrets
 
 _MYSQL = ("mysql", "mariadb", "mysql+mysqldb", "mariadb+mysqldb")
 _REDIS = ("redis", "rediss", "unix", "valkey", "redis+sentinel", "rediss+sentinel")

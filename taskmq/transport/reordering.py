@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol
 
+from taskmq._utils.text import counted
 from taskmq.errors import InvalidArgument
-from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import QueueStats
 

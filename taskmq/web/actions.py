@@ -6,19 +6,19 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from taskmq._utils.text import counted
+from taskmq._utils.validation import check_code, check_id, check_name
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
-from taskmq.names import check_code, check_id, check_name
-from taskmq.plural import counted
 from taskmq.queue import QueueConfig
 from taskmq.web.bulk import VERBS
+from taskmq.web.context import Look, Page, leads_back, link, number_of, queue_path
+from taskmq.web.formatting import number
 from taskmq.web.http import Refused, Response, redirect
-from taskmq.web.look import Look, Page, leads_back, link, number_of, queue_path
 from taskmq.web.pages.failures import FIRST, MOST_PACE, PACE
 from taskmq.web.pages.queue import SETTINGS, as_text, settings_form
 from taskmq.web.selection import BATCH, Selection
-from taskmq.web.words import number
-from taskmq.workflow import cancel_tasks
 
 log = logging.getLogger("taskmq.web")
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from taskmq.purging import purge_tasks
+from taskmq._workflows.purge import purge_tasks
 from taskmq.transport.base import Store
 from taskmq.web.selection import Batch, Selection, dead, waiting
 

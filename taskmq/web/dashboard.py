@@ -13,16 +13,15 @@ from functools import cached_property, partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any
 
-from taskmq.doctor import examine
+from taskmq._diagnostics.doctor import examine
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
-from taskmq.web import faces
+from taskmq.web import adapters
 from taskmq.web.access import Access, Rule, check_origin
 from taskmq.web.actions import act
+from taskmq.web.context import Look, Page
 from taskmq.web.failures import Groups
-from taskmq.web.hidden import HIDE
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request, Response
-from taskmq.web.look import Look, Page
 from taskmq.web.pages.confirm import confirm
 from taskmq.web.pages.failures import failures, first, preview, rest
 from taskmq.web.pages.overview import overview
@@ -33,9 +32,10 @@ from taskmq.web.pages.search import search
 from taskmq.web.pages.task import part, task
 from taskmq.web.pages.workers import workers
 from taskmq.web.pages.workflows import workflow, workflows
-from taskmq.web.patience import Patience
+from taskmq.web.redaction import HIDE
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.snapshot import Shared, Snapshot, stopped
+from taskmq.web.timeouts import Patience
 
 if TYPE_CHECKING:
     from taskmq.app import App
@@ -109,17 +109,17 @@ class Dashboard:
     @cached_property
     def asgi(self) -> Callable[..., Any]:
         """For ``fastapi_app.mount("/tasks", dashboard.asgi)``, and for servers such as uvicorn."""
-        return faces.asgi(self.answer)
+        return adapters.asgi(self.answer)
 
     @cached_property
     def wsgi(self) -> Callable[..., Any]:
         """For Flask, and servers such as gunicorn."""
-        return faces.wsgi(self.answer)
+        return adapters.wsgi(self.answer)
 
     @cached_property
     def django(self) -> Callable[..., Any]:
         """A view: ``re_path(r"^tasks/(?P<path>.*)$", staff_member_required(dashboard.django))``."""
-        return faces.django(self.answer)
+        return adapters.django(self.answer)
 
     def begin(self) -> None:
         """Keep how queues stand from now on, and not only from the first request on."""

@@ -12,8 +12,8 @@ from typing import NamedTuple
 from taskmq.errors import TransportError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MOST_LOOKED_AT, Line, QueueStats, Store
+from taskmq.web.formatting import SHOWN, plain
 from taskmq.web.snapshot import Shared, Snapshot
-from taskmq.web.words import SHOWN, plain
 
 MOST_MESSAGES = 20
 """A type with more messages than that is one group."""

@@ -22,7 +22,7 @@ import msgspec
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Store, Totals, WorkerInfo
 from taskmq.web.snapshot import Shared, Snapshot
-from taskmq.worker.meter import OTHERS
+from taskmq.worker.counters import OTHERS
 
 LEASE = 40_000_000
 MOST_QUEUES = 200

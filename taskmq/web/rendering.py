@@ -11,14 +11,14 @@ from typing import Any
 from urllib.parse import urlencode
 
 from taskmq import __version__
+from taskmq._utils.extras import how_to_install
+from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
-from taskmq.extras import how_to_install
 from taskmq.state import UNKNOWN
-from taskmq.urls import without_secrets
-from taskmq.web import words
+from taskmq.web import formatting
 from taskmq.web.actions import notice
+from taskmq.web.context import Look, Page, link, queue_path
 from taskmq.web.http import Refused, Request, Response
-from taskmq.web.look import Look, Page, link, queue_path
 
 try:
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
@@ -61,9 +61,9 @@ def static(path: str) -> Response | None:
     return _files().get(path) if path.startswith("/static/") else None
 
 
-def say(text: object, most: int = words.SHOWN) -> Markup:
+def say(text: object, most: int = formatting.SHOWN) -> Markup:
     """Users' text: whatever is in it, it stays text, and apart from what stands beside it."""
-    return Markup("<bdi>{}</bdi>").format(words.plain(text, most))
+    return Markup("<bdi>{}</bdi>").format(formatting.plain(text, most))
 
 
 @cache
@@ -78,15 +78,15 @@ def _templates() -> Environment:
         auto_reload=False,
     )
     templates.filters |= {
-        "number": words.number,
-        "span": words.span,
+        "number": formatting.number,
+        "span": formatting.span,
         "say": say,
-        "short": words.short_id,
-        "cut": words.plain,
-        "sentence": words.sentence,
+        "short": formatting.short_id,
+        "cut": formatting.plain,
+        "sentence": formatting.sentence,
         "queue_path": queue_path,
     }
-    templates.globals["count"] = words.count
+    templates.globals["count"] = formatting.count
     return templates
 
 
@@ -113,10 +113,10 @@ class Renderer:
             "notice": notice(look.request.query),
             "away": None if error is None else str(error).rstrip("."),
             "unread": look.missing,
-            "time": lambda us: words.clock(us, zone, now),
-            "iso": lambda us: words.iso(us, zone),
-            "ago": lambda us: f"{words.span(now - us)} ago",
-            "zoned": lambda text: words.zoned(text, zone, now),
+            "time": lambda us: formatting.clock(us, zone, now),
+            "iso": lambda us: formatting.iso(us, zone),
+            "ago": lambda us: f"{formatting.span(now - us)} ago",
+            "zoned": lambda text: formatting.zoned(text, zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
             "stopped_badge": look.stopped.get(),
@@ -124,7 +124,7 @@ class Renderer:
         }
         html = _templates().get_template(page.template).render({**context, **page.words})
         etag = f'"{hashlib.blake2b(html.encode(errors="replace"), digest_size=12).hexdigest()}"'
-        as_of = words.clock(now, zone, now)
+        as_of = formatting.clock(now, zone, now)
         headers = {"etag": etag, "taskmq-as-of": as_of}
         if look.request.headers.get("if-none-match") == etag:
             return Response(status=304, headers=headers)
@@ -152,7 +152,9 @@ class Renderer:
         def told(text: str) -> Markup:
             """What is said of tasks, with links to those that it names."""
             marks = Markup('<a class="id" href="{}">{}</a>')
-            found = _TASK.sub(lambda name: marks.format(url(f"/tasks/{name[0]}"), words.short_id(name[0])), say(text))
+            found = _TASK.sub(
+                lambda name: marks.format(url(f"/tasks/{name[0]}"), formatting.short_id(name[0])), say(text)
+            )
             return Markup(found)  # noqa: S704  # its parts are escaped
 
         back = _here(request)

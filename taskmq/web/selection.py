@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from taskmq._utils.validation import check_name
 from taskmq.control import WAITING
-from taskmq.names import check_name
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MOST_LOOKED_AT, Find, Line, Store
+from taskmq.web.context import number_of
 from taskmq.web.failures import Kind, kind_of
 from taskmq.web.http import Refused
-from taskmq.web.look import number_of
 
 BATCH = 200
 """Most tasks that one request acts on."""

@@ -20,8 +20,8 @@ from urllib.parse import quote, unquote
 
 from taskmq.errors import ConfigError
 from taskmq.web.access import Access, check_origin
+from taskmq.web.context import link
 from taskmq.web.http import Refused, Request, Response, redirect
-from taskmq.web.look import link
 
 COOKIE = "taskmq-web"
 HOURS_12 = 12 * 3600

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from operator import call
 from typing import Generic, TypeVar
 
+from taskmq._utils.validation import covers
 from taskmq.errors import TaskMQError
-from taskmq.names import covers
 from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
 
 T = TypeVar("T")

@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from taskmq.clock import monotonic
-from taskmq.codec import Envelope
-from taskmq.context import Context
+from taskmq._handlers.context import Context
+from taskmq._utils.clock import monotonic
+from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.task import Task

@@ -12,7 +12,7 @@ import re
 from math import inf
 from threading import Lock
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, TransportError
 
 FAILURES = (TransportError, ConfigError)

@@ -12,7 +12,7 @@ from contextvars import Context
 from threading import Lock
 from typing import Any
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.worker.attempt import Execution, Pause
 from taskmq.worker.failure import interrupted, timed_out
 

@@ -26,28 +26,30 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from taskmq import codec, outcome, signals
-from taskmq.clock import SECOND, monotonic
-from taskmq.codec import Envelope, Misfit
-from taskmq.context import Context, Host, Report, enter, killed_after
+from taskmq import outcome
+from taskmq._handlers import control_flow
+from taskmq._handlers.context import Context, Host, Report, enter, killed_after
+from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.envelope import Envelope, Misfit
+from taskmq._workflows.builder import has_steps
+from taskmq._workflows.runtime import ROOT, STEPS
 from taskmq.errors import ConfigError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.policy.retry import Retry
-from taskmq.steps import has_steps
 from taskmq.task import Publisher, Task
 from taskmq.worker import workflows
 from taskmq.worker.attempt import Execution, Pause, Stop
 from taskmq.worker.failure import Interrupted, after_shutdown, describe, interrupted, timed_out, trace, write_trace
-from taskmq.worker.left import version_for_others
-from taskmq.workflow import ROOT, STEPS
+from taskmq.worker.unhandled import version_for_others
 
 if TYPE_CHECKING:
     import contextvars
     from asyncio import AbstractEventLoop
     from collections.abc import Mapping
 
-    from taskmq.hooks import Hooks, Rest
+    from taskmq._handlers.hooks import Hooks, Rest
     from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.worker")
@@ -361,7 +363,7 @@ class Executor:
         return ended
 
     def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
-        if isinstance(error, signals.RetryLater | signals.Defer | signals.Dead):
+        if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
             return self._answer(attempt, error)
         return self._failure(attempt, error, "failed")
 
@@ -398,12 +400,14 @@ class Executor:
             raise error
         return self._tell(attempt, ended)
 
-    def _answer(self, attempt: Execution, signal: signals.RetryLater | signals.Defer | signals.Dead) -> Outcome:
+    def _answer(
+        self, attempt: Execution, signal: control_flow.RetryLater | control_flow.Defer | control_flow.Dead
+    ) -> Outcome:
         """What the handler asked for."""
-        if isinstance(signal, signals.Defer):
+        if isinstance(signal, control_flow.Defer):
             return outcome.Defer(signal.delay, partition=signal.partition)
         cause = signal.__cause__ or signal
-        if isinstance(signal, signals.RetryLater):
+        if isinstance(signal, control_flow.RetryLater):
             return _again(attempt.delivery, signal.delay, describe(cause), trace(cause), partition=signal.partition)
         log.error(
             "task %s (%s) is dead: %s",
@@ -463,7 +467,7 @@ class Executor:
 
 def _stopped_early(attempt: Execution, error: BaseException | None) -> bool:
     """Return whether the handler ended because of the request to stop. An outcome that it chose itself is kept."""
-    if isinstance(error, signals.RetryLater | signals.Defer | signals.Dead):
+    if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
         return False
     return attempt.context._cancel_seen or isinstance(error, Interrupted)
 

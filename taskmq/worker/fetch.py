@@ -32,7 +32,7 @@ has been held too long, or something falls due.
 
 Errors. A store that fails changes nothing here: outcomes stay pending and are sent again (a settle is idempotent by
 epoch), after a growing pause of at most two seconds. An outcome whose lease was lost is logged and never sent again.
-Any other exception is a fault of ours; it ends the loop and, by ``service.py``, the worker.
+Any other exception is a fault of ours; it ends the loop and, by ``threads.py``, the worker.
 
 ``turn`` is held during each step. It matters to the solo pool only: there the loop's own thread runs the handlers, and
 while one runs long, a deputy takes the turns (``pools/solo.py``).
@@ -45,7 +45,7 @@ from collections.abc import Callable, Sequence
 from threading import Lock
 from time import time_ns
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.errors import OutcomeUnknown, TaskMQError
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Extend, Renewal, Reserve, Reserved, Settle, Store
@@ -54,12 +54,12 @@ from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Outage, Trouble
 from taskmq.worker.jobs import NEVER, Job, jobs_of, settlements
 from taskmq.worker.local_queue import OUT_OF_REACH, LocalQueue
-from taskmq.worker.news import News
 from taskmq.worker.options import Options
-from taskmq.worker.settling import Settling
+from taskmq.worker.outcome_buffer import Settling
+from taskmq.worker.progress import News
 from taskmq.worker.shutdown import Shutdown
 from taskmq.worker.subscription import Subscription
-from taskmq.worker.wait import Waiter
+from taskmq.worker.waiter import Waiter
 
 FIRST_PAUSE = 0.05
 LONGEST_PAUSE = 2.0

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 
-from taskmq.forks import renew_in_forks
+from taskmq._utils.fork_safety import renew_in_forks
 
 log = logging.getLogger("taskmq.worker")
 

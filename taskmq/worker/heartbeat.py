@@ -17,13 +17,13 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.state import Progress
 from taskmq.transport.base import Extend, Renewal, Renewed, Transport, WorkerInfo
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Outage, Trouble
 from taskmq.worker.jobs import NEVER, Job
-from taskmq.worker.news import News
+from taskmq.worker.progress import News
 
 if TYPE_CHECKING:
     from taskmq.worker.pools import Pool

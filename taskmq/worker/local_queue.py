@@ -32,7 +32,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from threading import Lock
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.outcome import Ack, Outcome, blocked_by
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.jobs import Job, Wakeable

@@ -11,8 +11,8 @@ import sys
 from threading import Event, Lock, Thread, current_thread
 from typing import TYPE_CHECKING, Any
 
-from taskmq.forks import renew_in_forks
-from taskmq.hooks import run_alone
+from taskmq._handlers.hooks import run_alone
+from taskmq._utils.fork_safety import renew_in_forks
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop

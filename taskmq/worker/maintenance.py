@@ -10,11 +10,11 @@ import random
 from contextlib import suppress
 from threading import Event
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
+from taskmq._workflows.runtime import look_after
 from taskmq.transport.base import Maintain, Store
 from taskmq.worker.backoff import FAILURES, Outage, Trouble
 from taskmq.worker.blocked_queues import BlockedQueueLog
-from taskmq.workflow import look_after
 
 LOCK = "maintenance"
 LEASE = 15_000_000

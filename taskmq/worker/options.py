@@ -9,9 +9,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from taskmq.durations import Duration, seconds
+from taskmq._utils.durations import Duration, seconds
+from taskmq._utils.validation import check_int, check_name, check_queues, covers
 from taskmq.errors import InvalidArgument
-from taskmq.names import check_int, check_name, check_queues, covers
 
 POOLS = ("threads", "solo", "asyncio", "processes")
 COROUTINES = 100

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.outcome import Dead
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.settling import Settling
+from taskmq.worker.outcome_buffer import Settling
 
 if TYPE_CHECKING:
     from taskmq.worker.pools import Pool

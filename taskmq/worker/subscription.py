@@ -11,10 +11,10 @@ import logging
 from collections.abc import Callable, Sequence
 from math import inf
 
-from taskmq.clock import monotonic
-from taskmq.names import covers
+from taskmq._utils.clock import monotonic
+from taskmq._utils.validation import covers
 from taskmq.transport.base import Store
-from taskmq.transport.settings import queue_names
+from taskmq.transport.queue_config import queue_names
 
 log = logging.getLogger("taskmq.worker")
 

@@ -51,50 +51,50 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from taskmq import __version__
-from taskmq.clock import monotonic
-from taskmq.context import about_to_block
-from taskmq.durations import Duration, seconds
+from taskmq._config.sources import complete
+from taskmq._handlers.context import about_to_block
+from taskmq._utils.clock import monotonic
+from taskmq._utils.durations import Duration, seconds
+from taskmq._utils.validation import covers
+from taskmq._workflows.runtime import ROOT
 from taskmq.errors import ConfigError, TaskMQError, TransportError
 from taskmq.logs import mark_records
-from taskmq.names import covers
 from taskmq.queue import QueueConfig
-from taskmq.settings import complete
 from taskmq.transport.base import Store, WorkerInfo
-from taskmq.transport.outage import check_writable
+from taskmq.transport.queue_config import set_queues
+from taskmq.transport.reconnect import check_writable
 from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
 from taskmq.transport.scheduling import keeps_schedules, scheduling
-from taskmq.transport.settings import set_queues
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, Trouble
+from taskmq.worker.blocking_guard import Waits
+from taskmq.worker.counters import Meter
 from taskmq.worker.executor import Executor
 from taskmq.worker.fetch import Fetch
 from taskmq.worker.health import Health, app_label, name_label
 from taskmq.worker.heartbeat import Heartbeat
 from taskmq.worker.interpreter import SWITCH_INTERVAL, print_by_line, switching
-from taskmq.worker.left import Left
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.maintenance import Maintenance
-from taskmq.worker.meter import Meter
-from taskmq.worker.news import News
-from taskmq.worker.opening import wait_for
 from taskmq.worker.options import MAX_GRACE, check_options, unenforced_timeouts
 from taskmq.worker.os_signals import SignalWaiter
+from taskmq.worker.outcome_buffer import Settling
 from taskmq.worker.pools import Pool
-from taskmq.worker.pools.processes.home import find_home, refuse_inside
-from taskmq.worker.service import Services
-from taskmq.worker.settling import Settling
+from taskmq.worker.pools.processes.app_loader import find_home, refuse_inside
+from taskmq.worker.progress import News
+from taskmq.worker.scheduler import Ticks
 from taskmq.worker.shutdown import Shutdown
+from taskmq.worker.startup import wait_for
 from taskmq.worker.stats import Stats
 from taskmq.worker.subscription import Subscription
-from taskmq.worker.ticks import Ticks
-from taskmq.worker.wait import Waiter
-from taskmq.worker.waits import Waits
-from taskmq.workflow import ROOT
+from taskmq.worker.threads import Services
+from taskmq.worker.unhandled import Left
+from taskmq.worker.waiter import Waiter
 
 if TYPE_CHECKING:
     from taskmq.app import App
-    from taskmq.worker.pools.processes.frames import Hello
+    from taskmq.worker.pools.processes.protocol import Hello
 
 log = logging.getLogger("taskmq.worker")
 
@@ -465,7 +465,7 @@ class Worker:
     def _hello(self) -> Hello:
         """What a child process is told first."""
         from taskmq.worker.logs import format_in_use
-        from taskmq.worker.pools.processes.frames import Hello
+        from taskmq.worker.pools.processes.protocol import Hello
 
         path = [entry for entry in sys.path if isinstance(entry, str)]
         level = logging.getLogger("taskmq").getEffectiveLevel()

@@ -14,21 +14,39 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 import msgspec
 
-from taskmq import codec
-from taskmq.blockers import Blocker, WorkflowView, awaits_turn, describe_deadlock, find_deadlock, ready_near
-from taskmq.clock import SECOND, monotonic
-from taskmq.codec import Envelope, Returned
+from taskmq._diagnostics.blockers import (
+    Blocker,
+    WorkflowView,
+    awaits_turn,
+    describe_deadlock,
+    find_deadlock,
+    ready_near,
+)
+from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.envelope import Envelope, Returned
+from taskmq._utils.ids import new_workflow, step_id, workflow_of
+from taskmq._utils.text import counted
+from taskmq._workflows.builder import Plan, refuse_old_workers
+from taskmq._workflows.runtime import (
+    DEADLOCK,
+    PAGE,
+    ROOT,
+    START,
+    STEPS,
+    cancel_waiting,
+    culprit,
+    fill,
+    withdraw,
+    workflows_in,
+)
 from taskmq.errors import InvalidArgument, QueueFull, TaskNotFound, TransportError
-from taskmq.ids import new_workflow, step_id, workflow_of
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Await, Dead, Defer
-from taskmq.plural import counted
-from taskmq.policy.steps import recheck_delay
+from taskmq.policy.workflow import recheck_delay
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.steps import Plan, refuse_old_workers
 from taskmq.transport.base import Store, Unblocking
 from taskmq.worker.backoff import Outage
-from taskmq.workflow import DEADLOCK, PAGE, ROOT, START, STEPS, cancel_waiting, culprit, fill, withdraw, workflows_in
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import RunnableApp

@@ -6,14 +6,14 @@ import time
 
 import pytest
 
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
 from taskmq.outcome import Retry
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import SECOND, names, us
-from taskmq.testing.rabbitmq_server import GROUP
-from taskmq.transport.amqp import ladder
+from taskmq.transport.amqp import delay_queues
 from taskmq.transport.base import Find
 from tests.amqp.real_time import RealTime
+from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP
 
@@ -192,7 +192,7 @@ def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
 
 def test_a_delay_may_be_longer_than_the_ladder(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is due after more than the broker can keep climbs down the ladder again, and is not claimed before."""
-    monkeypatch.setattr(ladder, "LONGEST", 200_000)
+    monkeypatch.setattr(delay_queues, "LONGEST", 200_000)
     kit.publish("A", delay=0.7)
     begun = time.monotonic()
     assert kit.soon(1) == ["A"]

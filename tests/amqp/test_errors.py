@@ -13,12 +13,12 @@ import pytest
 
 from taskmq import App, Limit, QueueConfig
 from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, TransportUnavailable
-from taskmq.testing.rabbitmq_server import GROUP, Alarm, rabbitmq_server
-from taskmq.testing.servers import free_port
-from taskmq.transport.amqp.link import Link
-from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.registry import open_store
+from tests.support.rabbitmq_server import GROUP, Alarm, rabbitmq_server
+from tests.support.servers import free_port
 from tests.torture.proxy import Proxy
 
 pytestmark = GROUP

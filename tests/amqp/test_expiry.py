@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from taskmq.outcome import Defer, Retry, Yield
 from taskmq.testing.conformance.kit import names
-from taskmq.testing.rabbitmq_server import GROUP
 from tests.amqp.real_time import RealTime
+from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP
 

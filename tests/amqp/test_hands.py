@@ -13,17 +13,17 @@ from taskmq.errors import OutcomeUnknown
 from taskmq.outcome import Ack, Yield
 from taskmq.policy.lease import MAX_BLAMED
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP
-from taskmq.transport.amqp.directory import counts
-from taskmq.transport.amqp.link import message
-from taskmq.transport.amqp.names import Line, shard_of
-from taskmq.transport.amqp.questions import Steps
-from taskmq.transport.amqp.remembering import RememberingTransport
+from taskmq.transport.amqp.connection import message
+from taskmq.transport.amqp.queue_registry import counts
+from taskmq.transport.amqp.rpc import Steps
+from taskmq.transport.amqp.stateful_transport import RememberingTransport
+from taskmq.transport.amqp.topology import Line, shard_of
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
 from tests.amqp.real_time import RealTime
 from tests.sql.help import message as task_message
 from tests.stores import remembering
+from tests.support.rabbitmq_server import GROUP
 from tests.waiting import until
 
 pytestmark = GROUP

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.testing.rabbitmq_server import GROUP
 from tests.amqp.real_time import RealTime
 from tests.stores import remembering
+from tests.support.rabbitmq_server import GROUP
 
 pytestmark = [GROUP, pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import us
-from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.base import Extend, Find, Renewal
 from tests.amqp.real_time import RealTime
+from tests.support.rabbitmq_server import GROUP
 from tests.waiting import until
 
 pytestmark = GROUP

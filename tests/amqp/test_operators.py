@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from taskmq import App
-from taskmq.cli.exits import OK
-from taskmq.cli.views import replay_outcomes
+from taskmq.cli.errors import OK
+from taskmq.cli.formatters import replay_outcomes
 from taskmq.errors import ConfigError, TransportError
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
-from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Line, Wait
 from tests.amqp.real_time import RealTime
 from tests.stores import rabbitmq, remembering
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.waiting import until
 from tests.web.shop import links, opened
 

@@ -15,10 +15,10 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportError
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
-from taskmq.transport.amqp.questions import getting
+from taskmq.transport.amqp.rpc import getting
 from taskmq.transport.amqp.transport import AmqpTransport
 from tests.amqp.real_time import RealTime
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.waiting import until
 
 pytestmark = GROUP

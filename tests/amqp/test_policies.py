@@ -12,15 +12,15 @@ import pytest
 
 from taskmq.errors import ConfigError, StoreFull, TaskMQError
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
-from taskmq.testing.servers import free_port
-from taskmq.transport.amqp import ladder
+from taskmq.transport.amqp import delay_queues
 from taskmq.transport.amqp.migrate import AmqpMigrator
-from taskmq.transport.amqp.questions import getting
+from taskmq.transport.amqp.rpc import getting
 from taskmq.transport.base import Find
 from taskmq.transport.registry import open_store
 from tests.amqp.real_time import RealTime
 from tests.stores import rabbitmq, remembering
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.servers import free_port
 from tests.waiting import until
 
 pytestmark = GROUP
@@ -101,7 +101,7 @@ def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(und
 
 
 def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
-    monkeypatch.setattr(ladder, "CHECKED", 0)
+    monkeypatch.setattr(delay_queues, "CHECKED", 0)
     kit = under("ttl")
     kit.publish("other")  # workers cannot learn of the queue once the policy has removed the directory's message
     assert kit.soon(1) == ["other"]
@@ -114,7 +114,7 @@ def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
 
 @pytest.mark.parametrize(("policy", "key"), [("ttl", "message-ttl"), ("expires", "expires")])
 def test_canary_names_the_policy_and_migrate_repairs_the_namespace(policy, key, monkeypatch):
-    monkeypatch.setattr("taskmq.transport.amqp.directory.BUSY", 0.5)
+    monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY", 0.5)
     url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"
 
     def error():

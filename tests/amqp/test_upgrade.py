@@ -13,12 +13,12 @@ from click.testing import CliRunner
 from taskmq.cli.migrate import command
 from taskmq.errors import ConfigError, StoreFull
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp import migrate
-from taskmq.transport.amqp.link import Link, message
+from taskmq.transport.amqp.connection import Link, message
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.base import Find
 from tests.amqp.real_time import RealTime
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 
 pytestmark = GROUP
 

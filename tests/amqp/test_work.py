@@ -11,9 +11,9 @@ from contextlib import ExitStack
 import pytest
 
 from taskmq import App, Retry, current
-from taskmq.doctor import examine
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
+from taskmq._diagnostics.doctor import examine
 from taskmq.transport.amqp.transport import AmqpTransport
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.waiting import until
 
 pytestmark = GROUP

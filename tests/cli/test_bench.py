@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.cli import measure
+from taskmq.cli import bench_runner
 from tests.cli.project import URL, Taskmq, tasks
 
 TABLES = ("tasks", "history", "queues", "flows", "keys", "locks", "workers")
@@ -27,7 +27,7 @@ def test_every_figure_is_there_and_nothing_else_is_left(taskmq: Taskmq, shop: Pa
     (figures,) = ran.json
     assert (figures.pop("store"), figures.pop("tasks")) == (URL, 20)
     assert (figures.pop("payload"), figures.pop("concurrency")) == (1000, 2)
-    assert figures.keys() == set(measure.Measured._fields)
+    assert figures.keys() == set(bench_runner.Measured._fields)
     assert all(value > 0 for value in figures.values())
     assert figures["latency_p99_ms"] >= figures["latency_p50_ms"]
     assert rows() == before
@@ -49,7 +49,7 @@ def test_an_interrupted_one_leaves_nothing(taskmq: Taskmq, shop: Path, monkeypat
     def interrupted(*_: object) -> float:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(measure, "_claim_settle", interrupted)
+    monkeypatch.setattr(bench_runner, "_claim_settle", interrupted)
     ran = taskmq("bench", "shop", "--tasks", "5")
     assert (ran.code, ran.err) == (130, "taskmq: interrupted\n")
     assert rows() == before
@@ -59,7 +59,7 @@ def test_a_worker_that_does_not_start_tasks_is_told(
     taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where a published task is never started, bench says so instead of hanging."""
-    monkeypatch.setattr(measure, "PATIENCE", 0.0)
+    monkeypatch.setattr(bench_runner, "PATIENCE", 0.0)
     ran = taskmq("bench", "--url", "memory://", "--tasks", "1")
     assert (ran.code, ran.err) == (1, "taskmq: a task was not started within 0 s; see taskmq doctor\n")
 

@@ -6,8 +6,8 @@ from datetime import datetime
 
 import pytest
 
-from taskmq.cli.cells import Cells
-from taskmq.cli.rows import RowFault
+from taskmq._importer.coercion import Cells
+from taskmq._importer.reader import RowFault
 
 
 def book(number: int, at: datetime, plain, **more) -> None:

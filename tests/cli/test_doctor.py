@@ -17,17 +17,18 @@ import msgspec
 import pytest
 
 from taskmq import App, ConfigError, Limit
+from taskmq._config.app_config import Config
+from taskmq._diagnostics.doctor import examine, facts
+from taskmq._handlers.hooks import Hooks
+from taskmq._scheduler import decide_due, declare
+from taskmq._utils.durations import Moment
+from taskmq._workflows.builder import Plan
+from taskmq._workflows.runtime import ROOT
 from taskmq.cli.target import Target, open_app
-from taskmq.config import Config
-from taskmq.doctor import examine, facts
-from taskmq.durations import Moment
-from taskmq.hooks import Hooks
 from taskmq.message import Message
 from taskmq.outcome import Dead, Defer
 from taskmq.policy.schedule import Definition, Interval
-from taskmq.scheduler import decide_due, declare
 from taskmq.schedules import put
-from taskmq.steps import Plan
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import (
     MOST_LOOKED_AT,
@@ -42,8 +43,7 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.sqlite import checkup
-from taskmq.workflow import ROOT
+from taskmq.transport.sql.sqlite import diagnostics
 from tests.cli.conftest import forget_modules
 from tests.cli.project import Taskmq
 
@@ -144,25 +144,25 @@ def nothing(place: Place) -> None:
 
 
 def no_permission(place: Place) -> None:
-    place.patch.setattr(checkup.os, "access", lambda what, mode: not str(what).endswith(".db"))
+    place.patch.setattr(diagnostics.os, "access", lambda what, mode: not str(what).endswith(".db"))
 
 
 def network_disk(place: Place) -> None:
     Path("mounts").write_text(f"/dev/x / ext4 rw 0 0\nsrv:/x {str(Path.cwd()).replace(' ', chr(92) + '040')} nfs4 rw\n")
-    place.patch.setattr(checkup, "MOUNTS", Path("mounts").resolve())
+    place.patch.setattr(diagnostics, "MOUNTS", Path("mounts").resolve())
 
 
 def little_room(place: Place) -> None:
-    place.patch.setattr(checkup, "disk_usage", lambda _: type("Usage", (), {"free": 100 * checkup.MIB}))
+    place.patch.setattr(diagnostics, "disk_usage", lambda _: type("Usage", (), {"free": 100 * diagnostics.MIB}))
 
 
 def no_room(place: Place) -> None:
-    place.patch.setattr(checkup, "disk_usage", lambda _: type("Usage", (), {"free": 1 * checkup.MIB}))
+    place.patch.setattr(diagnostics, "disk_usage", lambda _: type("Usage", (), {"free": 1 * diagnostics.MIB}))
 
 
 def big_log(place: Place) -> None:
     place.publish(place.store())  # it stays open, so the log stays, too
-    place.patch.setattr(checkup, "BIG_WAL", 1000)
+    place.patch.setattr(diagnostics, "BIG_WAL", 1000)
 
 
 def damaged_pages(place: Place) -> None:

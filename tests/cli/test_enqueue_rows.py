@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from taskmq import App, Handle, Limit, Partition
-from taskmq.cli.recipe import RowKeys
-from taskmq.cli.rows import Row, RowFault
-from taskmq.cli.spool import Spool
+from taskmq._importer.reader import Row, RowFault
+from taskmq._importer.row_mapper import RowKeys
+from taskmq._importer.spool import Spool
 from taskmq.message import Message
 from tests.cli.project import URL, Taskmq, tasks
 

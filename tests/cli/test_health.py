@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from taskmq.testing.guarded import freeze
 from taskmq.worker import health
 from tests.cli.project import Taskmq
 from tests.integration.redis_help import own_server
+from tests.support.guarded import freeze
 
 SHOP = """
 import os, time

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from taskmq import App
-from taskmq.cli.moving import Move
+from taskmq._move.run import Move
 from taskmq.outcome import Ack, Dead
-from taskmq.testing.signals import PATIENCE
 from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
 from tests.cli.project import Taskmq
+from tests.support.signals import PATIENCE
 
 OLD, NEW = "sqlite:///old.db?synchronous=off", "sqlite:///new.db?synchronous=off"
 MOVE = ("move", "--from", OLD, "--to", NEW)

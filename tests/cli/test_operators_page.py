@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from taskmq.cli import exits, main
-from taskmq.doctor import checks
+from taskmq._diagnostics.doctor import checks
+from taskmq.cli import errors, main
 from tests.cli.test_doctor import FAULTS
 
 PAGE = "".join((Path(__file__).parents[2] / "docs" / name).read_text() for name in ("operators.md", "doctor.md"))
@@ -34,7 +34,7 @@ def test_every_check_is_on_the_page() -> None:
 def test_the_page_has_the_exit_codes() -> None:
     """The page and ``taskmq --help`` tell the same exit codes."""
     codes = re.findall(r"^\| (\d+) \|", section("Exit codes"), re.MULTILINE)
-    assert codes == re.findall(r"^  (\d+) ", exits.EPILOG, re.MULTILINE)
+    assert codes == re.findall(r"^  (\d+) ", errors.EPILOG, re.MULTILINE)
     assert [int(code) for code in codes] == [0, 1, 2, 3, 4, 70, 130]
 
 

@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from taskmq.cli.recipe import RowKeys
-from taskmq.cli.rows import Format, Reading, Row, RowFault, read_rows
+from taskmq._importer.reader import Format, Reading, Row, RowFault, read_rows
+from taskmq._importer.row_mapper import RowKeys
 
 
 def rows(data: bytes, form: Format = "csv") -> list[Row]:
@@ -86,9 +86,9 @@ def test_an_array_in_one_line_may_be_cut_anywhere(monkeypatch: pytest.MonkeyPatc
     """Wherever a piece of the line ends, the rows are the same, and so is what is said of a fault."""
     values = [{"a": 'a rather long "🦉" ż', "b": [False, None, -1.5e-30]}] * 2
     data = json.dumps(values, ensure_ascii=escaped).encode()
-    monkeypatch.setattr("taskmq.cli.objects._CHUNK", 1)
+    monkeypatch.setattr("taskmq._importer.json_reader._CHUNK", 1)
     for size in range(1, len(data)):
-        monkeypatch.setattr("taskmq.cli.rows._PIECE", size)
+        monkeypatch.setattr("taskmq._importer.reader._PIECE", size)
         assert rows(data, "json") == [(1, one) for one in values]
         with pytest.raises(RowFault, match="more after the end"):
             rows(data + b"\n\n" + data, "json")

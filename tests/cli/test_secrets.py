@@ -20,16 +20,16 @@ import pytest
 
 import taskmq as package
 from taskmq import App, ConfigError, TaskMQError
+from taskmq._utils.escaping import escape_controls
+from taskmq._utils.urls import check_url, mask_secrets, origin_of, without_secrets
 from taskmq.cli.output import echo_table
 from taskmq.client import Client, Credentials
-from taskmq.escaping import escape_controls
 from taskmq.logs import LOGGERS, JsonFormatter, TextFormatter
 from taskmq.outcome import Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.registry import open_database, open_schema, open_store
 from taskmq.transport.sql.postgresql.settings import Settings
-from taskmq.urls import check_url, mask_secrets, origin_of, without_secrets
-from taskmq.web.words import plain
+from taskmq.web.formatting import plain
 from tests.cli.project import URL, Taskmq, opened
 from tests.sizes import size
 

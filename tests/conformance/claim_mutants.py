@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from taskmq.outcome import Ack
-from taskmq.policy import claim, ending, turns
-from taskmq.policy.ending import End
+from taskmq.policy import claim, partition_fairness, transitions
+from taskmq.policy.transitions import End
 from taskmq.transport.base import Settlement
 from taskmq.transport.memory import MemoryTransport, records
 from taskmq.transport.memory.records import FlowRecord, QueueRecord, TaskRecord
@@ -144,13 +144,13 @@ def partition_weights_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("turns")
 def partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(turns, "join", lambda queue, flow: None)
+    patch.setattr(partition_fairness, "join", lambda queue, flow: None)
 
 
 @mutant("turns")
 def partitions_catch_up_on_missed_turns(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(turns, "join", lambda queue, flow: None)
-    patch.setattr(claim, "after_turn", lambda v, tag, weight: (v, tag + round(turns.U / weight)))
+    patch.setattr(partition_fairness, "join", lambda queue, flow: None)
+    patch.setattr(claim, "after_turn", lambda v, tag, weight: (v, tag + round(partition_fairness.U / weight)))
 
 
 @mutant("partitions")
@@ -166,7 +166,12 @@ def delayed_head_overtaken(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("partitions")
 def partition_retry_blocks_only_its_task(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, ending, "settled", lambda f, outcome, now, **about: f(outcome, now, **{**about, "partitioned": False}))
+    wrap(
+        patch,
+        transitions,
+        "settled",
+        lambda f, outcome, now, **about: f(outcome, now, **{**about, "partitioned": False}),
+    )
 
 
 @mutant("partitions")

@@ -8,7 +8,7 @@ import pytest
 
 from taskmq.message import Message
 from taskmq.outcome import Defer, Yield
-from taskmq.policy import ending
+from taskmq.policy import transitions
 from taskmq.transport.base import Found, Publish, Renewed, Settlement
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.memory import settle as memory
@@ -57,7 +57,7 @@ def reap_guesses_about_last_attempts(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("poison")
 def poison_goes_round(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(ending, "reason_of_death", lambda attempts, max_attempts, **counts: None)
+    patch.setattr(transitions, "reason_of_death", lambda attempts, max_attempts, **counts: None)
 
 
 def _attempts_after(patch: pytest.MonkeyPatch, kind: type) -> None:

@@ -8,19 +8,21 @@ from typing import Any
 import msgspec
 import pytest
 
-from taskmq import blockers, purging, steps, workflow
-from taskmq.durations import Moment
-from taskmq.ids import is_step, new_id
+from taskmq._diagnostics import blockers
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import is_step, new_id
+from taskmq._workflows import builder, purge
+from taskmq._workflows import runtime as workflow
 from taskmq.message import Message
 from taskmq.outcome import Ack
-from taskmq.policy import steps as policy
-from taskmq.policy.steps import Ledger, Stage
+from taskmq.policy import workflow as policy
+from taskmq.policy.workflow import Ledger, Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import Publish, Receipt, Start
 from taskmq.transport.memory import MemoryTransport, records
 from taskmq.transport.memory import workflows as memory
 from taskmq.transport.memory.records import QueueRecord
-from taskmq.transport.settings import check_room
+from taskmq.transport.queue_config import check_room
 from taskmq.worker import workflows as worker
 from tests.conformance.mutants import mutant, wrap
 
@@ -215,7 +217,7 @@ def cancel_that_broke_off_stays_so(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def steps_are_deleted_before_their_workflow(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(steps, "KEEP", 24 * 3600 * 1_000_000)
+    patch.setattr(builder, "KEEP", 24 * 3600 * 1_000_000)
 
 
 @mutant("steps")
@@ -239,7 +241,7 @@ def start_stores_steps_of_a_taken_key(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def start_that_broke_off_stays_so(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(steps.Plan, "_complete", lambda plan, store, name, headers: None)
+    patch.setattr(builder.Plan, "_complete", lambda plan, store, name, headers: None)
 
 
 @mutant("steps")
@@ -255,7 +257,7 @@ def waiting_steps_do_not_count_as_queued(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def step_has_any_number_of_followers(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(steps, "MAX_FOLLOWERS", 10**9)
+    patch.setattr(builder, "MAX_FOLLOWERS", 10**9)
 
 
 # ── steps that cannot run ──
@@ -283,4 +285,4 @@ def step_starts_after_its_workflow_has_expired(patch: pytest.MonkeyPatch) -> Non
 
 @mutant("steps")
 def purge_starts_steps(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(purging, "triggered_by", lambda stages, firsts: [])
+    patch.setattr(purge, "triggered_by", lambda stages, firsts: [])

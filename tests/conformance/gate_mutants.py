@@ -13,7 +13,7 @@ import pytest
 from taskmq.errors import QueueFull
 from taskmq.message import Message
 from taskmq.outcome import Leave, Retry, Yield
-from taskmq.policy import claim, rate
+from taskmq.policy import claim, queue_rate
 from taskmq.queue import Rate
 from taskmq.transport.base import Settlement
 from taskmq.transport.memory import MemoryTransport
@@ -108,7 +108,7 @@ def rate_token_returned_at_the_end(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("rates")
 def rate_burst_ignored(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, rate, "level_at", lambda f, limit, *rest: f(replace(limit, burst=None), *rest))
+    wrap(patch, queue_rate, "level_at", lambda f, limit, *rest: f(replace(limit, burst=None), *rest))
 
 
 @mutant("rates")
@@ -123,7 +123,7 @@ def rate_bucket_overfull(patch: pytest.MonkeyPatch) -> None:
             return int(original(limit, level, since, now))
         return level + max(0, now - since) * limit.count
 
-    wrap(patch, rate, "level_at", level_at)
+    wrap(patch, queue_rate, "level_at", level_at)
 
 
 @mutant("rates")
@@ -132,7 +132,7 @@ def rate_fraction_of_a_token_lost(patch: pytest.MonkeyPatch) -> None:
         exact, token = original(limit, level, since, now), round(limit.per * 1e6)
         return int(exact // token * token)
 
-    wrap(patch, rate, "level_at", level_at)
+    wrap(patch, queue_rate, "level_at", level_at)
 
 
 @mutant("rates")

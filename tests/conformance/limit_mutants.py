@@ -8,7 +8,7 @@ import pytest
 from sortedcontainers import SortedList
 
 from taskmq.message import Message
-from taskmq.policy import claim, pace
+from taskmq.policy import claim, key_rate
 from taskmq.policy.limits import LimitedKey, ParkedLine, Parking
 from taskmq.policy.order import Key
 from taskmq.queue import Limit, Rate
@@ -315,7 +315,7 @@ def parked_tasks_do_not_expire(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("key_rates")
 def key_rate_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(pace, "tokens", lambda rate, *_: pace.burst(rate))
+    patch.setattr(key_rate, "tokens", lambda rate, *_: key_rate.burst(rate))
 
 
 @mutant("key_rates")
@@ -330,12 +330,12 @@ def key_rate_token_returned_at_the_end(patch: pytest.MonkeyPatch) -> None:
 @mutant("key_rates")
 def key_rate_bucket_overfull(patch: pytest.MonkeyPatch) -> None:
     """A start books from where the last one ended, however long ago that was."""
-    wrap(patch, pace, "book", lambda original, rate, booked, now: original(rate, booked, booked or now))
+    wrap(patch, key_rate, "book", lambda original, rate, booked, now: original(rate, booked, booked or now))
 
 
 @mutant("key_rates")
 def key_rate_begins_anew_with_each_start(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, pace, "book", lambda original, rate, booked, now: original(rate, now, now))
+    wrap(patch, key_rate, "book", lambda original, rate, booked, now: original(rate, now, now))
 
 
 @mutant("key_rates")
@@ -347,7 +347,7 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
         original(key, limit)
         if limit.pace is not None:
             at = (id(key), limit.pace)
-            booked[at] = pace.book(limit.pace, booked.get(at, 0), key.now)
+            booked[at] = key_rate.book(limit.pace, booked.get(at, 0), key.now)
 
     def free(original: Any, key: LimitedKey[Any], limit: Limit) -> int:
         whole = key.booked

@@ -11,8 +11,8 @@ import pytest
 from taskmq.policy import claim
 from taskmq.transport.base import QueueStats
 from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.memory.gate import MemoryGate
-from taskmq.transport.memory.lines import Lines, Spec
+from taskmq.transport.memory.eligibility import MemoryGate
+from taskmq.transport.memory.ready_lists import Lines, Spec
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
 from tests.conformance.mutants import mutant, wrap
 

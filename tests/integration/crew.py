@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any
 
 from taskmq import App, QueueConfig, Retry, RetryLater, current
-from taskmq.testing.signals import PATIENCE
+from tests.support.signals import PATIENCE
 
 app = App(
     os.environ.get("CREW_URL", "memory://"),

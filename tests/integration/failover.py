@@ -10,8 +10,8 @@ import time
 
 from redis.crc import key_slot
 
-from taskmq.testing.redis_cluster import RedisCluster, wait_until
 from tests.integration.cluster_crew import PATIENCE, QUEUES, Crew, is_master, rejoin, replica_of
+from tests.support.redis_cluster import RedisCluster, wait_until
 
 
 def main() -> None:

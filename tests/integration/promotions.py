@@ -11,10 +11,10 @@ import sys
 import time
 from contextlib import ExitStack, closing, suppress
 
-from taskmq.testing.redis_cluster import wait_until
-from taskmq.testing.silent_proxy import SilentProxy
 from tests.integration.cluster_crew import PATIENCE, Crew, Log, nothing_is_wrong
 from tests.integration.sentinels import Watched
+from tests.support.redis_cluster import wait_until
+from tests.support.silent_proxy import SilentProxy
 
 CASES = [("sentinels", "dies"), ("sentinels", "freezes"), ("fixed", "dies")]
 """How clients find the primary, and what happens to it."""

@@ -12,7 +12,7 @@ import pytest
 
 from taskmq import App, Handle, TaskState
 from taskmq.transport.base import Reserve, Reserved, Store
-from taskmq.worker import left
+from taskmq.worker import unhandled
 from tests.stores import STORES
 from tests.waiting import until
 
@@ -68,7 +68,7 @@ def test_each_worker_runs_what_it_knows(two: tuple[App, App]) -> None:
 
 def test_what_a_worker_has_left_it_does_not_claim_again(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
     """It claims around it as long as it waits, and then whatever comes, as before."""
-    monkeypatch.setattr(left, "REVIEW", 0.02)
+    monkeypatch.setattr(unhandled, "REVIEW", 0.02)
     app, other = two
     known = app.task(name="known")(lambda: None)
     strange = other.task(name="strange")(lambda: None)

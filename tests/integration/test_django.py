@@ -18,10 +18,10 @@ import pytest
 
 from taskmq import App, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
 from taskmq.testing import Sandbox
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.rabbitmq_server import rabbitmq_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.mariadb_server import mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.sql_servers import postgres_server
 
 ROOT = Path(__file__).parents[2]
 DJANGO = "examples.with_django"
@@ -497,7 +497,7 @@ def test_schedules_use_the_project_zone_and_priority(
     """A schedule that an earlier release stored in UTC keeps its times, with a warning."""
     from django.test import override_settings
 
-    from taskmq.scheduler import declare
+    from taskmq._scheduler import declare
 
     with override_settings(TIME_ZONE="Asia/Tokyo"), backend(url="memory://", namespace="zones") as app:
         for name in ("new", "old"):
@@ -540,7 +540,7 @@ def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) ->
 @pytest.mark.parametrize("state", [False, True])
 def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
     from taskmq.django.framework import task_finished
-    from taskmq.testing.signals import Record
+    from tests.support.signals import Record
 
     finished = Record[Any]()
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from taskmq.testing.signals import PATIENCE
+from tests.support.signals import PATIENCE
 
 PROGRAM = """
 import multiprocessing, os, signal, sys, threading

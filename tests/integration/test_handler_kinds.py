@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import TaskInfo, TaskState
-from taskmq.testing.signals import PATIENCE
+from tests.support.signals import PATIENCE
 
 POOLS = ["threads", "solo", "asyncio", "processes"]
 TIMES = 4

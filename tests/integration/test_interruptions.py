@@ -15,11 +15,11 @@ import pytest
 from taskmq import App, Retry
 from taskmq.policy import lease
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.signals import Record
-from taskmq.worker import leaving
+from taskmq.worker import process_exit
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.os_signals import SignalWaiter
 from tests.stores import STORES, rabbitmq
+from tests.support.signals import Record
 
 
 @pytest.mark.parametrize("store", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster", "rabbitmq"])
@@ -78,6 +78,6 @@ def test_exit_timer_uses_sleep_patched_after_import(monkeypatch: pytest.MonkeyPa
         patch.delitem(sys.modules, "multiprocessing", raising=False)
         patch.setattr("time.sleep", slept.append)
         patch.setattr(os, "_exit", codes.append)
-        leaving._leave(0.0, 3)
-    assert {0.0, leaving.LAST_WORD} <= set(slept)
+        process_exit._leave(0.0, 3)
+    assert {0.0, process_exit.LAST_WORD} <= set(slept)
     assert codes == [3]

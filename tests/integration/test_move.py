@@ -12,19 +12,19 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from taskmq.cli.exits import CliError
-from taskmq.cli.moving import Move
-from taskmq.codec import Envelope, encode
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._move.run import Move
+from taskmq._scheduler import decide_due
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
+from taskmq.errors import TaskMQError
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import Limit, Partition, QueueConfig
-from taskmq.scheduler import decide_due
 from taskmq.testing.clock import FakeClock
-from taskmq.transport import keyed
+from taskmq.transport import idempotency
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
-from taskmq.transport.moving import MovingStore, moving
+from taskmq.transport.transfer import MovingStore, moving
 from tests.deployments import deploy
 from tests.stores import STORES
 
@@ -72,7 +72,7 @@ def program() -> list[list[Message]]:
 
 
 def send(store: Store, messages: list[Message]) -> list[Receipt]:
-    return keyed.publish(store, messages, lambda batch: store.publish(Publish(messages=batch)))
+    return idempotency.publish(store, messages, lambda batch: store.publish(Publish(messages=batch)))
 
 
 def claim(store: Store, queue: str) -> list[Delivery]:
@@ -190,7 +190,7 @@ def test_two_moves_into_a_store_do_not_run_at_once(tmp_path: Path) -> None:
         new.lock("move", "other", 15 * SECOND)
 
     other_goes_on(0)
-    with pytest.raises(CliError, match="another taskmq move into this store is under way"):
+    with pytest.raises(TaskMQError, match="another taskmq move into this store is under way"):
         Move(old, new, sleep=other_goes_on).run()
     assert (new.stats(), [stats.config.paused for stats in old.stats()]) == ([], [False] * len(QUEUES))
 

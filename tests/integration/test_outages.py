@@ -20,11 +20,11 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import ConfigError
-from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.worker import health
 from tests.integration.redis_help import admin, documented_rules, own_server
 from tests.sql.sides import Mariadb, Postgres, own
+from tests.support.servers import free_port
 
 SHOP = """
 import os

@@ -21,18 +21,18 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, InvalidArgument, Retry, TaskFailed, TaskState
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.outcome import Ack, Yield, blocked_by
 from taskmq.state import Progress
-from taskmq.testing.faulty import Faulty
-from taskmq.testing.signals import PATIENCE
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
-from taskmq.worker.pools.processes import frames
+from taskmq.worker.pools.processes import protocol
+from taskmq.worker.pools.processes.app_loader import Home
 from taskmq.worker.pools.processes.child_process import Process
-from taskmq.worker.pools.processes.enforcement import Enforcement
-from taskmq.worker.pools.processes.home import Home
+from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.worker import Worker
+from tests.support.faulty import Faulty
+from tests.support.signals import PATIENCE
 from tests.waiting import until
 
 LONG = 3 * PATIENCE
@@ -217,21 +217,21 @@ def test_what_was_on_its_way_to_a_child_does_not_start_in_a_blocked_partition(cr
     one.app.enqueue_many([call.message(number, number == 0) for number in range(3)])
     claimed = one.app.store.reserve(Reserve(queues=("default",), limit=3, worker="w")).deliveries
     home = Home(("tests.integration.crew", "app"), [])
-    child = Process(frames.frame(frames.Hello(sys.path, sys.argv, home, logging.WARNING, "w")))
+    child = Process(protocol.frame(protocol.Hello(sys.path, sys.argv, home, logging.WARNING, "w")))
     heard: list[Any] = []
 
-    def end_of(number: int) -> frames.Ended:
-        child.send(frames.frame(frames.Batch([frames.work(number, monotonic() + LONG, claimed[number])])))
-        while not heard or not isinstance(heard[-1], frames.Ended) or heard[-1].number != number:
+    def end_of(number: int) -> protocol.Ended:
+        child.send(protocol.frame(protocol.Batch([protocol.work(number, monotonic() + LONG, claimed[number])])))
+        while not heard or not isinstance(heard[-1], protocol.Ended) or heard[-1].number != number:
             assert select.select([child.line], [], [], LONG)[0]
             heard.extend(child.receive()[0])
         return heard[-1]
 
     assert blocked_by(end_of(0).outcome, "api")
     assert (end_of(1).started, heard[-1].outcome) == (0.0, Yield())
-    child.send(frames.frame(frames.Heard("default", "api")))
+    child.send(protocol.frame(protocol.Heard("default", "api")))
     assert isinstance(end_of(2).outcome, Ack)
-    child.send(frames.frame(frames.Leave()))
+    child.send(protocol.frame(protocol.Leave()))
     child.bury()
 
 

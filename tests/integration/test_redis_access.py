@@ -16,7 +16,6 @@ from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.servers import RedisServer, free_port
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Store, Wait
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.permission import WRITES
@@ -33,6 +32,7 @@ from tests.integration.redis_help import (
     publish,
     work_off,
 )
+from tests.support.servers import RedisServer, free_port
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 SECRET = "p@ss:w/o#r%d?&"

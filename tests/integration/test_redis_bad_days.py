@@ -15,12 +15,12 @@ from taskmq.errors import OutcomeUnknown, StoreFull, TransportError
 from taskmq.outcome import Ack
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Settlement, Store
-from taskmq.transport.redis.client import exchange
-from taskmq.transport.redis.client.inprocess import Transaction
+from taskmq.transport.redis.client import pipeline
+from taskmq.transport.redis.client.local_lua import Transaction
 from taskmq.transport.registry import open_store
 from tests.integration.redis_help import admin, everything, message, own_server, publish, work_off
+from tests.support.servers import redis_server
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 
@@ -60,7 +60,7 @@ def test_a_lost_answer_stays_unknown_when_the_second_try_finds_nobody(
     with own_server() as server:
         store = open_store(server.url(lua=lua, socket_timeout="0.5"))
         publish(store)
-        receive = exchange.receive
+        receive = pipeline.receive
 
         def lose(shown: str, used: Any, count: int) -> list[Any]:
             replies = receive(shown, used, count)
@@ -69,7 +69,7 @@ def test_a_lost_answer_stays_unknown_when_the_second_try_finds_nobody(
                 raise OutcomeUnknown("the answer was lost")
             return replies
 
-        monkeypatch.setattr(exchange, "receive", lose)
+        monkeypatch.setattr(pipeline, "receive", lose)
         with pytest.raises(OutcomeUnknown):
             publish(store)
         store.close()

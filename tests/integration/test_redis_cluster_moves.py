@@ -15,11 +15,10 @@ from typing import Any
 import pytest
 from redis.crc import key_slot
 
-from taskmq.codec import Envelope, encode
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
-from taskmq.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.redis_cluster import Node, RedisCluster, wait_until
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.registry import open_store
 from tests.integration.cluster_crew import (
@@ -32,6 +31,7 @@ from tests.integration.cluster_crew import (
     rejoin,
     replica_of,
 )
+from tests.support.redis_cluster import Node, RedisCluster, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -121,7 +121,7 @@ def test_a_queue_waits_while_its_slot_moves(
     six: RedisCluster, tmp_path: Path, lua: str, share: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Half or all of its keys are at the other node already: nothing is done before the slot is there, too."""
-    monkeypatch.setattr("taskmq.transport.redis.client.nodes.PATIENCE", 1.0)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 1.0)
     store = open_store(six.url(f"{tmp_path.name}:", lua=lua))
     for _ in range(3):
         store.publish(Publish(messages=[_message()]))

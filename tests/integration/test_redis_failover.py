@@ -13,13 +13,13 @@ import pytest
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.outcome import Ack
-from taskmq.testing.redis_cluster import wait_until
-from taskmq.testing.servers import free_port, redis_server
-from taskmq.testing.signals import Gate
 from taskmq.transport.base import Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.registry import open_store
 from tests.integration.redis_front import Front
 from tests.integration.redis_help import admin, own_server, publish, work_off
+from tests.support.redis_cluster import wait_until
+from tests.support.servers import free_port, redis_server
+from tests.support.signals import Gate
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 CLAIM = Reserve(queues=["q"], limit=1, worker="w")
@@ -139,10 +139,10 @@ def test_a_publish_waits_for_a_server_that_takes_no_writes(
             admin(server, "CONFIG", "SET", "min-replicas-to-write", "1")
         else:
             admin(server, "REPLICAOF", "127.0.0.1", str(free_port()))
-        monkeypatch.setattr("taskmq.transport.outage._Pauses.take", lambda _: False)
+        monkeypatch.setattr("taskmq.transport.reconnect._Pauses.take", lambda _: False)
         with pytest.raises(TransportUnavailable, match=fault):
             publish(store)
-        monkeypatch.setattr("taskmq.transport.outage._Pauses.take", mend)
+        monkeypatch.setattr("taskmq.transport.reconnect._Pauses.take", mend)
         publish(store)
         assert [queue.ready for queue in store.stats()] == [1]
         store.close()

@@ -11,11 +11,10 @@ from typing import Any, cast
 
 import pytest
 
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import Limit, QueueConfig
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import transport
 from taskmq.transport.redis.client.connection import Server
@@ -25,6 +24,7 @@ from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
 from tests.integration.redis_help import HOUR, admin, message, own_server, publish
 from tests.partition_programs import Program
+from tests.support.servers import RedisServer
 
 FOREIGN = {"info", "config|resetstat", "fcall", "ping", "hello", "client|setinfo"}
 

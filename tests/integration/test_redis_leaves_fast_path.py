@@ -10,20 +10,20 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from taskmq.durations import Moment
-from taskmq.ids import new_workflow, step_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_workflow, step_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Retry, Yield
-from taskmq.policy.steps import arrange
+from taskmq.policy.workflow import arrange
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import UNKNOWN, Progress
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement, Start, Workflows
 from taskmq.transport.redis.client.scripts import library
 from tests.integration import test_redis_fast_path
 from tests.integration.redis_help import HOUR, admin, message, own_server
 from tests.integration.test_redis_fast_path import by_path
+from tests.support.servers import RedisServer
 
 IN_AN_HOUR = Moment(HOUR, relative=True)
 

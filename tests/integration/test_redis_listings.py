@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
 from taskmq.outcome import Ack, Dead
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Find, Found, Line, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
 from tests.integration.redis_help import HOUR, message, own_server
+from tests.support.servers import RedisServer
 
 MANY, PARTITIONS = 3_000, 100
 LOOK = 1000

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_store
 from tests.integration.cluster_crew import nothing_is_wrong
 from tests.integration.promotions import CASES, promotion
 from tests.integration.redis_help import certificates, publish, work_off
 from tests.integration.sentinels import NAME, Watched
+from tests.support.servers import free_port
 
 
 @pytest.fixture(scope="module")

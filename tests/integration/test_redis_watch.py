@@ -8,12 +8,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from taskmq.outcome import Ack
-from taskmq.testing.servers import RedisServer
-from taskmq.testing.signals import PATIENCE
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
-from taskmq.transport.redis import watching
+from taskmq.transport.redis import watch
 from taskmq.transport.registry import open_store
 from tests.integration.redis_help import admin, own_server, publish
+from tests.support.servers import RedisServer
+from tests.support.signals import PATIENCE
 from tests.waiting import until
 
 
@@ -77,7 +77,7 @@ def test_a_watcher_is_told_of_the_end(server: RedisServer, store: Store) -> None
 
 def test_watchers_beyond_the_listeners_look(server: RedisServer, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """There are never more listeners than CONNECTIONS; all watchers learn of their task's end."""
-    monkeypatch.setattr(watching, "CONNECTIONS", 2)
+    monkeypatch.setattr(watch, "CONNECTIONS", 2)
     other = open_store(server.url())
     tasks = publish(store, 5)
     with ThreadPoolExecutor(5) as pool:

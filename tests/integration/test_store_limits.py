@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, QueueConfig, TaskState
+from taskmq._scheduler import decide_due
 from taskmq.outcome import Dead
-from taskmq.scheduler import decide_due
 from taskmq.testing.clock import FakeClock
 from taskmq.transport import reordering
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
-from taskmq.transport.settings import set_queues
+from taskmq.transport.queue_config import set_queues
 from tests.stores import STORES
 
 ALL = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]

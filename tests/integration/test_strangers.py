@@ -17,14 +17,14 @@ import pytest
 from taskmq import App
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.servers import redis_server
-from taskmq.testing.silent_proxy import SilentProxy
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_schema, open_store
 from tests.cli.project import runner
 from tests.integration.redis_help import admin, own_server, work_off
 from tests.sql.sides import shared
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.silent_proxy import SilentProxy
+from tests.support.sql_servers import postgres_server
 
 URLS = {
     "Redis or Valkey": "redis://127.0.0.1:{port}",

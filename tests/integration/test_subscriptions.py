@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from taskmq import App, QueueConfig, TaskState, current
-from taskmq.names import check_queues, covers
-from taskmq.transport.settings import queue_names
+from taskmq._utils.validation import check_queues, covers
+from taskmq.transport.queue_config import queue_names
 from taskmq.worker import subscription
 from tests.stores import STORES
 

@@ -10,7 +10,7 @@ import pytest
 
 from taskmq import App, Retry
 from taskmq.client import Client, Credentials
-from taskmq.testing.signals import PATIENCE
+from tests.support.signals import PATIENCE
 
 MakeSite = Callable[..., Any]
 ONCE = Retry(max_attempts=1)

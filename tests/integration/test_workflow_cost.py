@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from taskmq import App
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement
 from tests.sql.sides import shared
+from tests.support.servers import redis_server
 
 
 def life(store: Any) -> None:

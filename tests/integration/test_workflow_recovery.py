@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from taskmq import TaskState, TransportUnavailable
-from taskmq.blockers import WorkflowView
+from taskmq._diagnostics.blockers import WorkflowView
+from taskmq._utils.ids import workflow_of
 from taskmq.cli.workflow import _rows
-from taskmq.ids import workflow_of
 from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.conformance.steps import _Shop
 from taskmq.worker.blocked_queues import BlockedQueueLog

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
+from taskmq._workflows.runtime import look_after
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
-from taskmq.testing.signals import PATIENCE
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.workflow import look_after
 from tests.sql.sides import shared
 from tests.stores import STORES
+from tests.support.signals import PATIENCE
 
 
 class Shop:

@@ -10,10 +10,10 @@ from typing import Any
 import httpx2
 import jsonschema_rs
 
+from taskmq._protocol.codes import CLOSES
 from taskmq.server.app import OPENAPI
 from taskmq.server.settings import Settings
 from taskmq.server.workers import schema
-from taskmq.wire.codes import CLOSES
 
 NEEDED = ("ETag", "Location", "Request-Id", "Retry-After", "Taskmq-Version", "WWW-Authenticate")
 """Headers that an answer has whenever the document names them."""

@@ -16,15 +16,15 @@ import httpx2
 import uvicorn
 from websockets.sync.client import ClientConnection, connect
 
+from taskmq._protocol.codes import MAX_MESSAGE, SUBPROTOCOL
+from taskmq._protocol.credentials import Credentials
 from taskmq.server.app import Application
-from taskmq.server.database import directory, migrations
+from taskmq.server.database import migrations, tenants
 from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.run import bind, configured
 from taskmq.server.settings import Settings
-from taskmq.transport.serving import ServingStore
-from taskmq.wire.codes import MAX_MESSAGE, SUBPROTOCOL
-from taskmq.wire.credentials import Credentials
+from taskmq.transport.server_store import ServingStore
 from tests.server import documents
 
 LOOPBACK = "127.0.0.1"
@@ -84,9 +84,9 @@ class Running:
         """A new token of an environment, and the environment's id; all bootstrap scopes if none are named."""
         wanted = grants or tuple(Grant(scope) for scope in (*BOOTSTRAP, *WORKER))
         with self.database.write() as connection:
-            place = directory.make_scope(connection, application, namespace, environment)
-            directory.make_queue(connection, place.environment_id, "initial")
-            made = directory.make_token(connection, place.environment_id, "test", wanted, expires_at)
+            place = tenants.make_scope(connection, application, namespace, environment)
+            tenants.make_queue(connection, place.environment_id, "initial")
+            made = tenants.make_token(connection, place.environment_id, "test", wanted, expires_at)
         if hasattr(self, "application"):
             self.application.node._finish_changes()
         return made.token, place.environment_id

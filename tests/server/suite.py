@@ -13,17 +13,17 @@ from functools import cache, partial
 from pathlib import Path
 from typing import cast
 
+from taskmq._protocol.credentials import Credentials
 from taskmq.client import Client
 from taskmq.client.store import ServerStore
-from taskmq.server.database import directory
 from taskmq.server.database import queues as queue_rows
+from taskmq.server.database import tenants
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.settings import Settings
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain, Maintained
 from taskmq.transport.registry import open_store
-from taskmq.transport.serving import ServingStore
-from taskmq.wire.credentials import Credentials
+from taskmq.transport.server_store import ServingStore
 from tests.server.kit import LOOPBACK, Running
 
 UNBOUND = 10**9
@@ -72,9 +72,9 @@ def _enter(clock: FakeClock, place: Path) -> tuple[str, str]:
     if place not in _places:
         server = _server()
         with server.database.write() as connection:
-            environment = directory.make_scope(connection, "app", "ns", place.name).environment_id
+            environment = tenants.make_scope(connection, "app", "ns", place.name).environment_id
             grants = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER)]
-            token = directory.make_token(connection, environment, "test", grants, None).token
+            token = tenants.make_token(connection, environment, "test", grants, None).token
         _places[place] = token, environment
         opened = server.application.node.stores._open
         opened[environment] = cast(

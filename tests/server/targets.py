@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from tests.server.kit import Running
 
 HOURLY = {"type": "interval", "every_ms": 3_600_000, "anchor_at": "2020-01-01T00:00:00Z"}

@@ -19,14 +19,14 @@ from sqlalchemy import select
 from websockets.exceptions import InvalidStatus
 
 import taskmq.server
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.server import auth
 from taskmq.server.app import ROUTES
-from taskmq.server.database import directory, tables
+from taskmq.server.database import tables, tenants
 from taskmq.server.http.endpoint import Route
 from taskmq.server.permissions import ADMIN, MATRIX, SCOPES, WORKER, Grant
 from taskmq.server.workers.messages import KINDS
-from taskmq.transport.serving import Search
+from taskmq.transport.server_store import Search
 from tests.server.kit import Running, Socket, running
 from tests.server.targets import IN_A_YEAR, MESSAGES, REQUESTS, Target, encoded, message, worker_row
 from tests.sizes import TEST_ALL
@@ -66,7 +66,7 @@ class World:
         """Create a token whose scopes are limited to the own queue, except those that concern no queue."""
         grants = [Grant(scope, "*" if scope in ADMIN else queues or [self.own_id]) for scope in scopes]
         with self.server.database.write() as connection:
-            return directory.make_token(connection, self.admin.environment, "t", grants, None).token
+            return tenants.make_token(connection, self.admin.environment, "t", grants, None).token
 
     def send(self, token: str, method: str, path: str, body: Any = None, key: str = "") -> httpx2.Response:
         headers = {"Authorization": f"Bearer {token}", "Idempotency-Key": key or new_id()}
@@ -75,12 +75,12 @@ class World:
     def change(self, token: str, grants: list[Grant] | None) -> None:
         """Narrow a token, or revoke it if ``grants`` is None."""
         with self.server.database.write() as connection:
-            found = directory.find_token(connection, token[4:20])
+            found = tenants.find_token(connection, token[4:20])
             assert found is not None
             if grants is None:
-                directory.revoke_token(connection, found.token_id)
+                tenants.revoke_token(connection, found.token_id)
             else:
-                directory.narrow_token(connection, found, grants)
+                tenants.narrow_token(connection, found, grants)
 
 
 @pytest.fixture(scope="module")
@@ -111,7 +111,7 @@ def state(target: Target, *, with_directory: bool = False) -> Any:
     found = [tasks, schedules, store.stats([target.queue_id])[0].config, workers]
     if with_directory:
         with target.admin.database.read() as connection:
-            found.append(directory.list_tokens(connection, environment))
+            found.append(tenants.list_tokens(connection, environment))
             found.append(connection.execute(select(tables.audit).filter_by(environment_id=environment)).all())
     return found
 

@@ -17,10 +17,10 @@ from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed
 from websockets.uri import parse_uri
 
+from taskmq._protocol.codes import SUBPROTOCOL
 from taskmq.server.http import protocols
 from taskmq.server.workers.connection import MAX_UNANSWERED
 from taskmq.transport.sql.sqlite.connection import Settings as Url
-from taskmq.wire.codes import SUBPROTOCOL
 from tests.server.kit import LOOPBACK, Running, Socket, running, token
 
 

@@ -34,8 +34,8 @@ from taskmq.client import (
     TransportUnavailable,
     Unauthenticated,
     Worker,
-    calls,
 )
+from taskmq.client import requests as calls
 from taskmq.server.permissions import Grant
 from taskmq.state import Progress
 from tests.server.kit import LOOPBACK, Running

@@ -14,7 +14,7 @@ from websockets.exceptions import InvalidStatus
 
 from taskmq.client import Client
 from taskmq.server.app import ROUTES
-from taskmq.server.http.bodies import FORMS
+from taskmq.server.http.requests import FORMS
 from taskmq.server.permissions import Grant
 from taskmq.server.workers.messages import KINDS
 from tests.server.kit import Running, Socket, running, token

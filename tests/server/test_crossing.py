@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from sqlalchemy import insert, text
 
 from taskmq.cli.admin import command
-from taskmq.server.database import directory, sessions
 from taskmq.server.database import queues as queue_rows
+from taskmq.server.database import sessions, tenants
 from taskmq.server.database.tables import cancels
 from taskmq.server.permissions import Grant
 from tests.server.kit import Running, Socket, running
@@ -127,7 +127,7 @@ def test_two_first_commands_for_one_application(server: Running, tmp_path: Path)
     words += ["--output", str(tmp_path / "new.json"), "--database", server.settings.database_url]
     with ThreadPoolExecutor(1) as pool:
         with server.database.write() as connection:
-            directory.make_scope(connection, "crossed", "crossed", "e")
+            tenants.make_scope(connection, "crossed", "crossed", "e")
             answer = pool.submit(CliRunner().invoke, command, words)
             until(lambda: waiting(server) or answer.done(), "nothing happens")
         assert answer.result(20).exit_code == 0, answer.result().output
@@ -136,7 +136,7 @@ def test_two_first_commands_for_one_application(server: Running, tmp_path: Path)
 def test_a_token_is_not_replaced_while_it_is_revoked(server: Running, tmp_path: Path) -> None:
     """Its scopes do not live on in a token that nobody knows of."""
     with server.database.write() as connection:
-        made = directory.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)
+        made = tenants.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)
     words = ["token", "rotate", made.token_id, "--output", str(tmp_path / "new.json")]
 
     def rotate() -> Any:
@@ -144,7 +144,7 @@ def test_a_token_is_not_replaced_while_it_is_revoked(server: Running, tmp_path: 
 
     with ThreadPoolExecutor(1) as pool:
         with server.database.write() as connection:
-            directory.revoke_token(connection, made.token_id)
+            tenants.revoke_token(connection, made.token_id)
             answer = pool.submit(rotate)
             until(lambda: waiting(server) or answer.done(), "nothing happens")
         assert "has ended" in answer.result(20).output

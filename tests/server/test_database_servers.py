@@ -20,11 +20,11 @@ import pytest
 from sqlalchemy import text
 from websockets.asyncio.client import ClientConnection, connect
 
-from taskmq.ids import new_id
+from taskmq._protocol.codes import SUBPROTOCOL
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.server.claims.scheduler import ClaimPool, Start
 from taskmq.transport.base import Publish
-from taskmq.wire.codes import SUBPROTOCOL
 from tests.server.kit import Running, Socket, running, token
 from tests.server.places import database
 from tests.server.test_command_line import ROOT

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 
-from taskmq.clock import SystemClock
+from taskmq._utils.clock import SystemClock
 from taskmq.message import Message
 from taskmq.server import environments, node
-from taskmq.server.database import directory
+from taskmq.server.database import tenants
 from taskmq.server.database.tables import audit
 from taskmq.server.environments import NotEmpty
 from taskmq.server.permissions import BOOTSTRAP, Grant
@@ -169,6 +169,6 @@ def test_the_audit_is_kept_for_so_many_days(owner: Running, monkeypatch: pytest.
     monkeypatch.setattr(node, "FORGET_BATCH", 2)
     assert [owner.application.node._forget() for _ in range(2)] == [True, False]
     with owner.database.read() as connection:
-        left = [row["action"] for row in directory.list_notes(connection, 10, owner.environment)]
+        left = [row["action"] for row in tenants.list_notes(connection, 10, owner.environment)]
     assert left.count("old") == 1
     assert "token.create" in left

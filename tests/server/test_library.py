@@ -18,16 +18,16 @@ import httpx2
 import pytest
 
 from taskmq import App, QueueConfig, Retry, current
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.client import Client, Credentials
 from taskmq.client.store import ServerStore
-from taskmq.codec import Envelope, encode
 from taskmq.errors import ConfigError, IdempotencyConflict, InvalidArgument, TransportUnavailable
-from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack, Leave
 from taskmq.queue import Limit, Partition
 from taskmq.server.claims.driver import ClaimRefused
-from taskmq.server.database import directory
+from taskmq.server.database import tenants
 from taskmq.server.permissions import WORKER, Grant
 from taskmq.transport.base import Extend, Find, Publish, Renewal, Reserve, Settle, Settlement, WorkerInfo
 from tests.server.kit import LOOPBACK, Running, running
@@ -299,7 +299,7 @@ def test_a_wrong_token_is_told_at_once(own: Running) -> None:
     """The first use says that the server does not accept it, unknown or revoked, without showing it."""
     revoked, _ = own.grant(environment=own_name(own))
     with own.database.write() as connection:
-        assert directory.revoke_token(connection, revoked[4:20])
+        assert tenants.revoke_token(connection, revoked[4:20])
     for token in (TOKEN, revoked):
         app = App(own.url, credentials=Credentials(token=token))
         assert token not in f"{app!r} {app.config!r}"

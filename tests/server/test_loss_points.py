@@ -13,8 +13,8 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 from websockets.sync.server import ServerConnection, serve
 
+from taskmq._protocol.codes import SUBPROTOCOL
 from taskmq.transport.base import Maintain
-from taskmq.wire.codes import SUBPROTOCOL
 from tests.server.kit import LOOPBACK, Running, Socket, token
 
 

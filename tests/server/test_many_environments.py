@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.server import node
 from taskmq.server.claims import driver

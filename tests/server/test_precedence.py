@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from taskmq.server.precedence import BULK, Precedence
+from taskmq.server.bulk_throttle import BULK, Precedence
 from tests.server.kit import Running, Socket, token
 
 
@@ -98,7 +98,7 @@ def test_tasks_with_a_timeout_do_not_give_way(alone: Running, monkeypatch: pytes
     with Socket(alone) as worker:
         worker.hello(capacity=2 * BULK)
         limited, others = ([token(task) for task in worker.claim(BULK)] for _ in range(2))
-        monkeypatch.setattr("taskmq.server.precedence.LONGEST", 60.0)
+        monkeypatch.setattr("taskmq.server.bulk_throttle.LONGEST", 60.0)
         monkeypatch.setattr(Precedence, "_admit", lambda self: self._lines and waits.set())
         assert worker.ask("start", items=limited)["type"] == "started"
         worker.ref += 1

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from taskmq.wire.codes import CLOSES, CODES
+from taskmq._protocol.codes import CLOSES, CODES
 from tests.server.documents import WORKER
 from tests.server.kit import Running, Socket
 

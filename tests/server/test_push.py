@@ -17,18 +17,19 @@ import pytest
 from click.testing import CliRunner
 from sqlalchemy import select, text
 
+from taskmq._protocol.webhooks import signed
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
 from taskmq.server.database import migrations, tables
-from taskmq.server.push import lines, pusher, pushes
-from taskmq.server.push.answers import retry_after
-from taskmq.server.push.hosts import SETTING, Hosts
-from taskmq.testing.servers import free_port
-from taskmq.wire.webhooks import signed
+from taskmq.server.push import connections as lines
+from taskmq.server.push import manager, pusher
+from taskmq.server.push.allowlist import SETTING, Hosts
+from taskmq.server.push.responses import retry_after
 from tests.server.kit import Running, running
 from tests.server.places import database
 from tests.server.receiver import OK, Answer, Request, receiving, say
 from tests.server.test_command_line import ROOT
+from tests.support.servers import free_port
 from tests.waiting import until
 
 HOSTS = ("http://127.0.0.1:*", "https://127.0.0.1:*", "http://localhost:*", "http://hooks.test:*=127.0.0.1")
@@ -39,8 +40,8 @@ ONCE = {"backoff": "fixed", "base_ms": 0, "jitter": False}
 def quick() -> Iterator[None]:
     """Servers look for new targets, and for other nodes' ends, often."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pushes, "LOOK", 0.02)
-        patch.setattr(pushes, "RENEW", 0.1)
+        patch.setattr(manager, "LOOK", 0.02)
+        patch.setattr(manager, "RENEW", 0.1)
         yield
 
 
@@ -337,7 +338,7 @@ def test_a_name_that_leads_elsewhere_later_is_refused(own: Running, monkeypatch:
         own.submit("a")
         assert meant.hear().headers["host"] == f"hooks.test:{meant.port}"
         leads[0] = "127.0.0.2"
-        monkeypatch.setattr("taskmq.server.push.lines.FRESH", 0.0)
+        monkeypatch.setattr("taskmq.server.push.connections.FRESH", 0.0)
         task = own.submit("b")
         until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
         told = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]

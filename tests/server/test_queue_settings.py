@@ -14,7 +14,7 @@ from taskmq.client import Queue
 from taskmq.queue import QueueConfig
 from taskmq.server.database.queue_settings import QueueSettings
 from taskmq.server.database.tables import queues
-from taskmq.server.http.bodies import ChangeQueue
+from taskmq.server.http.requests import ChangeQueue
 from tests.server.kit import Running
 from tests.server.test_http import TASK, error, post
 

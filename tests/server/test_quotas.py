@@ -12,12 +12,12 @@ import pytest
 from sqlalchemy import text
 from websockets.exceptions import InvalidStatus
 
+from taskmq._diagnostics.explain import why
+from taskmq._utils.ids import new_id
 from taskmq.client import Client, Quotas, RevisionConflict, Usage, Worker
-from taskmq.ids import new_id
 from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
-from taskmq.why import why
 from tests.server.kit import Running, Socket, running, token
 from tests.server.test_http import TASK, error, post
 from tests.waiting import until

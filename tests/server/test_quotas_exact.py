@@ -9,10 +9,10 @@ from contextlib import closing, suppress
 
 import pytest
 
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack
-from taskmq.server.database import connections, directory, migrations
+from taskmq.server.database import connections, migrations, tenants
 from taskmq.server.database import quotas as quota_rows
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queue_settings import StartRate
@@ -20,7 +20,7 @@ from taskmq.server.database.quotas import Quotas
 from taskmq.server.quotas import KnownQuotas
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.serving import Begin, End, QuotaReached
+from taskmq.transport.server_store import Begin, End, QuotaReached
 from tests.server.places import KINDS, database
 
 CROWD = 50
@@ -35,8 +35,8 @@ class Place:
         migrations.up(url)
         self.database = Database(url)
         with self.database.write() as connection:
-            scopes = [directory.make_scope(connection, "a", "n", name) for name in ("one", "two")]
-            directory.make_scope(connection, "b", "other", "one")
+            scopes = [tenants.make_scope(connection, "a", "n", name) for name in ("one", "two")]
+            tenants.make_scope(connection, "b", "other", "one")
         self.application_id = scopes[0].application_id
         self.servers = [Stores(url), Stores(url)]
         self.known = [KnownQuotas(self.database, server) for server in self.servers]

@@ -13,9 +13,9 @@ from typing import Any
 import httpx2
 import pytest
 
-from taskmq.ids import new_id
-from taskmq.server.library.routes import ROUTES
-from taskmq.wire import strict
+from taskmq._protocol import strict_json
+from taskmq._utils.ids import new_id
+from taskmq.server.store_api.routes import ROUTES
 from tests.server import places
 from tests.server.kit import Running, running
 from tests.server.targets import Target, encoded, message, worker_row
@@ -248,5 +248,5 @@ def test_workflow_over_its_limits_is_rejected(server: Running) -> None:
 
 
 def test_brackets_in_strings_do_not_count_as_arrays() -> None:
-    value = ["\\", '"[' * strict.MAX_CONTAINERS, ["{"]]
-    assert strict.loads(json.dumps(value).encode()) == value
+    value = ["\\", '"[' * strict_json.MAX_CONTAINERS, ["{"]]
+    assert strict_json.loads(json.dumps(value).encode()) == value

@@ -11,12 +11,12 @@ from uuid import uuid4
 import pytest
 
 from taskmq import App
-from taskmq.server.database import directory, migrations
+from taskmq.server.database import migrations, tenants
 from taskmq.server.database.engine import Database
-from taskmq.testing.guarded import GuardedProcess, freeze
-from taskmq.testing.servers import redis_server
 from tests.server.places import database
 from tests.server.test_command_line import ROOT
+from tests.support.guarded import GuardedProcess, freeze
+from tests.support.servers import redis_server
 from tests.torture import clocks
 from tests.waiting import until
 
@@ -29,7 +29,7 @@ def environment(url: str) -> str:
     """A new environment of a server's database."""
     migrations.up(url)
     with closing(Database(url)) as opened, opened.write() as connection:
-        return directory.make_scope(connection, "app", "ns", "test").environment_id
+        return tenants.make_scope(connection, "app", "ns", "test").environment_id
 
 
 @pytest.mark.parametrize(("store", "crew"), [("postgresql", "server worker " * 3), ("redis", "worker worker")])

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from taskmq.clock import SystemClock
-from taskmq.server.database import directory
+from taskmq._utils.clock import SystemClock
+from taskmq.server.database import tenants
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from tests.server.kit import Running, Socket
 from tests.server.test_http import directory_name, error
@@ -139,11 +139,11 @@ def test_who_is_revoked_leaves_no_new_token_behind(manager: Running) -> None:
     """What he asks for is refused even while the server still remembers his token."""
     assert manager.http.get("/v1/tokens").status_code == 200
     with manager.database.write() as connection:
-        directory.revoke_token(connection, manager.token[4:20])
+        tenants.revoke_token(connection, manager.token[4:20])
     answer = manager.http.post("/v1/tokens", json={"name": "late", "scopes": [READ]})
     assert error(answer)[:2] == (401, "UNAUTHENTICATED")
     with manager.database.read() as connection:
-        assert "late" not in {row["name"] for row in directory.list_tokens(connection, manager.environment)}
+        assert "late" not in {row["name"] for row in tenants.list_tokens(connection, manager.environment)}
 
 
 def test_the_audit_says_who_has_changed_what(manager: Running) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from taskmq.server.database import directory
+from taskmq.server.database import tenants
 from taskmq.server.permissions import Grant
 from tests.server.kit import Running, running
 from tests.waiting import until
@@ -61,7 +61,7 @@ def test_a_session_ends_with_its_token(server: Running) -> None:
         again = client.post("/ui/sign-in", data={"token": session}, headers=OWN)
         assert again.status_code == 403, "a session gets itself no other one"
         with server.database.write() as connection:
-            directory.revoke_token(connection, token[4:20])
+            tenants.revoke_token(connection, token[4:20])
         until(lambda: client.get("/ui").status_code == 401)
     other = httpx2.Client(base_url=server.url, cookies={name: f"{server.token[4:20]}{session[16:]}"})
     with other:
@@ -75,7 +75,7 @@ def test_narrowed_token_sees_no_cached_queue(server: Running) -> None:
     with signed_in(server, token) as client, server.client(token) as api:
         assert "payroll" in client.get("/ui").text
         with server.database.write() as connection:
-            found = directory.find_token(connection, token[4:20])
+            found = tenants.find_token(connection, token[4:20])
             assert found is not None
-            directory.narrow_token(connection, found, [Grant("tasks:read", [queue_id])])
+            tenants.narrow_token(connection, found, [Grant("tasks:read", [queue_id])])
         until(lambda: "payroll" not in api.get("/v1/queues").text and "payroll" not in client.get("/ui").text)

@@ -18,10 +18,10 @@ from typing import Any
 import pytest
 
 from taskmq.client import AsyncClient, AsyncWorker, Client, Dead, Execution, InvalidArgument, PermissionDenied, Worker
-from taskmq.client import link as links
+from taskmq.client import connection as links
 from taskmq.errors import TransportUnavailable
 from taskmq.server.permissions import Grant
-from taskmq.transport.serving import End
+from taskmq.transport.server_store import End
 from tests.server.kit import LOOPBACK, Running, Socket, running
 
 

@@ -13,9 +13,9 @@ import httpx2
 import pytest
 
 from taskmq import App
+from taskmq._utils.envelope import decode
+from taskmq._utils.ids import new_workflow
 from taskmq.client import Client, Execution, Worker
-from taskmq.codec import decode
-from taskmq.ids import new_workflow
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Outcome
 from taskmq.server.permissions import Grant

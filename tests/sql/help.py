@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from taskmq.codec import Envelope, encode
-from taskmq.ids import new_id
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack
 from taskmq.queue import Limit, Partition

@@ -17,8 +17,6 @@ import psycopg
 import pymysql
 from msgspec.structs import replace as with_priority
 
-from taskmq.testing.mariadb_server import MariadbServer
-from taskmq.testing.sql_fill import Server
 from taskmq.transport.base import Schema
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.schema.migrations import Plan, Step
@@ -26,6 +24,8 @@ from taskmq.transport.sql.schema.plan import store_plan
 from tests.sql.earlier import MARIADB, POSTGRESQL, EarlierWorker, make_earlier
 from tests.sql.help import acknowledge, claim, message, publish_all
 from tests.sql.sides import shared
+from tests.support.mariadb_server import MariadbServer
+from tests.support.sql_fill import Server
 
 
 @dataclass

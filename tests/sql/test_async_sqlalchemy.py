@@ -16,9 +16,9 @@ from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engin
 
 from taskmq import App, Handle, IdempotencyConflict, InvalidArgument
 from taskmq.task import Ref
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
 from tests.sql.help import work_off
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 
 
 class Place:

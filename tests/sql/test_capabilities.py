@@ -8,12 +8,12 @@ import pytest
 
 from taskmq.message import Delivery
 from taskmq.outcome import Ack
-from taskmq.testing.sql_fill import Server, fill_tasks
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
 from tests.sizes import size
 from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
+from tests.support.sql_fill import Server, fill_tasks
 
 EACH, BATCH = size(20_000, 100_000), 20
 

@@ -12,18 +12,18 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq import App, Config
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
 from taskmq.message import Message
-from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql import connection
 from taskmq.transport.sql.mysql import statements as mysql
 from taskmq.transport.sql.mysql.connection import SETUP
+from taskmq.transport.sql.networked.clock import ServerClock
 from taskmq.transport.sql.postgresql import statements as postgresql
-from taskmq.transport.sql.servers.clock import ServerClock
 from tests.sql.help import acknowledge, claim, message, publish, publish_all
 from tests.sql.sides import Mariadb, Side, shared
+from tests.support.mariadb_server import mariadb_server
 from tests.waiting import until
 
 HOUR = 3_600_000_000

@@ -7,14 +7,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from taskmq._utils.durations import Moment
 from taskmq.control import PartitionControl, QueueControl
-from taskmq.durations import Moment
 from taskmq.outcome import Retry
 from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find, Settle, Settlement, Store
-from taskmq.transport.sql.statements import emptying
+from taskmq.transport.sql.statements import purge
 from tests.sql.help import claim, message, publish_all
 from tests.stores import STORES
 
@@ -30,8 +30,8 @@ def _states(store: Store) -> dict[str, list[TaskState]]:
 @pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
 def test_all_that_waits_is_cancelled(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In line, behind a running head, parked, delayed or to be tried again; what runs goes on, and so do others."""
-    monkeypatch.setattr(emptying, "MOST", 2)
-    monkeypatch.setattr(emptying, "LINES", 1)
+    monkeypatch.setattr(purge, "MOST", 2)
+    monkeypatch.setattr(purge, "LINES", 1)
     clock = FakeClock()
     store = STORES[name](clock, tmp_path)
     publish_all(store, message())

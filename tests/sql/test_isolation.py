@@ -21,12 +21,12 @@ from taskmq.errors import InvalidArgument, QueueFull, TransportError, TransportU
 from taskmq.handle import Handle
 from taskmq.outcome import Retry
 from taskmq.task import Ref
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.serving import Begin, Keep, ServingStore
+from taskmq.transport.server_store import Begin, Keep, ServingStore
 from tests.sql.help import claim, work_off
 from tests.sql.sides import Side, shared
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 from tests.waiting import until
 
 AGAIN = "run that transaction again"

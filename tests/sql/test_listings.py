@@ -12,13 +12,13 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq.state import TaskState
-from taskmq.testing.sql_fill import Server, SqliteFile
 from taskmq.transport.base import MOST_COUNTED, MOST_LOOKED_AT, Find, Line, Store, Wait
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.codes import DUE, FAILED, READY, SUCCEEDED
+from taskmq.transport.sql.constants import DUE, FAILED, READY, SUCCEEDED
 from tests.sql.help import message, publish_all
 from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
+from tests.support.sql_fill import Server, SqliteFile
 
 MANY, PARTITIONS = 20_000, 5_000
 LINES, LATER, OTHERS = 1_000_000, 2_000_000, 3_000_000

@@ -15,15 +15,15 @@ from taskmq.outcome import Dead
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.sql_fill import SqliteFile, fill_queues
 from taskmq.transport.base import Maintain, Maintained, Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.statements import due, standing
+from taskmq.transport.sql.statements import due, queue_ranking
 from taskmq.transport.sql.transport import SqlTransport
 from tests.sql.help import acknowledge, claim, message, publish, publish_all
 from tests.sql.reads import OF_QUEUES, new_place, rows_read
 from tests.sql.sides import shared
 from tests.stores import STORES
+from tests.support.sql_fill import SqliteFile, fill_queues
 
 QUEUES = 2000
 
@@ -269,7 +269,7 @@ def test_housekeeping_on_mariadb_goes_round(tmp_path: Path, monkeypatch: pytest.
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_servers_look_into_few_of_many_busy_queues(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Twenty claims read fewer tasks than eight looks at the head of each queue would."""
-    monkeypatch.setattr(standing, "LIFE", 3600)
+    monkeypatch.setattr(queue_ranking, "LIFE", 3600)
     server = shared(kind).server
     place = new_place(server)
     queues = fill_queues(server, place, "busy", QUEUES, 2)

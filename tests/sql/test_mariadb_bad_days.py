@@ -14,11 +14,11 @@ import pytest
 
 from taskmq import App, Config
 from taskmq.errors import ConfigError
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql.migrate import lock_name
 from tests.sql.help import claim, message, publish, work_off
+from tests.support.mariadb_server import MariadbServer, mariadb_server
 
 ODD = (
     "ANSI_QUOTES,PIPES_AS_CONCAT,IGNORE_SPACE,NO_BACKSLASH_ESCAPES,EMPTY_STRING_IS_NULL,PAD_CHAR_TO_FULL_LENGTH,"

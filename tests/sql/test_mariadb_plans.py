@@ -19,7 +19,6 @@ from typing import Any
 import pytest
 
 from taskmq.queue import QueueConfig
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql import statements
@@ -33,6 +32,7 @@ from taskmq.transport.sql.statements.shared import OLD_RECORDS
 from tests.sizes import size
 from tests.sql.help import churn, claim, message, publish_all
 from tests.sql.reads import new_place, rows_read
+from tests.support.mariadb_server import MariadbServer, mariadb_server
 
 READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
 FAR = 1 << 60

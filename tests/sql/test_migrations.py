@@ -19,15 +19,15 @@ from click.testing import CliRunner
 
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError, TransportError
-from taskmq.testing.mariadb_server import MariadbServer
-from taskmq.testing.sql_fill import Server
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.codes import ADDED_TABLES
+from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.tables import ENGINES, metadata
 from tests.sql.earlier import FIRST, MARIADB, POSTGRESQL, EarlierWorker, make_earlier
 from tests.sql.help import acknowledge, claim, publish, work_off
 from tests.sql.online import migrator, run
 from tests.sql.sides import Side, shared
+from tests.support.mariadb_server import MariadbServer
+from tests.support.sql_fill import Server
 from tests.waiting import until
 
 TASKS = 1500

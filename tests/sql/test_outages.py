@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq import App, Config
-from taskmq.codec import Envelope, encode
+from taskmq._utils.envelope import Envelope, encode
 from taskmq.errors import OutcomeUnknown, StoreFull, TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import TaskState

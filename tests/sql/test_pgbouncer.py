@@ -14,12 +14,12 @@ import pytest
 
 from taskmq import App, Config
 from taskmq.errors import ConfigError
-from taskmq.testing.pgbouncer import POOL, Pgbouncer, pgbouncer
 from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql.errors import refused
 from tests.sql.help import acknowledge, claim, publish, work_off, work_off_by_all
 from tests.sql.sides import own
+from tests.support.pgbouncer import POOL, Pgbouncer, pgbouncer
 
 
 @pytest.fixture

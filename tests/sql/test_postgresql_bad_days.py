@@ -6,10 +6,10 @@ import psycopg
 import pytest
 
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql.session import PgSession
 from tests.sql.help import publish
+from tests.support.sql_servers import postgres_server
 
 
 def test_a_serialization_failure_is_run_again(url: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,16 +13,16 @@ from typing import Any
 import psycopg
 import pytest
 
-from taskmq.codec import Envelope, encode
-from taskmq.ids import new_id
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.sql_fill import fill_keys, register
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.codes import SHARED_BATCH as BATCH
+from taskmq.transport.sql.constants import SHARED_BATCH as BATCH
 from tests.sql.help import acknowledge, claim, publish_all
 from tests.sql.reads import new_place, rows_read
+from tests.support.sql_fill import fill_keys, register
+from tests.support.sql_servers import PostgresServer
 
 KEYS = 40 * BATCH
 ANALYZE = "ANALYZE taskmq_keys"

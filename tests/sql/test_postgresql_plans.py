@@ -20,7 +20,6 @@ import psycopg
 import pytest
 
 from taskmq.queue import QueueConfig
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql import fast_statements, statements
@@ -32,6 +31,7 @@ from taskmq.transport.sql.statements.shared import OLD_RECORDS
 from tests.sizes import size
 from tests.sql.help import churn, message, publish_all, work_off
 from tests.sql.reads import new_place
+from tests.support.sql_servers import PostgresServer, postgres_server
 
 READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
 

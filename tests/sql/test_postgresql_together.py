@@ -10,13 +10,13 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Publish, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql.connection import PgEngine
 from taskmq.transport.sql.postgresql.listener import channel
 from taskmq.transport.sql.postgresql.session import PgSession
 from tests.sql.help import acknowledge, claim, message, publish, work_off
+from tests.support.sql_servers import PostgresServer
 
 PATIENCE = 10.0
 

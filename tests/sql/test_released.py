@@ -12,14 +12,14 @@ from sqlalchemy import text
 from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.state import TaskState
-from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql.migrate import MARIADB, MYSQL
-from taskmq.transport.sql.statements.standing import Crowd
+from taskmq.transport.sql.statements.queue_ranking import Crowd
 from tests.server.places import KINDS, database, shape
 from tests.server.test_command_line import server
 from tests.sql.help import acknowledge, claim
+from tests.support.mariadb_server import mariadb_server
 
 FOLDER = Path(__file__).with_name("released")
 TOKEN = "tmq_c28a77533bd7b813_F4oeGJe2BCwT7tTVpZFPoVcZaaTVrWfIPzjHePI9DjE"

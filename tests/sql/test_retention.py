@@ -8,14 +8,14 @@ from contextlib import closing
 import pytest
 
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.sql_fill import Server, fill_history, fill_keys, fill_tasks
 from taskmq.transport.base import Maintain, Store
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.codes import SHARED_BATCH as BATCH
+from taskmq.transport.sql.constants import SHARED_BATCH as BATCH
 from tests.sizes import size
 from tests.sql.help import churn
 from tests.sql.reads import new_place, rows_read
 from tests.sql.sides import shared
+from tests.support.sql_fill import Server, fill_history, fill_keys, fill_tasks
 
 FINISHED = size(20_000, 100_000)
 DAY = 86_400_000_000

@@ -10,19 +10,19 @@ from typing import Any
 
 import pytest
 
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Outcome, Retry, Yield
 from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.codes import SHORTLIST_INDEXES
-from taskmq.transport.sql.servers import shortlist
-from taskmq.transport.sql.statements import standing
-from taskmq.transport.sql.statements.standing import PAGE, Crowd
-from taskmq.transport.sql.verbs import many_queues
+from taskmq.transport.sql.constants import SHORTLIST_INDEXES
+from taskmq.transport.sql.networked import shortlist
+from taskmq.transport.sql.operations import many_queues
+from taskmq.transport.sql.statements import queue_ranking
+from taskmq.transport.sql.statements.queue_ranking import PAGE, Crowd
 from tests.sizes import size
 from tests.sql.sides import shared
 
@@ -101,7 +101,7 @@ def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
         return look(*args, **more)
 
     monkeypatch.setattr(Crowd, "look", counted)
-    monkeypatch.setattr(standing, "LIFE", 3600)
+    monkeypatch.setattr(queue_ranking, "LIFE", 3600)
     monkeypatch.setattr(shortlist, "FEWEST", 0)
     monkeypatch.setattr(shortlist, "REST", 0)
     monkeypatch.setattr(many_queues, "SPARE", 0)

@@ -14,16 +14,16 @@ from taskmq import App, Config
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.silent_proxy import SilentProxy
 from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql import drivers
-from taskmq.transport.sql.postgresql import exchange
-from taskmq.transport.sql.servers import away
+from taskmq.transport.sql.networked import timeouts
+from taskmq.transport.sql.postgresql import pipeline
 from taskmq.transport.sql.session import Session
 from tests.sql.help import acknowledge, claim, message, publish, publish_all, work_off
 from tests.sql.sides import Mariadb, Side, own, shared
+from tests.support.mysqldb import need_mysqldb
+from tests.support.silent_proxy import SilentProxy
 from tests.waiting import until
 
 
@@ -114,7 +114,7 @@ def test_an_address_that_speaks_again_is_used_at_once(
     side: Side, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A connection that stays silent when newcomers are heard again is given up, however long an answer may take."""
-    for module in (away, exchange, drivers):
+    for module in (timeouts, pipeline, drivers):
         monkeypatch.setattr(module, "HUSH", 0.02)
     with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
         lookout = store._engine._lookout  # type: ignore[attr-defined]
@@ -159,7 +159,7 @@ def test_a_host_that_takes_no_newcomers_is_left() -> None:
 
 def test_a_slow_answer_of_a_host_that_is_there_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is asked again and again whether it takes newcomers, and nobody goes elsewhere."""
-    monkeypatch.setattr(exchange, "HUSH", 0.1)
+    monkeypatch.setattr(pipeline, "HUSH", 0.1)
     side = shared("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
         url = _url(side, side.place(), first.port, second.port, read_timeout="60", listen="off")

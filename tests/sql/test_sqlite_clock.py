@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store

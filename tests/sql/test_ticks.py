@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from taskmq._scheduler import decide_due
 from taskmq.message import Message
 from taskmq.policy.schedule import MINUTE, Definition, Interval
-from taskmq.scheduler import decide_due
 from taskmq.schedules import put
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find
+from taskmq.transport.sql.operations import schedules
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.verbs import schedules
 from tests.sql.help import message
 from tests.stores import STORES
 

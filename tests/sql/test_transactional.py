@@ -22,11 +22,11 @@ from sqlalchemy.orm import Session as OrmSession
 from taskmq import App, Config, QueueConfig
 from taskmq.errors import IdempotencyConflict, InvalidArgument
 from taskmq.task import Ref
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Maintain, Wait
 from tests.sql.help import claim, work_off
+from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.sql_servers import PostgresServer, postgres_server
 
 Open = Callable[[], Any]
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
+from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.torture import clocks
 from tests.torture.rig import PATIENCE, DidNotHappen, Rig, wait_for
 

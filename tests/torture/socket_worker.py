@@ -30,7 +30,7 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
     """Work until a signal comes."""
     clocks.follow(Path(clock))
     from taskmq.client import Client, Worker  # now, because they are to see the clock that can jump
-    from taskmq.client.link import Link
+    from taskmq.client.connection import Link
 
     journal = Journal(Path(folder), f"worker-{os.getpid()}")
     finishes: dict[int, list[tuple[str, int]]] = {}

@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from taskmq import clock
+from taskmq._utils import clock
 
 AFTER_SLEEP = """
 import asyncio, time

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from taskmq import App, Context, Retry, TaskMQError, current
-from taskmq.codec import Envelope
-from taskmq.context import enter
+from taskmq._handlers.context import enter
+from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery
 
 

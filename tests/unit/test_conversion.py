@@ -29,7 +29,7 @@ from pydantic import (
 )
 
 from taskmq import InvalidArgument
-from taskmq.signature import Signature
+from taskmq._handlers.signature import Signature
 
 SOME_ID = UUID("018f3b1e-7c00-7000-8000-000000000001")
 

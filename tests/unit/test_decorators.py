@@ -12,8 +12,8 @@ from unittest import mock
 import pytest
 
 from taskmq import App, ConfigError, InvalidArgument
-from taskmq.cli.cells import Cells
-from taskmq.signature import Signature
+from taskmq._handlers.signature import Signature
+from taskmq._importer.coercion import Cells
 
 
 def with_session(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from taskmq import App, QueueConfig, StoreFull, TaskInfo, TaskState
-from taskmq.config import Config
-from taskmq.doctor import checks, examine, facts
-from taskmq.doctor.facts import Facts
+from taskmq._config.app_config import Config
+from taskmq._diagnostics.doctor import checks, examine, facts
+from taskmq._diagnostics.doctor.facts import Facts
 from taskmq.transport.base import Finding, PartitionInfo, QueueStats, WorkerInfo
 from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.sql.sqlite import checkup
+from taskmq.transport.sql.sqlite import diagnostics as checkup
 
 NOW = 1_700_000_000_000_000
 SECOND = 1_000_000

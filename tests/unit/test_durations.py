@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from taskmq import InvalidArgument
-from taskmq.durations import TEN_YEARS, Moment, microseconds, moment, seconds
+from taskmq._utils.durations import TEN_YEARS, Moment, microseconds, moment, seconds
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from taskmq import App, Config, Context, Dead, Defer, Retry, RetryLater, Task, current, outcome
-from taskmq.codec import decode
+from taskmq._utils.envelope import decode
 from taskmq.message import Delivery, Message
+from taskmq.worker.blocking_guard import Waits
 from taskmq.worker.executor import Executor
-from taskmq.worker.waits import Waits
 
 NOW = 1_800_000_000_000_000
 LEASE = 30_000_000

@@ -13,7 +13,7 @@ from itertools import count
 import pytest
 
 from taskmq.errors import TaskMQError
-from taskmq.transport.group import Call, Group
+from taskmq.transport.group_commit import Call, Group
 
 WAIT = 10
 
@@ -128,7 +128,7 @@ def test_who_is_interrupted_while_waiting_leaves_the_line() -> None:
             pass
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("taskmq.transport.group._held_lock", Impatient)
+        patch.setattr("taskmq.transport.group_commit._held_lock", Impatient)
         with pytest.raises(Interrupted):
             desk.group.call("gone")
     second = desk.start("second", answers)

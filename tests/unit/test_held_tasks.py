@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from taskmq.client.held_tasks import HeldTasks
+from taskmq.client.in_flight import HeldTasks
 
 TOKEN = {"task_id": "0" * 32, "epoch": 1}
 TASK = {**TOKEN, "queue_id": "1" * 32, "queue": "q", "handler": "h", "attempt": 1, "max_attempts": 3}

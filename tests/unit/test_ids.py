@@ -7,7 +7,7 @@ from uuid import RFC_4122, UUID
 
 import pytest
 
-from taskmq import ids
+from taskmq._utils import ids
 
 
 @pytest.fixture

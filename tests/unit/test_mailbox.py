@@ -11,9 +11,9 @@ import pytest
 
 from taskmq.worker.executor import Executor
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.news import News
-from taskmq.worker.pools.processes.frames import Hello
 from taskmq.worker.pools.processes.pool import ProcessesPool
+from taskmq.worker.pools.processes.protocol import Hello
+from taskmq.worker.progress import News
 
 
 @pytest.fixture

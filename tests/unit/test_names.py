@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument
-from taskmq.client.calls import submission
-from taskmq.names import check_code, check_int, check_key, check_name, check_priority
+from taskmq._utils.validation import check_code, check_int, check_key, check_name, check_priority
+from taskmq.client.requests import submission
 
 
 @pytest.mark.parametrize("name", ["a", "mail", "A.b:c/d-e_f{g}", "0", "x" * 128])

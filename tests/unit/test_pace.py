@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from taskmq.message import Message
-from taskmq.policy import pace
+from taskmq.policy import key_rate
 from taskmq.policy.window import Window
 from taskmq.queue import Limit, Rate
 
@@ -26,8 +26,8 @@ def _greedy(rate: Rate, pauses: list[int]) -> tuple[list[int], list[int]]:
     for pause in pauses:
         now += pause
         looks.append(now)
-        while pace.tokens(rate, booked, now) > 0:
-            booked = pace.book(rate, booked, now)
+        while key_rate.tokens(rate, booked, now) > 0:
+            booked = key_rate.book(rate, booked, now)
             starts.append(now)
     return starts, looks
 
@@ -38,7 +38,7 @@ def test_no_window_has_more_starts_than_the_rate_allows(rate: Rate, pauses: list
     starts, _ = _greedy(rate, pauses)
     for first, begin in enumerate(starts):
         for last in range(first, len(starts)):
-            most = pace.burst(rate) + (starts[last] - begin) * rate.count / rate.per_us
+            most = key_rate.burst(rate) + (starts[last] - begin) * rate.count / rate.per_us
             assert last - first + 1 <= most
 
 
@@ -48,12 +48,12 @@ def test_the_moment_that_is_told_is_that_of_the_next_token(rate: Rate, pauses: l
     booked, now = 0, 5 * SECOND
     for pause in pauses:
         now += pause
-        opens_at = pace.opens_at(rate, booked, now)
+        opens_at = key_rate.opens_at(rate, booked, now)
         if opens_at is not None:
-            assert pace.tokens(rate, booked, opens_at - 1) == 0 < pace.tokens(rate, booked, opens_at)
-            assert pace.came(rate, booked, now, opens_at) == 1
-        booked = pace.book(rate, booked, now)
-        if pace.tokens(rate, booked, now) < 0:  # this one did not ask
+            assert key_rate.tokens(rate, booked, opens_at - 1) == 0 < key_rate.tokens(rate, booked, opens_at)
+            assert key_rate.came(rate, booked, now, opens_at) == 1
+        booked = key_rate.book(rate, booked, now)
+        if key_rate.tokens(rate, booked, now) < 0:  # this one did not ask
             return
 
 

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+
+import pytest
+
+from taskmq._compat import MOVED
 from tests.public_surface import SNAPSHOT, describe
 
 
@@ -9,3 +14,9 @@ def test_public_surface_matches_its_snapshot():
     pinned, current = set(SNAPSHOT.read_text().splitlines()), set(describe())
     assert sorted(pinned - current) == [], "removed or changed: programs written against a release may break"
     assert sorted(current - pinned) == [], "added: run python -m tests.public_surface if that is intended"
+
+
+@pytest.mark.parametrize("old", MOVED)
+def test_old_import_path_gives_the_moved_module(old):
+    assert import_module(old) is import_module(MOVED[old])
+    assert import_module(old).__spec__.name == MOVED[old]

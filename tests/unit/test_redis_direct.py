@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 from redis.exceptions import ResponseError
 
+from taskmq._utils.ids import new_id
 from taskmq.errors import OutcomeUnknown
-from taskmq.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Receipt, Reserve
-from taskmq.transport.redis.client import direct, exchange
+from taskmq.transport.redis.client import direct, pipeline
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import receipts
+from tests.support.servers import redis_server
 
 
 def server(**options: Any) -> Server:
@@ -38,7 +38,7 @@ def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
         assert isinstance(connection, direct.Direct)
         large = b"x" * 1_000_000
         commands = [("ECHO", large), ("NO-SUCH-COMMAND",), ("ECHO", "ü"), ("GET", b"none"), ("TIME",)]
-        first, error, *rest, time = exchange.exchange("", connection, commands)
+        first, error, *rest, time = pipeline.exchange("", connection, commands)
     assert (first, rest, len(time)) == (large, ["ü".encode(), None], 2)
     assert type(error) is ResponseError
     opened.close()
@@ -76,7 +76,7 @@ def test_a_connection_in_use_is_closed_when_it_comes_back_to_a_closed_store() ->
     closing.join()
     opened.put(connection)
     with pytest.raises(OutcomeUnknown):
-        exchange.exchange("", connection, [("PING",)])
+        pipeline.exchange("", connection, [("PING",)])
 
 
 def test_a_store_that_nobody_closes_takes_its_connections_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -94,7 +94,7 @@ def test_a_store_that_nobody_closes_takes_its_connections_with_it(monkeypatch: p
 def test_without_hiredis_everything_goes_through_the_driver(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is slower, no more."""
     monkeypatch.setattr(direct, "hiredis", None)
-    monkeypatch.setattr(exchange, "_pack", None)
+    monkeypatch.setattr(pipeline, "_pack", None)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     sent = message()
     assert store.publish(Publish(messages=[sent])) == [Receipt(sent.id, False)]

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from taskmq.transport.redis.client import scripts
-from taskmq.transport.redis.client.inprocess import READS
+from taskmq.transport.redis.client.local_lua import READS
 from taskmq.transport.redis.client.permission import WRITES
 from taskmq.transport.redis.client.scripts import library, script
 from taskmq.transport.redis.keys import ALONE, NAMED, Keys, namespaced

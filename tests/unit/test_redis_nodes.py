@@ -6,9 +6,9 @@ from typing import Any, cast
 
 from redis.exceptions import TryAgainError
 
+from taskmq.transport.redis.client.cluster import Bundle, Step
 from taskmq.transport.redis.client.connection import Server
-from taskmq.transport.redis.client.exchange import Piece, packed_ahead
-from taskmq.transport.redis.client.nodes import Bundle, Step
+from taskmq.transport.redis.client.pipeline import Piece, packed_ahead
 
 COMMANDS = (("GET", "a"), ("ZRANGE", "b", 0, 9))
 BUNDLE = Bundle(7, COMMANDS, packed_ahead(COMMANDS))

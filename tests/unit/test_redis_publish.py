@@ -9,18 +9,18 @@ from unittest import mock
 
 import pytest
 
+from taskmq._utils.ids import new_id
 from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.group import Call
+from taskmq.transport.group_commit import Call
 from taskmq.transport.redis import records
-from taskmq.transport.redis.client import inprocess
-from taskmq.transport.redis.client.exchange import packed_ahead
+from taskmq.transport.redis.client import local_lua
+from taskmq.transport.redis.client.pipeline import packed_ahead
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import PUBLISH, RedisTransport
+from tests.support.servers import redis_server
 
 
 @pytest.fixture(params=["on", "off"])
@@ -78,7 +78,7 @@ def test_a_packed_publish_is_what_the_driver_would_send(fields: dict[str, Any]) 
 def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> None:
     """Once the queue is known, one exchange reads and one writes."""
     for _ in range(4):
-        with mock.patch.object(inprocess, "exchange", wraps=inprocess.exchange) as exchange:
+        with mock.patch.object(local_lua, "exchange", wraps=local_lua.exchange) as exchange:
             store.publish(Publish(messages=[message() for _ in range(count)]))
     assert exchange.call_count == 2
 

@@ -6,12 +6,12 @@ import secrets
 
 import pytest
 
-from taskmq.ids import new_id
+from taskmq._utils.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish
 from taskmq.transport.redis import wakeup
 from taskmq.transport.redis.open import open_url
+from tests.support.servers import redis_server
 
 
 @pytest.mark.parametrize("choosy", [False, True])

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy import claim
-from taskmq.policy.rivals import in_turn
+from taskmq.policy.queue_ranking import in_turn
 from tests.sizes import size
 
 PRIORITIES = st.lists(st.sampled_from([0, 0, 0, 5]), min_size=1, max_size=6)

@@ -9,7 +9,7 @@ from itertools import count, islice
 import pytest
 from msgspec.structs import replace
 
-from taskmq import codec
+from taskmq._utils import envelope
 from taskmq.message import Message
 from taskmq.policy.schedule import (
     DAY,
@@ -60,7 +60,7 @@ def look(schedule: Schedule, now: int, declared: Collection[str] = (), unfinishe
 
 def fired(decided: Decided) -> list[int]:
     """The ticks that its tasks stand for."""
-    found = [codec.decode(message.body).tick for message in decided.messages]
+    found = [envelope.decode(message.body).tick for message in decided.messages]
     return [tick.at for tick in found if tick is not None]
 
 
@@ -129,8 +129,8 @@ def test_a_task_has_the_values_of_its_version() -> None:
     trigger = Cron("0 3 * * *", "Europe/Warsaw")
     (message,) = look(made(Definition(task=TASK, trigger=trigger), at("00:00")), at("02:00:01")).messages
     assert (message.queue, message.priority, message.tags) == ("reports", 3, ("mine", "schedule:s"))
-    tick = codec.decode(message.body).tick
-    assert tick == codec.Tick("s", 1, at("02:00"), "Europe/Warsaw")
+    tick = envelope.decode(message.body).tick
+    assert tick == envelope.Tick("s", 1, at("02:00"), "Europe/Warsaw")
     assert message.run_after is None
 
 

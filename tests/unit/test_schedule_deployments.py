@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 from taskmq import App, Retry, TaskState
+from taskmq._scheduler import decide_due
 from taskmq.outcome import Ack
-from taskmq.scheduler import decide_due
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement, Store

@@ -12,7 +12,7 @@ import pytest
 from taskmq.server.errors import ApiError
 from taskmq.server.http import digest as digests
 from taskmq.server.http.digest import canonical, digest
-from taskmq.server.http.paging import GOOD_FOR, Cursors
+from taskmq.server.http.pagination import GOOD_FOR, Cursors
 
 TASK = {"queue": "q", "handler": "h"}
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Config, ConfigError, QueueConfig, Worker
-from taskmq.settings import APP, COMMANDS, SETTINGS, WORKER, find, named
+from taskmq._config.sources import APP, COMMANDS, SETTINGS, WORKER, find, named
 
 VALUES: dict[str, tuple[str, str, Any]] = {
     "url": ("redis://h", '"redis://h"', "redis://h"),

@@ -10,13 +10,13 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.transport.base import WAITS, Totals
+from taskmq.worker.counters import DEAD, FAILED, SUCCEEDED, Meter
 from taskmq.worker.failure import STOPPED, after_shutdown
 from taskmq.worker.jobs import NEVER, Job, jobs_of
-from taskmq.worker.left import Left
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.meter import DEAD, FAILED, SUCCEEDED, Meter
-from taskmq.worker.settling import YIELD, Settling
+from taskmq.worker.outcome_buffer import YIELD, Settling
 from taskmq.worker.stats import Stats
+from taskmq.worker.unhandled import Left
 
 _ids = count()
 SENT, RECEIVED = 100.0, 100.5

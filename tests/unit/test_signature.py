@@ -12,8 +12,9 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from taskmq import InvalidArgument, codec
-from taskmq.signature import Signature
+from taskmq import InvalidArgument
+from taskmq._handlers.signature import Signature
+from taskmq._utils import envelope
 
 if TYPE_CHECKING:
     from nowhere import Unknown  # type: ignore[import-not-found]
@@ -410,7 +411,7 @@ def test_a_call_that_needs_no_look_has_the_body_of_one_that_is_looked_at(args: t
     """Plain values that fit their annotations are encoded at once, to the same bytes."""
     signature = Signature("m.f", two)
     wire_args, wire_kwargs = signature.encode(args, {})
-    assert signature.body(args) == codec.encode(codec.Envelope(args=wire_args, kwargs=wire_kwargs))
+    assert signature.body(args) == envelope.encode(envelope.Envelope(args=wire_args, kwargs=wire_kwargs))
 
 
 @pytest.mark.parametrize("args", [(), (1.5,), (None,), (1, 2), (1, True, 3), ("\ud800",)], ids=repr)

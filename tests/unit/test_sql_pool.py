@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from taskmq.errors import TransportUnavailable
-from taskmq.transport.sql.servers.pool import Pool
+from taskmq.transport.sql.networked.pool import Pool
 
 
 class Connection:

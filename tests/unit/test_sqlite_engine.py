@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.codec import Envelope, encode
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.ids import new_id
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Reserve, Store, Wait
 from taskmq.transport.registry import open_store
@@ -102,7 +102,7 @@ _AS_NOBODY = """
 import os, sys
 from taskmq.transport.registry import open_store
 from taskmq.errors import TaskMQError
-from taskmq.codec import Envelope, encode
+from taskmq._utils.envelope import Envelope, encode
 from taskmq.message import Message
 from taskmq.transport.base import Publish
 open_store(sys.argv[2]).close()  # everything is imported while it may be read

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App, TransportError
-from taskmq.transport.sql.sqlite import checkup
+from taskmq.transport.sql.sqlite import diagnostics
 
 
 @pytest.mark.parametrize("name", ["q.db", "q.db-wal"])
@@ -61,5 +61,5 @@ def test_doctor_warns_about_shared_file_systems(
 ) -> None:
     mounts = tmp_path / "mounts"
     mounts.write_text(f"root / ext4 rw 0 0\nhost:/volume /shared {kind} rw 0 0\n")
-    monkeypatch.setattr(checkup, "MOUNTS", mounts)
-    assert [f"({kind})" in finding.text for finding in checkup.filesystem("/shared/q.db")] == [True] * warns
+    monkeypatch.setattr(diagnostics, "MOUNTS", mounts)
+    assert [f"({kind})" in finding.text for finding in diagnostics.filesystem("/shared/q.db")] == [True] * warns

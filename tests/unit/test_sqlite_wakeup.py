@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from taskmq.testing.signals import PATIENCE
 from taskmq.transport.sql.sqlite import wakeup
 from taskmq.transport.sql.sqlite.wakeup import FOUND, NEVER, InotifySleeper, PollingSleeper, Wakeup
+from tests.support.signals import PATIENCE
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's")
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, InvalidArgument, PayloadTooLarge, ended, failed, optional
-from taskmq.steps import MAX_FOLLOWERS
+from taskmq._workflows.builder import MAX_FOLLOWERS
 from taskmq.transport.base import WorkerInfo
 
 
@@ -199,6 +199,6 @@ def test_a_start_that_failed_may_be_tried_again() -> None:
 
 def test_too_many_steps_are_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     """A workflow has a most of steps, and the message says how many these are."""
-    monkeypatch.setattr("taskmq.steps.MAX_STEPS", 3)
+    monkeypatch.setattr("taskmq._workflows.builder.MAX_STEPS", 3)
     with pytest.raises(InvalidArgument, match="4 steps are more than 3"):
         shop.app.start([shop.fetch.step(n) for n in range(4)])

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from taskmq.ids import is_step, new_id, new_workflow, number_of, step_id, workflow_of
-from taskmq.policy.steps import Edge, Ledger, Stage, arrange
+from taskmq._utils.ids import is_step, new_id, new_workflow, number_of, step_id, workflow_of
+from taskmq.policy.workflow import Edge, Ledger, Stage, arrange
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
 
 

@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, Config, InvalidArgument, Limit, Partition, PayloadTooLarge, Retry, Task, codec
-from taskmq.durations import Moment
+from taskmq import App, Config, InvalidArgument, Limit, Partition, PayloadTooLarge, Retry, Task
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
 from taskmq.message import Message
 from taskmq.task import default_name
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from taskmq import Limit, Rate, TaskInfo, TaskState
-from taskmq.cli.views import echo_task, progress_text, task_json
+from taskmq.cli.formatters import echo_task, progress_text, task_json
 from taskmq.state import Progress
 
 

@@ -9,10 +9,10 @@ from typing import cast
 import pytest
 
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.signals import Record
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.backoff import Trouble
-from taskmq.worker.wait import Waiter, pause_before
+from taskmq.worker.waiter import Waiter, pause_before
+from tests.support.signals import Record
 
 
 class Store:

@@ -8,10 +8,10 @@ from collections.abc import Callable
 import pytest
 
 from taskmq import App, Limit, QueueConfig, Rate, TaskInfo, TaskState
-from taskmq.codec import Envelope, Misfit, encode
+from taskmq._diagnostics.explain import reasons, standing, why
+from taskmq._utils.envelope import Envelope, Misfit, encode
 from taskmq.outcome import Ack, Dead, Defer, Leave, Retry
 from taskmq.transport.base import LimitInfo, PartitionInfo, QueueStats, Reserve, Settle, Settlement, WorkerInfo
-from taskmq.why import reasons, standing, why
 
 Situation = Callable[[App], str]
 NOON = 4_102_488_000_000_000

@@ -13,12 +13,12 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, sync_playwright
 
 from taskmq import App
+from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Dead
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import missing
 from taskmq.web.signin import add_user
-from taskmq.workflow import ROOT
 from tests.sizes import exhaustive
+from tests.support.guarded import GuardedProcess
+from tests.support.servers import missing
 from tests.waiting import until
 from tests.web.shop import end, fill, make_app, worker
 

@@ -8,9 +8,9 @@ import pytest
 import redis
 
 from taskmq import App
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import MOST_LOOKED_AT
-from taskmq.transport.sql.sqlite import checkup
+from taskmq.transport.sql.sqlite import diagnostics
+from tests.support.servers import RedisServer
 from tests.web.shop import opened, text
 
 
@@ -32,7 +32,7 @@ def test_more_tasks_cost_no_more_commands() -> None:
 def test_only_doctor_reads_a_whole_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The dashboard tells what is wrong with the settings of SQLite, and leaves the search for damage to doctor."""
     scans: list[str] = []
-    monkeypatch.setattr(checkup, "_in_time", lambda connection, statement: scans.append(statement))
+    monkeypatch.setattr(diagnostics, "_in_time", lambda connection, statement: scans.append(statement))
     with App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off") as app, opened(app) as visitor:
         app.ref("send").enqueue()
         assert "synchronous=off: a power cut" in text(visitor.get("/")).lower()

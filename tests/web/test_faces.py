@@ -19,7 +19,7 @@ from starlette.testclient import TestClient
 
 from taskmq import ConfigError
 from taskmq.web import Access, Dashboard
-from taskmq.web.door import Door
+from taskmq.web.auth_middleware import Door
 from taskmq.web.http import Request, Response
 from taskmq.web.signin import Key, Passwords, Proxy, add_user
 from tests.web.shop import OWN, Visitor, fill, make_app, text
@@ -208,7 +208,7 @@ def test_password_files_that_let_nobody_in(tmp_path: Path, text_of_file: str | N
 
 def test_without_its_server_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where uvicorn is missing, ``taskmq web`` ends with the command that installs it."""
-    monkeypatch.delitem(sys.modules, "taskmq.web.serving", raising=False)
+    monkeypatch.delitem(sys.modules, "taskmq.web.server", raising=False)
     monkeypatch.setitem(sys.modules, "uvicorn", None)
     with pytest.raises(ConfigError, match=r"needs 'uvicorn', which is not installed: pip install .*'uvicorn>="):
-        import_module("taskmq.web.serving")
+        import_module("taskmq.web.server")

@@ -10,7 +10,7 @@ import pytest
 
 from taskmq import Limit
 from taskmq.web import Access, Dashboard
-from taskmq.web.patience import Patience
+from taskmq.web.timeouts import Patience
 from tests.web.shop import Visitor, fill, make_app, text
 
 
@@ -42,7 +42,7 @@ def test_a_page_does_not_wait_for_ever(
             return real(*args)
 
         with monkeypatch.context() as patch:
-            patch.setattr("taskmq.web.patience.LIMIT", 0.5)
+            patch.setattr("taskmq.web.timeouts.LIMIT", 0.5)
             patch.setattr(app.store, verb, frozen)
             dashboard._snapshots.forget()
             page, again = visitor.get(path), visitor.get(path)

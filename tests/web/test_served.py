@@ -5,7 +5,7 @@ from __future__ import annotations
 from taskmq import App, QueueConfig
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve
-from taskmq.web.served import order
+from taskmq.web.queue_order import order
 from taskmq.web.snapshot import Snapshot
 from tests.web.shop import end, worker
 

@@ -1,8 +1,8 @@
-"""The claim pool's driver: runs its statements (``exchange.py``), its timer on the loop, and brings it the news.
+"""The claim pool's driver: runs its statements (``batcher.py``), its timer on the loop, and brings it the news.
 
 A claim is a future here. News come from this process at once (``wake``: a publish, a settle, a resume), from the time
 (the next due time that a zero answer named), and from other processes by a thread for each environment with parked
-claims, which blocks in the store's ``wait`` (``listening.py``).
+claims, which blocks in the store's ``wait`` (``listener.py``).
 
 News must not be louder than they are: each piece that leads to nothing has cost a statement. So what is published here
 wakes only those who can run it, a settle is news only where it may have freed something, and a listener's word counts
@@ -20,12 +20,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from taskmq.message import Delivery
-from taskmq.server.changes import until
-from taskmq.server.claims.exchange import Exchange, Found, hand_back
-from taskmq.server.claims.listening import Listener
+from taskmq.server.claims.batcher import Exchange, Found, hand_back
+from taskmq.server.claims.listener import Listener
 from taskmq.server.claims.scheduler import Accepted, Answer, Cancelled, ClaimPool, Empty, Error, Lane, Release, Start
 from taskmq.server.resources import Resources
 from taskmq.server.settings import Settings
+from taskmq.server.task_waiters import until
 from taskmq.transport.base import Reserve, Reserved
 
 log = logging.getLogger("taskmq.server")

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from taskmq.clock import SystemClock
+from taskmq._utils.clock import SystemClock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Schema, SchemaStatus
 from taskmq.transport.registry import open_schema

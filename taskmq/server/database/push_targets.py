@@ -9,10 +9,10 @@ import msgspec
 from msgspec import Meta
 from sqlalchemy import Connection, Row, delete, insert, select, update
 
-from taskmq.clock import SystemClock
+from taskmq._protocol.webhooks import new_secret
+from taskmq._utils.clock import SystemClock
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.database.tables import environments, namespaces, push_targets, queues
-from taskmq.wire.webhooks import new_secret
 
 
 class PushSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

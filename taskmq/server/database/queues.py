@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 from sqlalchemy import Connection, Row, insert, select, update
 
-from taskmq.clock import SystemClock
-from taskmq.ids import new_id
+from taskmq._utils.clock import SystemClock
+from taskmq._utils.ids import new_id
 from taskmq.server.database.queue_settings import QueueSettings
 from taskmq.server.database.tables import queues
 

@@ -1,4 +1,5 @@
-"""Quotas of applications as the API shows them, and as rows, which the store locks and counts by (verbs/quotas.py).
+"""Quotas of applications as the API shows them, and as rows, which the store locks and counts by
+(operations/quotas.py).
 
 Once an application has had any, it has a row for each, with ``most`` NULL for those that it has not.
 """
@@ -16,7 +17,7 @@ from taskmq.server.database import connections as worker_connections
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queue_settings import Count, StartRate
 from taskmq.server.database.tables import connections, environments, namespaces, quotas
-from taskmq.transport.serving import ServingStore
+from taskmq.transport.server_store import ServingStore
 
 
 class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -194,9 +194,9 @@ quotas = Table(
     Column("most", Integer, comment="so many, of a rate in per_us; NULL: no quota"),
     _time("per_us", "microseconds of a rate", null=True),
     Column("burst", Integer, comment="of a rate: so many at once"),
-    Column("booked", _Big, nullable=False, comment="of a rate: until when its tokens are taken (policy/pace.py)"),
+    Column("booked", _Big, nullable=False, comment="of a rate: until when its tokens are taken (policy/key_rate.py)"),
     Column("revision", Integer, nullable=False, comment="of the application's quotas: grows with every change"),
-    comment="what applications may have and do; whoever adds to it locks its row (verbs/quotas.py)",
+    comment="what applications may have and do; whoever adds to it locks its row (operations/quotas.py)",
     sqlite_strict=True,
 )
 

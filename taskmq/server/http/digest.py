@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.wire.times import format_time, parse_time
+from taskmq._protocol.times import format_time, parse_time
 
 NOT_CONTENT = frozenset({"queue_id", "queue", "idempotency_key", "key_until", "traceparent"})
 """Which task it is, for how long, and who asked for it: not what it is."""

@@ -23,19 +23,19 @@ from sqlalchemy import Connection
 from starlette.types import Receive, Scope, Send
 
 from taskmq import __version__
+from taskmq._protocol import strict_json
+from taskmq._protocol.codes import MAX_BATCH_BODY, MAX_MESSAGE
 from taskmq.errors import TaskMQError
 from taskmq.server.authorization import Authorizer
-from taskmq.server.database import directory
+from taskmq.server.database import tenants
 from taskmq.server.errors import ApiError, Conflict, as_api_error, denied, invalid, not_found, too_large
-from taskmq.server.http.bodies import check_batch_length, decode_body, decode_typed
-from taskmq.server.http.paging import Cursors
+from taskmq.server.http.pagination import Cursors
 from taskmq.server.http.params import Param, read_query
-from taskmq.server.http.views import task_object
+from taskmq.server.http.requests import check_batch_length, decode_body, decode_typed
+from taskmq.server.http.serializers import task_object
 from taskmq.server.node import Node
 from taskmq.server.permissions import MATRIX, Access, Identity, needed
 from taskmq.state import TaskInfo
-from taskmq.wire import strict
-from taskmq.wire.codes import MAX_BATCH_BODY, MAX_MESSAGE
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -129,7 +129,7 @@ class Call:
     ) -> None:
         """A line in the audit of what this transaction does: in the caller's environment, or in this one."""
         where = environment_id or self.identity.environment_id
-        directory.note(connection, where, self.identity.token_id, action, subject, detail)
+        tenants.note(connection, where, self.identity.token_id, action, subject, detail)
 
     async def note_done(self, action: str, subject: str, detail: Mapping[str, Any]) -> None:
         """A line in the audit of what the store has just done: that stands, whatever becomes of the line."""
@@ -174,7 +174,7 @@ class Reply:
 
     def encoded(self) -> Reply:
         """Return the reply with its body encoded. Call this on a thread if the data can be large."""
-        return Reply(None, self.status, self.headers, strict.pack({"data": self.data or {}}))
+        return Reply(None, self.status, self.headers, strict_json.pack({"data": self.data or {}}))
 
 
 Handler = Callable[[Call], Awaitable[Reply]]
@@ -368,7 +368,7 @@ def error_reply(error: BaseException, request_id: str) -> Reply:
     known = as_api_error(error)
     if known.code == "INTERNAL":
         log.error("request %s failed", request_id, exc_info=error)
-    return Reply(None, known.status, known.headers, strict.pack({"error": known.body(request_id)}))
+    return Reply(None, known.status, known.headers, strict_json.pack({"error": known.body(request_id)}))
 
 
 async def respond(
@@ -379,7 +379,7 @@ async def respond(
     ``rest``: where the unread body comes from. Closing on a caller that still sends makes its system throw away what
     it has been answered; so, after the answer, the rest is let run into the void for a while.
     """
-    body = reply.raw if reply.raw is not None else strict.pack({"data": reply.data or {}})
+    body = reply.raw if reply.raw is not None else strict_json.pack({"data": reply.data or {}})
     headers = {
         "content-type": reply.content_type,
         "content-length": str(len(body)),

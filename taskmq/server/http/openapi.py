@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 
 from taskmq import __version__
-from taskmq.server.http.answers import ErrorEnvelope, Limits, VersionObject
-from taskmq.server.http.bodies import BatchItem, Replay
+from taskmq._protocol.codes import CODES
 from taskmq.server.http.endpoint import Route
+from taskmq.server.http.requests import BatchItem, Replay
+from taskmq.server.http.responses import ErrorEnvelope, Limits, VersionObject
 from taskmq.server.permissions import MATRIX
-from taskmq.wire.codes import CODES
 
 _REF = "#/components/schemas/{name}"
 _ID = {"type": "string", "pattern": "^[0-9a-f]{32}$"}

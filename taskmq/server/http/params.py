@@ -9,9 +9,9 @@ from enum import StrEnum
 from typing import Any
 from urllib.parse import parse_qsl
 
+from taskmq._protocol.times import parse_time
 from taskmq.server.errors import invalid
-from taskmq.server.http.paging import DEFAULT_LIMIT, MAX_LIMIT
-from taskmq.wire.times import parse_time
+from taskmq.server.http.pagination import DEFAULT_LIMIT, MAX_LIMIT
 
 _INTEGER = re.compile(r"-?[0-9]{1,16}\Z")
 _DIGITS = re.compile(r"0*[1-9][0-9]*\Z")

@@ -9,20 +9,20 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from taskmq import codec
-from taskmq.durations import Moment
+from taskmq._protocol import strict_json
+from taskmq._protocol.times import format_time, parse_time
+from taskmq._utils import envelope
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_id
+from taskmq._utils.validation import check_code, check_key
 from taskmq.errors import InvalidArgument
-from taskmq.ids import new_id
 from taskmq.message import Message
-from taskmq.names import check_code, check_key
 from taskmq.queue import Limit, Partition
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, too_large
-from taskmq.server.http.bodies import TEN_YEARS_MS, RetryPolicy, Submit, TaskFields
 from taskmq.server.http.digest import digest, digest_for
+from taskmq.server.http.requests import TEN_YEARS_MS, RetryPolicy, Submit, TaskFields
 from taskmq.state import TaskInfo, TaskState
-from taskmq.wire import strict
-from taskmq.wire.times import format_time, parse_time
 
 EXTRAS = "http"
 """Header of the envelope with what the API shows of a task and the store does not keep, as JSON."""
@@ -73,11 +73,11 @@ def make_message(
     body: TaskFields, queue: QueueRecord, max_payload: int, headers: dict[str, str], **more: Any
 ) -> Message:
     """A message with what a task is, and ``more`` about when it runs; raises ApiError."""
-    payload = strict.pack(body.payload)
+    payload = strict_json.pack(body.payload)
     if len(payload) > max_payload:
         raise too_large("payload", max_payload, "payload")
     if isinstance(body.payload, (dict, list)):
-        _check(strict.check_depth, body.payload, "payload", field="payload")
+        _check(strict_json.check_depth, body.payload, "payload", field="payload")
     return Message(
         queue=queue.queue_id,
         handler=body.handler,
@@ -161,7 +161,7 @@ def check_batch_key(key: str) -> str:
 def _check(check: Any, *args: Any, field: str) -> None:
     try:
         check(*args)
-    except (InvalidArgument, strict.NotStrict) as error:
+    except (InvalidArgument, strict_json.NotStrict) as error:
         raise invalid(str(error), field) from None
 
 
@@ -224,17 +224,17 @@ def extra_headers(body: TaskFields, **times: Any) -> dict[str, str]:
         extras["partition_weight"] = body.partition_weight
     if body.retention_ms != 604_800_000:
         extras["retention_ms"] = body.retention_ms
-    return {EXTRAS: strict.pack(extras).decode()} if extras else {}
+    return {EXTRAS: strict_json.pack(extras).decode()} if extras else {}
 
 
 def _envelope(body: TaskFields, payload: bytes, headers: dict[str, str]) -> bytes:
     """The payload is the handler's one argument, so that a library's worker can run it, too."""
     retry, wire = body.retry, None
     if retry != _DEFAULT_RETRY:
-        wire = codec.RetryWire(retry.backoff, retry.base_ms / 1000, retry.cap_ms / 1000, retry.jitter)
+        wire = envelope.RetryWire(retry.backoff, retry.base_ms / 1000, retry.cap_ms / 1000, retry.jitter)
     timeout = None if body.timeout_ms is UNSET else body.timeout_ms * 1000
     args = msgspec.Raw(b"[%b]" % payload)
-    return codec.encode(codec.Envelope(args=args, timeout=timeout, retry=wire, headers=headers))
+    return envelope.encode(envelope.Envelope(args=args, timeout=timeout, retry=wire, headers=headers))
 
 
 _DEFAULT_RETRY = RetryPolicy()

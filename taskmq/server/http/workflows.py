@@ -9,19 +9,19 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from taskmq import codec
-from taskmq.durations import Moment
+from taskmq._handlers.signature import Signature
+from taskmq._protocol import strict_json
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
+from taskmq._utils.validation import short
+from taskmq._workflows.builder import Call, Plan, Step, ended, failed, optional
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
-from taskmq.names import short
 from taskmq.options import Fields
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, too_large
-from taskmq.server.http.bodies import NewWorkflow, StepFields
+from taskmq.server.http.requests import NewWorkflow, StepFields
 from taskmq.server.http.submissions import extra_headers, make_message
-from taskmq.signature import Signature
-from taskmq.steps import Call, Plan, Step, ended, failed, optional
-from taskmq.wire import strict
 
 RESULT = "$result"
 """The one key of an object that stands for what another step returns."""
@@ -60,8 +60,8 @@ def _check_size(body: NewWorkflow, max_payload: int) -> None:
     for index, step in enumerate(body.steps):
         field = f"steps[{index}].task.payload"
         try:
-            strict.check_depth(step.task.payload, field)
-        except strict.NotStrict as error:
+            strict_json.check_depth(step.task.payload, field)
+        except strict_json.NotStrict as error:
             raise invalid(str(error), field) from None
         path_lengths = list(islice(_references(step.task.payload, 0), MAX_DEPENDENCIES + 1))
         dependencies += len(path_lengths)
@@ -127,7 +127,7 @@ def _with_steps(value: Any, steps: Steps, path: Path) -> Any:
 
 def _named(name: Any, steps: Mapping[str, Step], path: Path) -> Step:
     if not isinstance(name, str) or name not in steps:
-        raise invalid(f"no earlier step is named {short(name)}", strict.dotted(path))
+        raise invalid(f"no earlier step is named {short(name)}", strict_json.dotted(path))
     return steps[name]
 
 

@@ -8,7 +8,7 @@ A claimed task is an offer. It is started when a connection to the target stands
 can be made, which costs no attempt. From its start on nobody knows what the target has seen, as with any worker.
 
 A worker that finds nothing asks again every second. Hundreds of idle targets would be hundreds of statements a second,
-so a target that has found nothing waits until the store's listener hears of its queue (``pushes.py``). Of an
+so a target that has found nothing waits until the store's listener hears of its queue (``manager.py``). Of an
 application's targets one claims at a time, so that they do not take the places of workers in the claim pool.
 """
 
@@ -22,30 +22,30 @@ from typing import Any
 
 import msgspec
 
-from taskmq.clock import SECOND
+from taskmq._protocol import strict_json
+from taskmq._protocol.times import format_time
+from taskmq._protocol.webhooks import signed
+from taskmq._utils.clock import SECOND
+from taskmq._utils.ids import new_id
+from taskmq._utils.urls import origin_of
 from taskmq.errors import TaskMQError
-from taskmq.ids import new_id
 from taskmq.message import Delivery
-from taskmq.server.changes import wait_for
 from taskmq.server.claims.driver import Claim, ClaimRefused, Draining
 from taskmq.server.database import push_targets
 from taskmq.server.database.push_targets import Target, Trouble
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.permissions import Identity
-from taskmq.server.push.answers import Verdict, judge, no_answer
-from taskmq.server.push.hosts import Refused
-from taskmq.server.push.lines import Answer, Line, Lines, NoAnswer
-from taskmq.server.push.rest import Rest
+from taskmq.server.push.allowlist import Refused
+from taskmq.server.push.circuit_breaker import Rest
+from taskmq.server.push.connections import Answer, Line, Lines, NoAnswer
+from taskmq.server.push.responses import Verdict, judge, no_answer
+from taskmq.server.task_waiters import wait_for
 from taskmq.server.workers import messages
-from taskmq.server.workers.claiming import dispatched
+from taskmq.server.workers.claims import dispatched
 from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.polling import Question
 from taskmq.server.workers.session import HeldTask, Session
-from taskmq.urls import origin_of
-from taskmq.wire import strict
-from taskmq.wire.times import format_time
-from taskmq.wire.webhooks import signed
 
 log = logging.getLogger("taskmq.server")
 
@@ -70,7 +70,7 @@ def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], byt
     headers = {"content-type": "application/json", "accept": "application/json"}
     if "traceparent" in task:
         headers["traceparent"] = msgspec.json.decode(task["traceparent"])
-    return headers, strict.pack(event | {"task": rest})
+    return headers, strict_json.pack(event | {"task": rest})
 
 
 class Share:

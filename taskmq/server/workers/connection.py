@@ -3,7 +3,7 @@
 The *reader* takes one message after the other: it answers what needs no database, and hands the rest on. It waits only
 while a large message is decoded, or to look up the queue of an unknown task for a token that is limited to some queues.
 *Steps* – start, finish, release – go into the environment's next exchange with its store, in the order in
-which they came, together with those of other connections (``claims/exchange.py``). *Renewals* go their own way on
+which they came, together with those of other connections (``claims/batcher.py``). *Renewals* go their own way on
 threads of their own, so that neither a slow finish nor a full line of claims can make a lease end; one without items
 needs no database at all. A *claim* may wait in the pool for as long as its turn takes; then it is in an exchange, too.
 
@@ -27,18 +27,18 @@ from typing import TYPE_CHECKING, Any
 from msgspec import UNSET
 from starlette.types import Receive, Send
 
+from taskmq._protocol import strict_json
+from taskmq._protocol.codes import CLOSES, MAX_MESSAGE
 from taskmq.errors import TaskMQError
 from taskmq.server.authorization import CONSUME
-from taskmq.server.claims.exchange import Result
+from taskmq.server.claims.batcher import Result
 from taskmq.server.errors import ApiError, as_api_error, invalid
 from taskmq.server.permissions import Identity
-from taskmq.server.workers import messages, steps
-from taskmq.server.workers.claiming import claim_tasks
+from taskmq.server.workers import lifecycle, messages
+from taskmq.server.workers.claims import claim_tasks
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
-from taskmq.transport.serving import HandBack, Step
-from taskmq.wire import strict
-from taskmq.wire.codes import CLOSES, MAX_MESSAGE
+from taskmq.transport.server_store import HandBack, Step
 
 if TYPE_CHECKING:
     from taskmq.server.workers.hub import Hub
@@ -77,7 +77,7 @@ class Connection:
         self.application_id = application_id
         """Whose token it came with."""
         self.place: str | None = None
-        """Among the connections of its application (places.py)."""
+        """Among the connections of its application (connection_limits.py)."""
         self.session: Session | None = None
         self.opened = self.heard = time.monotonic()
         self.drained_at: float | None = None
@@ -139,7 +139,7 @@ class Connection:
 
     def say(self, message: Reply) -> None:
         """Send a message after those before it."""
-        self.outbound.put(strict.pack(message))
+        self.outbound.put(strict_json.pack(message))
 
     def answer(self, kind: str, ref: int, fields: Reply) -> None:
         """The final reply to a request; an ``error`` among the fields makes it one."""
@@ -188,9 +188,9 @@ class Connection:
         value = None
         environment_id = None if self.session is None else self.session.environment_id
         try:
-            value = await self.node.by_size(environment_id, len(data), strict.loads, data)
+            value = await self.node.by_size(environment_id, len(data), strict_json.loads, data)
             message = await self.node.by_size(environment_id, len(data), messages.read, value)
-        except (ApiError, strict.NotStrict) as error:
+        except (ApiError, strict_json.NotStrict) as error:
             if self.session is None and not (isinstance(value, dict) and value.get("type") == "hello"):
                 raise self._too_early(value) from None
             self._refuse(self._ref_of(value), error)
@@ -269,12 +269,12 @@ class Connection:
         if isinstance(message, messages.Finish):
             work = await self.node.by_size(session.environment_id, size, self._ends, session, message)
         elif isinstance(message, messages.Start):
-            work = [steps.begin(session, item) for item in items]
+            work = [lifecycle.begin(session, item) for item in items]
         else:
             work = [HandBack(item.task_id, item.epoch) for item in items]
         if denied:
             work = [
-                steps.lost(item) if item.task_id in denied else step for item, step in zip(items, work, strict=True)
+                lifecycle.lost(item) if item.task_id in denied else step for item, step in zip(items, work, strict=True)
             ]
         self._ask(session, message, work)
 
@@ -318,7 +318,7 @@ class Connection:
         for index, item in enumerate(messages.finished_items(message)):
             try:
                 messages.check_finish(item)
-                work.append(steps.end(session, item, self.node.settings.max_payload))
+                work.append(lifecycle.end(session, item, self.node.settings.max_payload))
             except ApiError as error:
                 refusal = error if message.items is UNSET else error.at(f"items[{index}]")
                 work.append({"task_id": item.task_id, "epoch": item.epoch, "error": refusal})
@@ -333,7 +333,7 @@ class Connection:
         session.leave(wanted)
         done = partial(self._did, session, message, work, wanted)
         exchange = self.node.claims.exchange(session.identity.application_id, session.environment_id)
-        exchange.steps(session.session_id, wanted, done, urgent=steps.are_urgent(session, wanted))
+        exchange.steps(session.session_id, wanted, done, urgent=lifecycle.are_urgent(session, wanted))
 
     def _did(
         self,
@@ -350,12 +350,12 @@ class Connection:
         news = [
             session.held.get((step.task_id, step.epoch))
             for step, (result, _) in zip(wanted, results, strict=True)
-            if steps.frees(self.node, session, step, result)
+            if lifecycle.frees(self.node, session, step, result)
         ]
         queues = {held.queue_id for held in news if held is not None and not held.bound}
         pairs = iter(zip(wanted, results, strict=True))
         replies = [step if isinstance(step, dict) else self._answer(session, *next(pairs)) for step in work]
-        steps.count(self.node.metrics, wanted, [result for result, _ in results])
+        lifecycle.count(self.node.metrics, wanted, [result for result, _ in results])
         session.stay(wanted)
         self._reply(message, replies)
         self.node.changes.tell(step.task_id for step in wanted)
@@ -363,7 +363,7 @@ class Connection:
         self.hub.freed(session, None if everywhere else queues)
 
     def _answer(self, session: Session, step: Step, result: Result) -> Reply:
-        return steps.answer(self.node.metrics, session, step, *result)
+        return lifecycle.answer(self.node.metrics, session, step, *result)
 
     def _reply(self, message: messages.Message, replies: list[Reply]) -> None:
         if isinstance(message, messages.Release):
@@ -394,12 +394,14 @@ class Connection:
         lost = [{"task_id": item.task_id, "epoch": item.epoch} for item in items if item.task_id in denied]
         items = [item for item in items if item.task_id not in denied]
         if not items:
-            self.answer("renewed", message.ref, {"lease_ms": steps.DEFAULT_LEASE // 1000, "lost": lost, "cancel": []})
+            self.answer(
+                "renewed", message.ref, {"lease_ms": lifecycle.DEFAULT_LEASE // 1000, "lost": lost, "cancel": []}
+            )
             return
         progress = {}
         if isinstance(message, messages.Progress):
             delivery = (message.task_id, message.epoch)
-            news = steps.merged_progress(session.held.get(delivery), message.done, message.total, message.note)
+            news = lifecycle.merged_progress(session.held.get(delivery), message.done, message.total, message.note)
             progress = {} if news is None else {delivery: news}
         self._spawn(self._renew(session, message.ref, items, progress, lost))
 

@@ -16,27 +16,27 @@ import msgspec
 from msgspec import UNSET
 
 from taskmq import __version__
+from taskmq._protocol.codes import MAX_MESSAGE
+from taskmq._protocol.times import format_time
+from taskmq._utils.ids import new_id
+from taskmq._workflows.runtime import ROOT
 from taskmq.errors import TaskMQError
-from taskmq.ids import new_id
 from taskmq.outcome import storable
 from taskmq.server.auth import unauthenticated
 from taskmq.server.authorization import CONSUME
-from taskmq.server.changes import until
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.database.sessions import SessionRecord
 from taskmq.server.errors import ApiError, denied
 from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
-from taskmq.server.workers import bounds, messages, renewing, steps
+from taskmq.server.task_waiters import until
+from taskmq.server.workers import leases, lifecycle, limits, messages
 from taskmq.server.workers.connection import DRAINED_LINGERS, Connection
-from taskmq.server.workers.places import Places, no_place
+from taskmq.server.workers.connection_limits import Places, no_place
 from taskmq.server.workers.session import HeldTask, Session, held_of, until_of
 from taskmq.state import Progress
 from taskmq.transport.base import WorkerInfo
-from taskmq.transport.serving import Forfeit, HandBack, Held, Step
-from taskmq.wire.codes import MAX_MESSAGE
-from taskmq.wire.times import format_time
-from taskmq.workflow import ROOT
+from taskmq.transport.server_store import Forfeit, HandBack, Held, Step
 
 log = logging.getLogger("taskmq.server")
 
@@ -177,12 +177,12 @@ class Hub:
             "session_id": session.session_id,
             "node": settings.node,
             "server_time": format_time(time.time_ns() // 1000),
-            "lease_ms": steps.DEFAULT_LEASE // 1000,
+            "lease_ms": lifecycle.DEFAULT_LEASE // 1000,
             "reserve_ms": settings.reserve_ms,
             "heartbeat_ms": settings.heartbeat_ms,
             "max_claim": messages.MAX_CLAIM,
             "max_message_bytes": MAX_MESSAGE,
-            "limits": msgspec.to_builtins(bounds.limits(settings)),
+            "limits": msgspec.to_builtins(limits.limits(settings)),
             "resumed": resumed,
             "lost": lost,
         }
@@ -262,9 +262,9 @@ class Hub:
         environment = session.environment_id
         kept, remembered = await self.node.on_behalf(environment, "steps", work)
         session.held.update({(h.task_id, h.epoch): remembered[h.task_id] for h in kept})
-        keeps = steps.wishes(session, [messages.Item(h.task_id, h.epoch) for h in kept], {})
+        keeps = lifecycle.wishes(session, [messages.Item(h.task_id, h.epoch) for h in kept], {})
         keeping = (store, session.session_id, keeps, self.node.settings.reserve_ms * 1000)
-        results, now = await self.node.on_behalf(environment, "vital", steps.keep, *keeping)
+        results, now = await self.node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
         resumed = []
         for h, result in zip(kept, results, strict=True):
             held = session.held[h.task_id, h.epoch]
@@ -290,12 +290,12 @@ class Hub:
         if known is not None:
             return known
         record = self.node.read_queue(session.environment_id, held.queue, None)
-        lease = steps.DEFAULT_LEASE if record is None else record.settings.lease_ms * 1000
+        lease = lifecycle.DEFAULT_LEASE if record is None else record.settings.lease_ms * 1000
         made = held_of(b"{}", held.queue, lease, lease)
         store = self.node.stores.of(session.environment_id)
         info = store.get([held.task_id])[0]
         if info is not None:
-            steps.remember_options(made, info, store.now())
+            lifecycle.remember_options(made, info, store.now())
         made.started, made.attempt = held.started, held.attempt
         return made
 
@@ -305,7 +305,7 @@ class Hub:
         self, session: Session, items: Sequence[messages.Item], progress: dict[tuple[str, int], Progress]
     ) -> dict[str, Any]:
         """Renew, end what is over, and tell others if something went; the fields of ``renewed``."""
-        fields = await renewing.renew(self.node, session, items, progress)
+        fields = await leases.renew(self.node, session, items, progress)
         if fields["lost"]:
             self.freed(session, None)
         return fields
@@ -382,7 +382,7 @@ class Hub:
             for connection in list(self.connections):
                 self._look_at(connection, now)
             for session in self.sessions.values():
-                items = renewing.overdue(session, now)
+                items = leases.overdue(session, now)
                 if items:
                     self.spawn(self._end(session, items))
             for session in [s for s in self.sessions.values() if s.connection is None and now - s.seen > AWAY]:

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from taskmq.server.errors import invalid
-from taskmq.server.http.bodies import DAY_MS, FreeJson, Id, Name, NamePattern, Version, convert
+from taskmq.server.http.requests import DAY_MS, FreeJson, Id, Name, NamePattern, Version, convert
 
 MAX_CLAIM = 100
 """Tasks of one claim."""

@@ -8,8 +8,8 @@ from collections import deque
 
 from starlette.types import Send
 
-from taskmq.server.changes import until
 from taskmq.server.resources import LARGE
+from taskmq.server.task_waiters import until
 
 MAX_MESSAGES = 256
 MAX_BYTES = 4 * 1_048_576

@@ -20,17 +20,17 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 from starlette.types import Receive
 
+from taskmq._protocol import strict_json
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.errors import ApiError
-from taskmq.server.http.answers import ErrorContent
-from taskmq.server.http.bodies import Id, Name, NamePattern
 from taskmq.server.http.endpoint import Call, Reply, Route
+from taskmq.server.http.requests import Id, Name, NamePattern
+from taskmq.server.http.responses import ErrorContent
 from taskmq.server.permissions import Identity
 from taskmq.server.workers import messages, replies
 from taskmq.server.workers.connection import Connection
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
-from taskmq.wire import strict
 
 if TYPE_CHECKING:
     from taskmq.server.workers.hub import Hub
@@ -127,12 +127,12 @@ class Question(Connection):
             if "ref" not in answer:  # a cancel or a drain: the next renewal says so, too
                 continue
             if bytes(answer["type"]) == b'"error"':
-                raise _error(strict.loads(data))
+                raise _error(strict_json.loads(data))
             tasks += _read_tasks(answer.get("tasks", b"[]"))
             if "more" not in answer:
                 if tasks:
                     packed = await self.node.by_size(
-                        self.session.environment_id, sum(map(len, tasks)), strict.pack, tasks
+                        self.session.environment_id, sum(map(len, tasks)), strict_json.pack, tasks
                     )
                     answer["tasks"] = msgspec.Raw(packed)
                 return {name: value for name, value in answer.items() if name not in _FRAME}
@@ -147,7 +147,7 @@ class Question(Connection):
                 return answer
             self.node.check_open()
             await self.node.tokens.identify(self.token or "")
-            left = min(strict.loads(bytes(answer["retry_after_ms"])) / 1000, end - time.monotonic())
+            left = min(strict_json.loads(bytes(answer["retry_after_ms"])) / 1000, end - time.monotonic())
             await asyncio.sleep(max(0.0, left))
 
     async def leave(self) -> None:
@@ -293,7 +293,7 @@ async def _say(call: Call, kind: str) -> Reply:
     fields = {name: value for name, value in call.fields.items() if name != "session_id"}
     message = await call.by_size(messages.read, {**fields, "type": kind, "ref": 1})
     answer = await _question(call, await _find(call)).ask(message, call.size)
-    return Reply(raw=strict.pack({"data": answer}))
+    return Reply(raw=strict_json.pack({"data": answer}))
 
 
 _LOST = ("LEASE_LOST", "ALREADY_SETTLED", "FAILED_PRECONDITION")

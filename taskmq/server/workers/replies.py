@@ -11,9 +11,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from taskmq.server.http.answers import ErrorContent, Time
-from taskmq.server.http.bodies import FreeJson, Id
-from taskmq.server.workers.bounds import Limits
+from taskmq.server.http.requests import FreeJson, Id
+from taskmq.server.http.responses import ErrorContent, Time
+from taskmq.server.workers.limits import Limits
 from taskmq.server.workers.messages import Epoch, Item, Ref
 
 Milliseconds = Annotated[int, Meta(ge=0)]

@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
+from taskmq._protocol.codes import CLOSES
 from taskmq.server.http.openapi import plain
 from taskmq.server.settings import Settings
-from taskmq.server.workers import bounds, messages, replies
-from taskmq.wire.codes import CLOSES
+from taskmq.server.workers import limits, messages, replies
 
 TEMPLATE = "#/$defs/{name}"
 
@@ -17,7 +17,7 @@ TEMPLATE = "#/$defs/{name}"
 def document(settings: Settings) -> dict[str, Any]:
     """What a worker may send; ``$defs/ServerMessage`` is what it hears. The numbers are those of this server."""
     sent = list(messages.KINDS.values())
-    kinds = [*sent, *replies.KINDS, *replies.ITEMS, bounds.Deadlines]
+    kinds = [*sent, *replies.KINDS, *replies.ITEMS, limits.Deadlines]
     schemas, components = msgspec.json.schema_components(kinds, ref_template=TEMPLATE)
     heard = {"description": "What a server may say.", "anyOf": schemas[len(sent) :][: len(replies.KINDS)]}
     definitions = plain(components) | {"ServerMessage": heard}
@@ -31,8 +31,8 @@ def document(settings: Settings) -> dict[str, Any]:
         "description": "A message of a worker. What a server says is $defs/ServerMessage.",
         "oneOf": schemas[: len(sent)],
         "$defs": definitions,
-        "x-limits": msgspec.to_builtins(bounds.limits(settings)),
-        "x-deadlines": msgspec.to_builtins(bounds.deadlines(settings)),
+        "x-limits": msgspec.to_builtins(limits.limits(settings)),
+        "x-deadlines": msgspec.to_builtins(limits.deadlines(settings)),
         "x-close-codes": [close._asdict() for close in CLOSES],
     }
 

@@ -14,14 +14,14 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from taskmq import codec
-from taskmq.codec import RetryWire
+from taskmq._utils import envelope as codec
+from taskmq._utils.envelope import RetryWire
 from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
 from taskmq.policy.retry import Retry
 from taskmq.server.permissions import Identity
 from taskmq.state import Progress
-from taskmq.transport.serving import End, Step
+from taskmq.transport.server_store import End, Step
 
 SLACK = 1.5
 """Seconds after the end of a lease at which the sweeper has taken it back."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from taskmq.clock import SECOND
+from taskmq._utils.clock import SECOND
 from taskmq.outcome import Dead, Defer, Retry, Yield
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit

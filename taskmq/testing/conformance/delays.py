@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import SECOND, Kit, names
 

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from taskmq.queue import QueueConfig, Rate
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
-from taskmq.transport.settings import FollowsApps
+from taskmq.transport.queue_config import FollowsApps
 
 
 def pause_stops_claims(kit: Kit) -> None:
@@ -180,7 +180,7 @@ def configure_overwrites_on_demand(kit: Kit) -> None:
 
 
 def configure_follows_the_app_but_for_operators(kit: Kit) -> None:
-    """What code changes takes effect at a worker's start, but for what an operator has set since (settings.py)."""
+    """What code changes takes effect at a worker's start, but for what an operator has set since (queue_config.py)."""
 
     def start(**wanted: Any) -> list[tuple[Any, ...]]:
         return [tuple(one) for one in cast(FollowsApps, kit.store).follow_apps({"q": QueueConfig(**wanted)})]

@@ -15,15 +15,15 @@ from typing import Any
 
 import msgspec
 
-from taskmq.codec import Envelope, encode
-from taskmq.durations import Moment
-from taskmq.ids import new_id
+from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope, encode
+from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.testing.conformance.places import LEASE, MANY_ROUNDS, SECOND, Factory, Places, us
-from taskmq.transport import keyed
+from taskmq.transport import idempotency
 from taskmq.transport.base import (
     Extend,
     Find,
@@ -105,7 +105,7 @@ class Kit(Places):
     def publish_all(self, messages: Sequence[Message], store: Store | None = None) -> list[Receipt]:
         """Publish this batch as an app does."""
         to = store or self.store
-        return keyed.publish(to, messages, lambda batch: to.publish(Publish(messages=batch)))
+        return idempotency.publish(to, messages, lambda batch: to.publish(Publish(messages=batch)))
 
     # ── reserve ──
 

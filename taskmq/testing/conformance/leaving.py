@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from taskmq.codec import Envelope, encode
+from taskmq._utils.envelope import Envelope, encode
 from taskmq.outcome import Ack, Leave
 from taskmq.queue import Limit
 from taskmq.state import TaskState

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskmq.clock import SECOND
+from taskmq._utils.clock import SECOND
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import Limit
 from taskmq.state import TaskState

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from taskmq import codec
-from taskmq.durations import Moment
+from taskmq._utils import envelope
+from taskmq._utils.durations import Moment
 from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import SECOND, Kit, names
@@ -139,7 +139,7 @@ def publish_keeps_large_arguments(kit: Kit) -> None:
     text = "ż" * (450 * 1024)
     kit.publish("A", args=[text])
     kit.claim()
-    assert codec.decode(kit.delivery("A").body).args == codec.decode(kit.message("B", args=[text]).body).args
+    assert envelope.decode(kit.delivery("A").body).args == envelope.decode(kit.message("B", args=[text]).body).args
 
 
 def publish_keeps_any_text(kit: Kit) -> None:

@@ -14,15 +14,15 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from taskmq import codec
-from taskmq.durations import Moment
+from taskmq._scheduler import change, decide_due, declare, delete, made_by_hand, note_run, read_all
+from taskmq._utils import envelope
+from taskmq._utils.durations import Moment
 from taskmq.errors import QueueFull
 from taskmq.message import Delivery
 from taskmq.outcome import Ack
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import FORGET, Cron, Definition, Interval, Once
 from taskmq.queue import Partition
-from taskmq.scheduler import change, decide_due, declare, delete, made_by_hand, note_run, read_all
 from taskmq.schedules import put
 from taskmq.state import TaskState
 from taskmq.testing.conformance.crowd import children, crowd
@@ -262,7 +262,7 @@ def ticks_made_up_are_the_newest_thousand(kit: Kit) -> None:
     kit.advance(1500)
     _look(kit.store)
     first, last = _claim(kit), kit.store.find(Find(limit=1)).tasks
-    ticks = [codec.decode(delivery.body).tick for delivery in first] + [task.tick for task in last]
+    ticks = [envelope.decode(delivery.body).tick for delivery in first] + [task.tick for task in last]
     assert [tick and (tick.at - kit.now) // SECOND for tick in ticks] == [-999, 0]
     assert len(_ticks(kit)) == 1000
 
@@ -485,9 +485,9 @@ def schedule_for_one_moment_fires_once(kit: Kit) -> None:
 
 def publish_keeps_the_tick_of_a_task(kit: Kit) -> None:
     """A task of a schedule shows the tick that it stands for (§12)."""
-    tick = codec.Tick("s", 3, kit.now, "Europe/Warsaw")
+    tick = envelope.Tick("s", 3, kit.now, "Europe/Warsaw")
     message = kit.message("A", run_after=Moment(0, relative=True))
-    body = codec.encode(replace(codec.decode(message.body), tick=tick))
+    body = envelope.encode(replace(envelope.decode(message.body), tick=tick))
     kit.publish_all([replace(message, body=body)])
     assert kit.info("A").tick == tick
 

@@ -12,16 +12,16 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq import App, Retry, ended, failed, optional
+from taskmq._workflows.builder import Plan
+from taskmq._workflows.runtime import look_after
 from taskmq.errors import InvalidArgument, QueueFull, TaskFailed
 from taskmq.handle import Handle
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
-from taskmq.steps import Plan
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Reserve, Settle, Settlement, Workflows
 from taskmq.worker.executor import Executor
 from taskmq.worker.loop import LoopThread
-from taskmq.workflow import look_after
 
 _loop = LoopThread()
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import msgspec
 
-from taskmq.durations import Moment
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_workflow, step_id
 from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.ids import new_workflow, step_id
 from taskmq.message import Message
 from taskmq.outcome import Ack, Await
-from taskmq.policy.steps import Edge, Stage, When, arrange
+from taskmq.policy.workflow import Edge, Stage, When, arrange
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.testing.conformance.crowd import PATIENCE, answer, children, claim_and_settle, crowd, each_once
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from taskmq.transport.amqp.roster import Row
+from taskmq.transport.amqp.worker_registry import Row
 
 
 class BacklogAges:

@@ -15,9 +15,9 @@ from typing import Any
 import pika
 from pika.channel import Channel
 
-from taskmq.transport.amqp.link import Link
-from taskmq.transport.amqp.names import Names
-from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.rpc import Steps
+from taskmq.transport.amqp.topology import Names
 
 MAX_AGE = 300.0
 """Seconds after which the broker's clock is read again."""

@@ -12,8 +12,8 @@ from typing import Any
 from pika.channel import Channel
 from pika.connection import Connection
 
-from taskmq.transport.amqp.hands import Hands
-from taskmq.transport.amqp.questions import Question, getting
+from taskmq.transport.amqp.acks import Hands
+from taskmq.transport.amqp.rpc import Question, getting
 
 QUEUES_PER_CHANNEL = 8
 """Below the limit of 10, because a queue briefly has two consumers while one replaces the other."""

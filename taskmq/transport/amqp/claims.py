@@ -34,19 +34,19 @@ from typing import Any
 import pika
 from pika.channel import Channel
 
+from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
-from taskmq.forks import renew_in_forks
 from taskmq.policy.claim import CATCH_UP
 from taskmq.queue import QueueConfig
+from taskmq.transport.amqp.acks import Hands
 from taskmq.transport.amqp.broker_clock import last_death
 from taskmq.transport.amqp.channels import ConsumerChannel
-from taskmq.transport.amqp.directory import Contents, Directory, decode
-from taskmq.transport.amqp.hands import Hands
-from taskmq.transport.amqp.link import PATIENCE, Link
-from taskmq.transport.amqp.names import Line, Names, Pair
-from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.connection import PATIENCE, Link
+from taskmq.transport.amqp.queue_registry import Contents, Directory, decode
 from taskmq.transport.amqp.records import StoredTask, received
-from taskmq.transport.amqp.refusals import missing
+from taskmq.transport.amqp.rpc import Steps
+from taskmq.transport.amqp.topology import Line, Names, Pair
+from taskmq.transport.amqp.unsupported import missing
 
 log = logging.getLogger("taskmq.amqp")
 
@@ -72,7 +72,7 @@ class Held:
     """A message that the broker has given us, from its queue ``source``.
 
     ``returns``  how often it came back before   ``epoch``  of its newest delivery to a worker
-    ``will``     the tag of what stands for it since it may not come back as it was (``wills.py``)
+    ``will``     the tag of what stands for it since it may not come back as it was (``crash_guard.py``)
     ``arrived_at``  when it left the delay queues, in seconds by the broker's clock
     ``hands``    the unacknowledged messages of the channel on which an unpartitioned task arrived
     ``shown``    whether there is a row of it, because it runs

@@ -14,24 +14,24 @@ import msgspec
 from msgspec.structs import astuple
 from pika.channel import Channel
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
+from taskmq._utils.validation import short
 from taskmq.errors import ConfigError, InvalidArgument
-from taskmq.names import short
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import base
-from taskmq.transport.amqp import letters, policies, refusals
+from taskmq.transport.amqp import browse, policies, unsupported
 from taskmq.transport.amqp.backlog_age import BacklogAges
-from taskmq.transport.amqp.directory import Contents, Directory, QueueEntry, counts
-from taskmq.transport.amqp.link import Link, Parcel, has_alarm
-from taskmq.transport.amqp.names import LAYOUT, SHARDS, Line, Names, Pair
-from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.connection import Link, Parcel, has_alarm
+from taskmq.transport.amqp.queue_registry import Contents, Directory, QueueEntry, counts
 from taskmq.transport.amqp.records import StoredTask, info
-from taskmq.transport.amqp.roster import Roster, Row
+from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.amqp.topology import LAYOUT, SHARDS, Line, Names, Pair
+from taskmq.transport.amqp.worker_registry import Roster, Row
 from taskmq.transport.base import Find, Finding, Found, LimitInfo, Order, PartitionInfo, QueueStats, WorkerInfo
 from taskmq.transport.listing import Moment, brief, page, place_of
-from taskmq.transport.settings import Difference, StoredConfig, change, config_drift, follow
+from taskmq.transport.queue_config import Difference, StoredConfig, change, config_drift, follow
 
 NEWS = 0.2
 """Seconds in which workers have heard that a queue is gone."""
@@ -53,7 +53,7 @@ class AmqpInspect:
     _clock: Clock | None
 
     def _told(self) -> AbstractContextManager[None]:
-        return refusals.translated(self._settings.user)
+        return unsupported.translated(self._settings.user)
 
     def now(self) -> int:
         return time.time_ns() // 1000 if self._clock is None else self._clock.now()
@@ -99,7 +99,7 @@ class AmqpInspect:
     def _configure(self, queues: Mapping[str, QueueConfig], *, overwrite: bool) -> dict[str, list[str]]:
         drift: dict[str, list[str]] = {}
         for name, config in queues.items():
-            refusals.check_config(name, config)
+            unsupported.check_config(name, config)
 
         def edit(contents: Contents) -> bool:
             changed = False
@@ -124,7 +124,7 @@ class AmqpInspect:
         """Set these queues as the app has them, except for what operators have set since; what differed before."""
         found: list[Difference] = []
         for name, config in queues.items():
-            refusals.check_config(name, config)
+            unsupported.check_config(name, config)
 
         def edit(contents: Contents) -> bool:
             found.clear()
@@ -148,7 +148,7 @@ class AmqpInspect:
         unknown = sorted(set(changes) - {field.name for field in fields(QueueConfig)})
         if unknown:
             raise InvalidArgument(f"a queue has no setting {short(unknown[0])}")
-        refusals.check_config(queue, change(StoredConfig(QueueConfig()), changes).config)
+        unsupported.check_config(queue, change(StoredConfig(QueueConfig()), changes).config)
 
         def edit(contents: Contents) -> bool:
             entry = contents.entry(queue)
@@ -198,7 +198,7 @@ class AmqpInspect:
                 yield partial(channel.exchange_delete, name)
 
         self._directory.forget(queues)
-        self._sending.ask(work, letters.PATIENCE)
+        self._sending.ask(work, browse.PATIENCE)
 
     def flush(self) -> None:
         with self._told():
@@ -222,21 +222,19 @@ class AmqpInspect:
         """Dead letters; raises ConfigError for others."""
         dead = {task.id: info(task, TaskState.FAILED) for task in self._dead_letters()}
         if any(task_id not in dead for task_id in task_ids):
-            raise ConfigError(f"amqp:// keeps no results, only dead letters: {refusals.STATE}")
+            raise ConfigError(f"amqp:// keeps no results, only dead letters: {unsupported.STATE}")
         return [dead[task_id] for task_id in task_ids]
 
     def _dead_letters(self, queue: str | None = None) -> list[StoredTask]:
         with self._told():
             known = self._directory.read().queues
             names = [name for name, entry in sorted(known.items()) if entry.dead and queue in (None, name)]
-            return [
-                task for name in names for task in letters.browse(self._working, self._names.dead(name), self.now())
-            ]
+            return [task for name in names for task in browse.browse(self._working, self._names.dead(name), self.now())]
 
     def find(self, params: Find) -> Found:
         """Without a database beside the broker: dead letters, newest first."""
         if list(params.states) != [TaskState.FAILED]:
-            raise ConfigError(f"amqp:// can list dead letters alone (state FAILED): {refusals.STATE}")
+            raise ConfigError(f"amqp:// can list dead letters alone (state FAILED): {unsupported.STATE}")
         found = [info(task, TaskState.FAILED) for task in self._dead_letters(params.queue)]
         tasks = sorted(found, key=lambda task: task.id, reverse=True)
         wanted = [task for task in tasks if _matches(task, params)]
@@ -244,14 +242,14 @@ class AmqpInspect:
         return Found(tasks=shown, cursor=shown[-1].id if len(wanted) > len(shown) else None)
 
     def watch(self, task_id: str, timeout: float) -> bool:
-        raise ConfigError(f"amqp:// keeps no results: {refusals.STATE}")
+        raise ConfigError(f"amqp:// keeps no results: {unsupported.STATE}")
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Without a database beside the broker: of dead letters."""
         return sum(self._replay(task_ids, None, None))
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        refusals.refuse("amqp:// cannot cancel a task: a broker finds no message by its id")
+        unsupported.refuse("amqp:// cannot cancel a task: a broker finds no message by its id")
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         return self._replay(task_ids, queue, partial(self._fresh, queue))
@@ -267,7 +265,7 @@ class AmqpInspect:
                     if again is not None:
                         tasks = [task for task in self._dead_letters(name) if task.id in left]
                         self._make_room(queue or name, tasks)
-                    done |= letters.replay(self._sending, self._names.dead(name), left, again)
+                    done |= browse.replay(self._sending, self._names.dead(name), left, again)
         return [task_id in done for task_id in task_ids]
 
     def _make_room(self, queue: str, tasks: Sequence[StoredTask]) -> None:
@@ -317,7 +315,7 @@ class AmqpInspect:
         return []
 
     def keep_sample(self, slot: int, data: str) -> None:
-        refusals.refuse("amqp:// keeps no samples")
+        unsupported.refuse("amqp:// keeps no samples")
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
         return [None] * len(slots)
@@ -325,7 +323,7 @@ class AmqpInspect:
     def line(self, params: base.Line) -> Found:
         """Dead letters, the latest first; raises ConfigError for other states."""
         if params.state is not TaskState.FAILED:
-            refusals.refuse("amqp:// shows no waiting task")
+            unsupported.refuse("amqp:// shows no waiting task")
         start = place_of(params.after, Moment)
         dead = [info(one, TaskState.FAILED) for one in self._dead_letters(params.queue)]
         placed = [(Moment(one.finished_at or 0, one.id), one) for one in dead]
@@ -342,13 +340,13 @@ class AmqpInspect:
             return [row.worker for row in self._roster.read() if row.worker is not None]
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        refusals.refuse("amqp:// cannot pause a partition; it pauses queues")
+        unsupported.refuse("amqp:// cannot pause a partition; it pauses queues")
 
     def release_partition(self, queue: str, code: str) -> bool:
-        refusals.refuse("amqp:// holds no partition at a dead task")
+        unsupported.refuse("amqp:// holds no partition at a dead task")
 
     def skip_head(self, queue: str, code: str) -> bool:
-        refusals.refuse("amqp:// cannot skip a task: a broker finds no message by its partition")
+        unsupported.refuse("amqp:// cannot skip a task: a broker finds no message by its partition")
 
     # ── doctor ──
 

@@ -19,13 +19,13 @@ from pika.channel import Channel
 from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.errors import ConfigError
-from taskmq.transport.amqp import ladder, refusals
-from taskmq.transport.amqp.directory import Contents, Directory, counts, registered, take_lock
-from taskmq.transport.amqp.letters import copy_of
-from taskmq.transport.amqp.link import Link
-from taskmq.transport.amqp.names import BOUNDED, LAYOUT, Names
-from taskmq.transport.amqp.questions import Steps, publishing
+from taskmq.transport.amqp import delay_queues, unsupported
+from taskmq.transport.amqp.browse import copy_of
+from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.queue_registry import Contents, Directory, counts, registered, take_lock
+from taskmq.transport.amqp.rpc import Steps, publishing
 from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.amqp.topology import BOUNDED, LAYOUT, Names
 from taskmq.transport.base import SchemaStatus
 
 BATCH = 500
@@ -70,7 +70,7 @@ class AmqpMigrator:
 
     @contextmanager
     def _connected(self) -> Iterator[tuple[Link, Directory]]:
-        with closing(Link(self._settings, "migrate")) as link, refusals.translated(self._settings.user):
+        with closing(Link(self._settings, "migrate")) as link, unsupported.translated(self._settings.user):
             link.connect()
             yield link, Directory(link, self._names)
 
@@ -104,7 +104,7 @@ class AmqpMigrator:
             yield partial(channel.basic_consume, self._names.later(0), lambda *_: None)
 
         link.ask(work, own_channel=False)
-        time.sleep(10 * ladder.UNIT / 1e6)  # tasks that had already left the last delay queue arrive meanwhile
+        time.sleep(10 * delay_queues.UNIT / 1e6)  # tasks that had already left the last delay queue arrive meanwhile
 
     def _rebuild(self, link: Link, name: str, queue: str | None) -> None:
         arguments = self._names.arguments(name, queue, LAYOUT)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.transport import AmqpTransport
 
@@ -21,7 +21,7 @@ def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None
 def _store(settings: Settings, namespace: str, clock: Clock | None) -> AmqpTransport:
     if settings.state is None:
         return AmqpTransport(settings, namespace, clock)
-    from taskmq.transport.amqp.remembering import RememberingTransport  # it needs SQLAlchemy
+    from taskmq.transport.amqp.stateful_transport import RememberingTransport  # it needs SQLAlchemy
 
     return RememberingTransport(settings, settings.state, namespace, clock)
 

@@ -1,6 +1,6 @@
 """Detect RabbitMQ policies under which confirmed tasks would be lost.
 
-Queue arguments protect tasks against ``max-length`` and ``delivery-limit`` (see ``names.py``). They cannot protect
+Queue arguments protect tasks against ``max-length`` and ``delivery-limit`` (see ``topology.py``). They cannot protect
 against ``message-ttl`` or ``expires``, because the broker applies the smaller of policy and argument, and AMQP offers
 no way to read policies. There are two ways to detect them:
 
@@ -21,10 +21,10 @@ from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.transport.amqp.directory import counts
-from taskmq.transport.amqp.link import Link
-from taskmq.transport.amqp.names import Names
+from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.settings import CONNECT_TIMEOUT, Settings
+from taskmq.transport.amqp.topology import Names
 from taskmq.transport.base import Finding
 
 log = logging.getLogger("taskmq.amqp")

@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
-from taskmq import codec
-from taskmq.ids import new_id
+from taskmq._utils import envelope as codec
+from taskmq._utils.ids import new_id
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.state import Attempt, TaskInfo, TaskState
-from taskmq.transport.amqp.link import Parcel, message
+from taskmq.transport.amqp.connection import Parcel, message
 
 MILLISECOND = 1000
 EVICTED = "evicted"

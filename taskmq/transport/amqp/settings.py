@@ -7,8 +7,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pika
 
+from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.urls import check_files, without_secrets
 
 HEARTBEAT = 10
 """Seconds; after two of them without a sign of life, a connection is over and its tasks go to others."""

@@ -17,7 +17,8 @@ Three rules, each learnt from a broken order:
 Sharing. The first worker gets all shards. About once a second each compares how many it works on with its share; if it
 has more, it starts nothing new in one of them, lets what runs there end, drops the socket and queues up again. It does
 the same with a shard that has something to do while all its hands are full, or whose tasks it cannot run. It keeps one
-in which a last attempt waits to go on: the broker has only the will of that (``wills.py``), and no place in the line.
+in which a last attempt waits to go on: the broker has only the will of that (``crash_guard.py``), and no place in the
+line.
 
 All of this belongs to the I/O thread; what others touch, lanes, is under the lock of ``claims.py``.
 """
@@ -39,10 +40,10 @@ from pika.channel import Channel
 
 from taskmq.transport.amqp.channels import ConsumerChannel
 from taskmq.transport.amqp.claims import Held
-from taskmq.transport.amqp.link import Link, drop
-from taskmq.transport.amqp.names import QUORUM, SHARDS, Names, Pair
+from taskmq.transport.amqp.connection import Link, drop
 from taskmq.transport.amqp.records import received
-from taskmq.transport.amqp.roster import Waiting
+from taskmq.transport.amqp.topology import QUORUM, SHARDS, Names, Pair
+from taskmq.transport.amqp.worker_registry import Waiting
 
 WINDOW = 64
 """Unacknowledged messages of a shard: the same for every consumer, in every version of this program."""
@@ -67,7 +68,9 @@ _turns = itertools.count()
 
 
 class Notice(NamedTuple):
-    """What tells of our death while a task is handed out (``wills.py``): its tag on one of the working connections."""
+    """What tells of our death while a task is handed out (``crash_guard.py``): its tag on one of the working
+    connections.
+    """
 
     generation: int
     tag: int

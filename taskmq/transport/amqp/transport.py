@@ -6,9 +6,10 @@ connection: when it ends, the broker gives to others what was unacknowledged.
 
 Three connections. One publishes, for a broker that is short of memory or disk stops reading from connections that
 publish. One claims and acknowledges, which must go on then. And each shard of ordered partitions has its own, see
-``shards.py``. Unpartitioned tasks: ``claims.py``; delays: ``ladder.py``; what there is at all: ``directory.py``.
+``shards.py``. Unpartitioned tasks: ``claims.py``; delays: ``delay_queues.py``; what there is at all:
+``queue_registry.py``.
 
-What a broker cannot do is refused when it is asked for, see ``refusals.py``.
+What a broker cannot do is refused when it is asked for, see ``unsupported.py``.
 """
 
 from __future__ import annotations
@@ -22,32 +23,33 @@ from functools import partial
 
 import msgspec
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
+from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskMQError, TransportError
-from taskmq.forks import renew_in_forks
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Yield
 from taskmq.policy.lease import DIED, MAX_ATTEMPTS, MAX_BLAMED, POISON
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
-from taskmq.transport.amqp import endings, policies, refusals
+from taskmq.transport.amqp import policies, unsupported
+from taskmq.transport.amqp import settle as endings
 from taskmq.transport.amqp.backlog_age import BacklogAges
 from taskmq.transport.amqp.broker_clock import BrokerClock
+from taskmq.transport.amqp.browse import deaths
 from taskmq.transport.amqp.claims import Claims, Held, by_channel
-from taskmq.transport.amqp.directory import Contents, Directory, give_lock, take_lock
-from taskmq.transport.amqp.endings import Ending
+from taskmq.transport.amqp.connection import Link, Parcel
+from taskmq.transport.amqp.crash_guard import Wills
+from taskmq.transport.amqp.delay_queues import Ladder, remaining_delay
 from taskmq.transport.amqp.inspect import AmqpInspect
-from taskmq.transport.amqp.ladder import Ladder, remaining_delay
-from taskmq.transport.amqp.letters import deaths
 from taskmq.transport.amqp.limitations import ALONE
-from taskmq.transport.amqp.link import Link, Parcel
-from taskmq.transport.amqp.names import LAYOUT, Line, Names, Pair, shard_of
-from taskmq.transport.amqp.questions import Steps
+from taskmq.transport.amqp.queue_registry import Contents, Directory, give_lock, take_lock
 from taskmq.transport.amqp.records import MILLISECOND, UNREADABLE, StoredTask, delivery, parcel, stored
-from taskmq.transport.amqp.roster import Roster
+from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.amqp.settle import Ending
 from taskmq.transport.amqp.shards import CLAIMS, InLane, Notice, Shards
-from taskmq.transport.amqp.wills import Wills
+from taskmq.transport.amqp.topology import LAYOUT, Line, Names, Pair, shard_of
+from taskmq.transport.amqp.worker_registry import Roster
 from taskmq.transport.base import (
     Capabilities,
     Extend,
@@ -145,7 +147,7 @@ class AmqpTransport(AmqpInspect):
         if not params.messages:
             return []
         for message in params.messages:
-            refusals.check_message(message, now, keys=self.capabilities.keys)
+            unsupported.check_message(message, now, keys=self.capabilities.keys)
         return self._publish([(message, stored(message, now)) for message in params.messages], now)
 
     def _publish(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Receipt]:
@@ -175,7 +177,7 @@ class AmqpTransport(AmqpInspect):
                 self._forget_names()  # somebody has deleted a queue: make it again
                 tasks = [one for one in tasks if one[0].id in returned]
                 more = [one for one in more if one.properties.message_id in returned]
-        refusals.refuse("RabbitMQ has no queue for the tasks although it was just made")
+        unsupported.refuse("RabbitMQ has no queue for the tasks although it was just made")
 
     def _parcel(self, task: StoredTask, pair: Pair | None, now: int) -> Parcel:
         if task.partition is not None:

@@ -7,11 +7,11 @@ from itertools import count
 
 from sortedcontainers import SortedList
 
-from taskmq.clock import Clock, SystemClock
+from taskmq._utils.clock import Clock, SystemClock
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.ids import is_step
 from taskmq.errors import TransportError
-from taskmq.forks import renew_in_forks
-from taskmq.ids import is_step
-from taskmq.policy.steps import Ledger
+from taskmq.policy.workflow import Ledger
 from taskmq.state import TaskState
 from taskmq.transport.base import WorkerInfo
 from taskmq.transport.memory.limits import Limits

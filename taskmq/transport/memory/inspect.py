@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from taskmq import codec
+from taskmq._utils import envelope as codec
 from taskmq.policy.order import Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
@@ -44,7 +44,7 @@ from taskmq.transport.listing import (
 )
 from taskmq.transport.memory.records import FlowRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.workflows import MemoryWorkflows
-from taskmq.transport.settings import change
+from taskmq.transport.queue_config import change
 
 
 class MemoryInspect(MemoryWorkflows):

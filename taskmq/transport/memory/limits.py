@@ -12,8 +12,8 @@ from taskmq.policy.limits import LimitedKey
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo
-from taskmq.transport.memory.lines import Spec
-from taskmq.transport.terms import terms
+from taskmq.transport.limit_encoding import terms
+from taskmq.transport.memory.ready_lists import Spec
 
 QueueHandler = tuple[str, Spec]
 """A handler of a queue."""

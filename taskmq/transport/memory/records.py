@@ -13,14 +13,14 @@ from typing import TypeVar
 from sortedcontainers import SortedList
 
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
-from taskmq.policy import claim, rate, turns
+from taskmq.policy import claim, partition_fairness, queue_rate
 from taskmq.policy.limits import LOOK
 from taskmq.policy.order import Key, sort_key
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
 from taskmq.transport.memory.limits import Limits, Line
-from taskmq.transport.memory.lines import Lines, Spec
-from taskmq.transport.settings import StoredConfig
+from taskmq.transport.memory.ready_lists import Lines, Spec
+from taskmq.transport.queue_config import StoredConfig
 
 BATCH = 200
 """Maximum number of tasks in a queue that one operation promotes, reaps, expires or unparks."""
@@ -224,7 +224,7 @@ class QueueRecord:
         self.limited = False
         """Whether the queue has ever had a task with a limit."""
         self.level: int | None = None
-        """The level of the rate's bucket (policy/rate.py) at ``level_at``, or None if it is full."""
+        """The level of the rate's bucket (policy/queue_rate.py) at ``level_at``, or None if it is full."""
         self.level_at = 0
         self.plain = FlowRecord(claim.UNPARTITIONED)
         self.flows: dict[str, FlowRecord] = {}
@@ -288,19 +288,19 @@ class QueueRecord:
         if self.config.max_running is not None:
             rooms.append(max(0, self.config.max_running - self.running))
         if self._rate is not None:
-            rooms.append(rate.tokens(self._rate, self.level, self.level_at, now))
+            rooms.append(queue_rate.tokens(self._rate, self.level, self.level_at, now))
         return min(rooms, default=None)
 
     def count_starts(self, started: int, now: int) -> None:
         """Take the tokens for these starts from the rate's bucket."""
         if self._rate is not None:
-            self.level, self.level_at = rate.take(self._rate, self.level, self.level_at, now, started)
+            self.level, self.level_at = queue_rate.take(self._rate, self.level, self.level_at, now, started)
 
     def next_start_at(self, now: int) -> int | None:
         """Return when the rate next allows a start, or None if it allows one now."""
         if self._rate is None:
             return None
-        return rate.next_token_at(self._rate, self.level, self.level_at, now)
+        return queue_rate.next_token_at(self._rate, self.level, self.level_at, now)
 
     @property
     def _rate(self) -> Rate | None:
@@ -353,7 +353,7 @@ class QueueRecord:
         """After a change to a partition, add, move or remove its entry in the serving order, or delete it if empty."""
         eligible = flow.eligible()
         if eligible and not flow.live and self.flows and not self.aging_us:
-            turns.join(self, flow)
+            partition_fairness.join(self, flow)
         if flow.live and not eligible and not (flow.ordered and flow.running):
             self._stopped.append(flow)
         flow.live = eligible

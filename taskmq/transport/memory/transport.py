@@ -18,12 +18,13 @@ from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
+from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.policy import claim
 from taskmq.policy.limits import PARK, Parking
-from taskmq.policy.steps import Ledger, next_look
+from taskmq.policy.workflow import Ledger, next_look
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
 from taskmq.transport import reordering
@@ -40,15 +41,14 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.keyed import refusal
-from taskmq.transport.memory.gate import MemoryGate
-from taskmq.transport.memory.lines import Runs, Spec
-from taskmq.transport.memory.moving import MemoryMoving
+from taskmq.transport.idempotency import refusal
+from taskmq.transport.memory.eligibility import MemoryGate
+from taskmq.transport.memory.ready_lists import Runs, Spec
 from taskmq.transport.memory.records import BATCH, FlowRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.settle import MemorySettle
+from taskmq.transport.memory.transfer import MemoryMoving
+from taskmq.transport.queue_config import Difference, check_room, config_drift, follow
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
-from taskmq.transport.settings import Difference, check_room, config_drift, follow
-from taskmq.urls import without_secrets
 
 
 class MemoryTransport(MemorySettle, MemoryMoving):

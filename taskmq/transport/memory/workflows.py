@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from copy import copy
 
-from taskmq.ids import is_step, number_of, step_id, workflow_of
-from taskmq.policy.steps import Stage, next_look
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq.policy.workflow import Stage, next_look
 from taskmq.state import UNKNOWN
 from taskmq.transport.memory.core import MemoryCore
 from taskmq.transport.memory.records import TaskRecord

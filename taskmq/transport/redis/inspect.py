@@ -12,20 +12,20 @@ from typing import Any
 
 import msgspec
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import reordering
 from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
+from taskmq.transport.queue_config import Difference, StoredConfig, change, follow
 from taskmq.transport.redis import records
-from taskmq.transport.redis.client.exchange import Command
+from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.client.scripts import Call, Script, script
 from taskmq.transport.redis.keys import WORKERS, Keys, namespaced
 from taskmq.transport.redis.records import Record
-from taskmq.transport.redis.watching import Watching
-from taskmq.transport.settings import Difference, StoredConfig, change, follow
+from taskmq.transport.redis.watch import Watching
 
 PAGE = 1000
 """How much is read in one exchange."""

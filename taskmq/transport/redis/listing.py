@@ -20,7 +20,7 @@ from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any, TypeVar
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Find, Found, Line, Order, PartitionInfo
 from taskmq.transport.listing import (
@@ -36,7 +36,7 @@ from taskmq.transport.listing import (
     place_of,
 )
 from taskmq.transport.redis import records
-from taskmq.transport.redis.client.exchange import Command
+from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import PAGE, RedisInspect
 from taskmq.transport.redis.keys import WORKERS, Keys
 from taskmq.transport.redis.records import Record, config, eight, letters_of_spec, number, queue_state

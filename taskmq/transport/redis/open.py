@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
+from taskmq.transport.redis.client.cluster import Cluster
 from taskmq.transport.redis.client.connection import Server
-from taskmq.transport.redis.client.inprocess import ClusterInProcess, InProcess
-from taskmq.transport.redis.client.nodes import Cluster
+from taskmq.transport.redis.client.local_lua import ClusterInProcess, InProcess
 from taskmq.transport.redis.client.runner import OnServer
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport

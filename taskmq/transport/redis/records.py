@@ -12,18 +12,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq import codec
-from taskmq.durations import Moment
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
 from taskmq.errors import InvalidArgument
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Retry
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.base import Settlement
-from taskmq.transport.moving import key_fields, tags_of
-from taskmq.transport.settings import StoredConfig
-from taskmq.transport.terms import terms as terms_of
-from taskmq.transport.terms import with_terms
+from taskmq.transport.limit_encoding import terms as terms_of
+from taskmq.transport.limit_encoding import with_terms
+from taskmq.transport.queue_config import StoredConfig
+from taskmq.transport.transfer import key_fields, tags_of
 
 _COLD = re.compile(rb"([a-z])(\d+)")
 _json = msgspec.json.Encoder().encode
@@ -468,7 +468,8 @@ def conf(config: QueueConfig, marked: frozenset[str] | None = frozenset()) -> by
 
 
 def _bucket(rate: Rate) -> tuple[int, int, str]:
-    """Return units per microsecond, units for a start and burst (policy/rate.py), in lowest terms for Lua's doubles.
+    """Return units per microsecond, units for a start and burst (policy/queue_rate.py), in lowest terms for Lua's
+    doubles.
 
     A leading zero in the burst marks a sliding window. The scripts of earlier releases read it as a token bucket.
     """

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any
 
-from taskmq.transport.redis.client.exchange import Command
+from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow
 

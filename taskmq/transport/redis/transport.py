@@ -38,7 +38,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
@@ -59,22 +59,22 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.group import Call, Group
-from taskmq.transport.outage import RESTART, until_stored
+from taskmq.transport.group_commit import Call, Group
+from taskmq.transport.queue_config import config_drift
+from taskmq.transport.reconnect import RESTART, until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import Call as ScriptCall
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.emptying import RedisEmptying
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_home
-from taskmq.transport.redis.moving import RedisMoving
+from taskmq.transport.redis.purge import RedisEmptying
 from taskmq.transport.redis.receipts import receipts, refused
 from taskmq.transport.redis.schedules import RedisSchedules, schedule_args
+from taskmq.transport.redis.transfer import RedisMoving
 from taskmq.transport.redis.wakeup import Wakeup
 from taskmq.transport.redis.workflows import RedisWorkflows
 from taskmq.transport.scheduling import WriteSchedule
-from taskmq.transport.settings import config_drift
 
 BATCH = 200
 """Most of each kind that one maintain does in a queue; the script has a bound of its own."""

@@ -6,12 +6,12 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from taskmq._utils.ids import is_step, workflow_of
 from taskmq.errors import InvalidArgument
-from taskmq.ids import is_step, workflow_of
 from taskmq.outcome import Await
-from taskmq.policy.steps import Edge, Stage, When, next_look
+from taskmq.policy.workflow import Edge, Stage, When, next_look
 from taskmq.transport.base import Receipt, Settlement, Start
-from taskmq.transport.outage import until_stored
+from taskmq.transport.reconnect import until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect

@@ -11,8 +11,8 @@ from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.pool import QueuePool
 
+from taskmq._utils.urls import check_url, without_secrets
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
-from taskmq.urls import check_url, without_secrets
 
 # SQLAlchemy's "mysql" dialect detects MySQL or MariaDB, whereas its "mariadb" dialect rejects MySQL.
 _DIALECTS = {

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Protocol, Self, TypeVar
 
-from taskmq.clock import Clock
-from taskmq.policy.allowance import Allowance
-from taskmq.policy.steps import Stage
+from taskmq._utils.clock import Clock
+from taskmq.policy.quota import Allowance
+from taskmq.policy.workflow import Stage
 from taskmq.transport.base import (
     Capabilities,
     Find,
@@ -18,9 +18,9 @@ from taskmq.transport.base import (
     PartitionInfo,
     QueueStats,
 )
+from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import DueSchedules, ScheduleRow
-from taskmq.transport.serving import Keyed
-from taskmq.transport.settings import StoredConfig
+from taskmq.transport.server_store import Keyed
 from taskmq.transport.sql.rows import (
     Due,
     Found,

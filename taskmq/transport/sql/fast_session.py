@@ -15,7 +15,7 @@ Promise = Callable[[], T]
 
 
 class Unlocked(Protocol):
-    """The statements that do not contend with other transactions (see publish.py)."""
+    """The statements that do not contend with other transactions (see operations/publish.py)."""
 
     def keep_queues(self, names: Sequence[str]) -> None:
         """Prevent deletion of these queues until the transaction ends."""
@@ -46,7 +46,7 @@ class PlainPublish(Protocol):
     """Enqueueing without the queue lock."""
 
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
-        """Store plain tasks with distinct ids, if their queues meet the conditions in publish.py.
+        """Store plain tasks with distinct ids, if their queues meet the conditions in operations/publish.py.
 
         The result is False, and nothing is stored, if the conditions fail, a task id exists or a handler is not
         registered.
@@ -55,7 +55,7 @@ class PlainPublish(Protocol):
 
 
 class FastSession(Protocol):
-    """Statements that check their own conditions, using the server's current time (see fast_path.py)."""
+    """Statements that check their own conditions, using the server's current time (see operations/fast_path.py)."""
 
     def succeed_plain(
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()

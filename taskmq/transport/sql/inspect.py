@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from taskmq import codec
+from taskmq._utils import envelope as codec
 from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
@@ -28,14 +28,14 @@ from taskmq.transport.base import (
     QueueStats,
     WorkerInfo,
 )
+from taskmq.transport.limit_encoding import part
 from taskmq.transport.listing import check_page, check_samples
-from taskmq.transport.moving import BATCH
-from taskmq.transport.sql.codes import ENDED, PARKED, RUNNING
+from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine, Queries
+from taskmq.transport.sql.operations import control
 from taskmq.transport.sql.rows import Row
-from taskmq.transport.sql.statements import moving
-from taskmq.transport.sql.verbs import control
-from taskmq.transport.terms import part
+from taskmq.transport.sql.statements import transfer
+from taskmq.transport.transfer import BATCH
 
 T = TypeVar("T")
 _decode_kwargs = msgspec.json.Decoder(dict[str, Any]).decode
@@ -91,7 +91,7 @@ class SqlInspect:
         after = 0
         while rows := self._engine.read(partial(_waiting, list(queues), after, batch), long=True):
             now, after = self._clock.now(), rows[-1]["seq"]
-            yield [moving.message(row, now) for row in rows]
+            yield [transfer.message(row, now) for row in rows]
 
     def let_go(self, task_ids: Sequence[str]) -> int:
         done = self._engine.write(lambda session: control.let_go(session, task_ids))

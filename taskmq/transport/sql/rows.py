@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from taskmq.policy.order import Key
-from taskmq.policy.rivals import Line
+from taskmq.policy.queue_ranking import Line
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
-from taskmq.transport.sql.codes import READY
-from taskmq.transport.terms import part
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.constants import READY
 
 Row = dict[str, Any]
 """A row keyed by column name, for the operator API."""
@@ -572,7 +572,7 @@ class Renewal(msgspec.Struct):
 
 
 class CountRow(NamedTuple):
-    """A change in the number of tasks of one handler, kind (codes.py) and priority."""
+    """A change in the number of tasks of one handler, kind (constants.py) and priority."""
 
     handler_id: int
     kind: int

@@ -1,8 +1,9 @@
 """The statements that a SQL engine must provide within one transaction.
 
-The operations (publish.py, reserve.py, settle.py, leases.py) are written once against ``Session``. Statements take and
-return simple values and the records in rows.py. Each engine chooses its own SQL and number of round trips. Every read
-that a decision depends on happens under the lock that ``lock_queues`` takes.
+The operations (operations/publish.py, operations/reserve.py, operations/settle.py, operations/leases.py) are written
+once against ``Session``. Statements take and return simple values and the records in rows.py. Each engine chooses its
+own SQL and number of round trips. Every read that a decision depends on happens under the lock that ``lock_queues``
+takes.
 
 To prevent deadlocks, locks are always taken in this order: ``lock_quotas``, ``guard_names``, queues by id,
 ``load_limits``, everything else. A queue's tasks, partitions and counts change only under its lock. The exceptions
@@ -16,10 +17,10 @@ from typing import Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.policy.order import Key
-from taskmq.policy.steps import Stage
+from taskmq.policy.workflow import Stage
 from taskmq.queue import Limit
+from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import ScheduleRow
-from taskmq.transport.settings import StoredConfig
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
     ClaimedTask,
@@ -200,8 +201,8 @@ class Session(Protocol):
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
         """Return tasks of this namespace by seq, in any state.
 
-        ``lock`` locks the rows until the transaction ends (see fast_path.py). On an engine without a fast path, the
-        queue lock already protects them.
+        ``lock`` locks the rows until the transaction ends (see operations/fast_path.py). On an engine without a fast
+        path, the queue lock already protects them.
         """
         ...
 
@@ -213,7 +214,7 @@ class Session(Protocol):
         """Lock and return running tasks whose lease has expired, ordered by (lease end, seq).
 
         Leases with the same expiry time are never split across batches. Rows that another transaction has locked are
-        skipped, because they are being settled (fast_path.py).
+        skipped, because they are being settled (operations/fast_path.py).
         """
         ...
 
@@ -339,7 +340,7 @@ class Session(Protocol):
         """Store the time until which a rate quota is booked."""
         ...
 
-    # ── workflows: stages.py ──
+    # ── workflows: workflows.py ──
 
     def stage_of(self, workflow: str, number: int) -> Stage | None:
         """Return a step's stage without locking it. Only its immutable fields are reliable."""
@@ -549,7 +550,7 @@ class Own(Protocol):
 
 
 class Guest(Unlocked, Protocol):
-    """The statements that run in the caller's transaction (see publish_in_transaction.py)."""
+    """The statements that run in the caller's transaction (see operations/publish_in_transaction.py)."""
 
     own: Own
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import msgspec
 
+from taskmq._utils.ids import is_step
 from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQError
-from taskmq.ids import is_step
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.allowance import SUBMITS
-from taskmq.policy.rivals import Line
-from taskmq.policy.steps import Stage, next_look
+from taskmq.policy.queue_ranking import Line
+from taskmq.policy.quota import SUBMITS
+from taskmq.policy.workflow import Stage, next_look
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN
 from taskmq.transport import reordering
@@ -34,28 +34,28 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.group import Call, Group
-from taskmq.transport.outage import until_stored
-from taskmq.transport.settings import Difference, StoredConfig, config_drift, follow
-from taskmq.transport.sql.codes import RATED
+from taskmq.transport.group_commit import Call, Group
+from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
+from taskmq.transport.reconnect import until_stored
+from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
-from taskmq.transport.sql.serving import SqlServing
+from taskmq.transport.sql.operations import control, leases, workflows
+from taskmq.transport.sql.operations.fast_path import FastPath
+from taskmq.transport.sql.operations.many_queues import Spare, opening
+from taskmq.transport.sql.operations.publish import publish
+from taskmq.transport.sql.operations.publish_in_transaction import publish_as_guest
+from taskmq.transport.sql.operations.queue_state import locked_queues
+from taskmq.transport.sql.operations.quotas import of_submits
+from taskmq.transport.sql.operations.reserve import reserve
+from taskmq.transport.sql.operations.retention import delete_old
+from taskmq.transport.sql.operations.schedules import SqlSchedules
+from taskmq.transport.sql.operations.settle import settle
+from taskmq.transport.sql.operations.workflows import Opened
+from taskmq.transport.sql.server_store import SqlServing
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.standing import Crowd
-from taskmq.transport.sql.verbs import control, leases, workflows
-from taskmq.transport.sql.verbs.fast_path import FastPath
-from taskmq.transport.sql.verbs.many_queues import Spare, opening
-from taskmq.transport.sql.verbs.publish import publish
-from taskmq.transport.sql.verbs.publish_in_transaction import publish_as_guest
-from taskmq.transport.sql.verbs.queue_state import locked_queues
-from taskmq.transport.sql.verbs.quotas import of_submits
-from taskmq.transport.sql.verbs.reserve import reserve
-from taskmq.transport.sql.verbs.retention import delete_old
-from taskmq.transport.sql.verbs.schedules import SqlSchedules
-from taskmq.transport.sql.verbs.settle import settle
-from taskmq.transport.sql.verbs.workflows import Opened
+from taskmq.transport.sql.statements.queue_ranking import Crowd
 
 
 def _nothing() -> Reserved:

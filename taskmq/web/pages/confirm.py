@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from taskmq.web.context import Look, Page, leads_back
+from taskmq.web.formatting import count, short_id
 from taskmq.web.http import Refused
-from taskmq.web.look import Look, Page, leads_back
 from taskmq.web.pages.task import find
-from taskmq.web.words import count, short_id
 
 
 class Question(NamedTuple):

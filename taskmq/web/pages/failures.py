@@ -8,12 +8,12 @@ from collections import Counter
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import QueueStats
 from taskmq.web.bulk import VERBS
+from taskmq.web.context import Look, Page, number_of
 from taskmq.web.failures import Group
-from taskmq.web.hidden import as_call
+from taskmq.web.formatting import DAY, HOUR, MINUTE, clock, count, number, span
 from taskmq.web.http import Refused
-from taskmq.web.look import Look, Page, number_of
+from taskmq.web.redaction import as_call
 from taskmq.web.selection import BATCH, LATEST, Selection
-from taskmq.web.words import DAY, HOUR, MINUTE, clock, count, number, span
 
 SINCE = {"an hour ago": HOUR, "a day ago": DAY}
 PACE = 50

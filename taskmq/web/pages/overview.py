@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 from taskmq.transport.base import Finding, QueueStats
 from taskmq.web.charts import Chart, chart
+from taskmq.web.context import Look, Page, queue_path
+from taskmq.web.formatting import HOUR, MINUTE, number
 from taskmq.web.history import HOURS, Point, Ring, Sample, series
 from taskmq.web.http import Refused
-from taskmq.web.look import Look, Page, queue_path
-from taskmq.web.served import Served, order
-from taskmq.web.words import HOUR, MINUTE, number
+from taskmq.web.queue_order import Served, order
 
 SHOWN = 200
 """Queues in the table; of more, those with trouble or work come first."""

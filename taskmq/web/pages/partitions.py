@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.transport.base import PartitionInfo
-from taskmq.web.look import Look, Page
-from taskmq.web.words import clock
+from taskmq.web.context import Look, Page
+from taskmq.web.formatting import clock
 
 SHOWN = 50
 

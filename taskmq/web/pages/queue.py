@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any
 
+from taskmq._diagnostics.explain import standing
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
 from taskmq.transport.base import WAITS, Found, Line, QueueStats
+from taskmq.web.context import Look, Page, queue_in
+from taskmq.web.formatting import MINUTE, sentence
 from taskmq.web.history import HOURS, WEEK, Point
 from taskmq.web.http import Refused
-from taskmq.web.look import Look, Page, queue_in
 from taskmq.web.pages.overview import charts, priorities
-from taskmq.web.words import MINUTE, sentence
-from taskmq.why import standing
 
 TABS = {
     "ready": TaskState.QUEUED,

@@ -9,8 +9,8 @@ from taskmq.errors import ConfigError
 from taskmq.policy.schedule import Cron, Decision, Interval, Once
 from taskmq.schedules import ScheduleInfo, list_schedules
 from taskmq.state import TaskInfo, TaskState
-from taskmq.web.look import Look, Page
-from taskmq.web.words import clock, span
+from taskmq.web.context import Look, Page
+from taskmq.web.formatting import clock, span
 
 SHOWN = 100
 LAST = 10

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from taskmq.plural import counted
+from taskmq._utils.text import counted
+from taskmq.web.context import Look, Page, queue_path
+from taskmq.web.formatting import plain
 from taskmq.web.http import Response, redirect
-from taskmq.web.look import Look, Page, queue_path
-from taskmq.web.words import plain
 
 SHOWN = 100
 _ID = re.compile(r"[0-9a-f]{32}")

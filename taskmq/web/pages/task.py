@@ -6,16 +6,16 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from taskmq.ids import is_step, workflow_of
-from taskmq.names import check_id
+from taskmq._diagnostics.explain import reasons
+from taskmq._utils.ids import is_step, workflow_of
+from taskmq._utils.validation import check_id
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.web.context import Look, Page
 from taskmq.web.failures import Group, kind_of
-from taskmq.web.hidden import as_call, as_json
+from taskmq.web.formatting import clock, count, sentence
 from taskmq.web.http import Refused, Response
-from taskmq.web.look import Look, Page
-from taskmq.web.pages.remedies import remedies
-from taskmq.web.words import clock, count, sentence
-from taskmq.why import reasons
+from taskmq.web.pages.hints import remedies
+from taskmq.web.redaction import as_call, as_json
 
 NARROWEST = 4.0
 """Of an attempt on the timeline, however short it was."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from taskmq.web.look import Look, Page
-from taskmq.web.served import order
+from taskmq.web.context import Look, Page
+from taskmq.web.queue_order import order
 
 LATE = 15_000_000
 """A worker reports every few seconds; one that is silent for longer may be gone."""

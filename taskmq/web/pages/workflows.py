@@ -6,15 +6,15 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from taskmq._diagnostics.explain import why
+from taskmq._workflows.runtime import ROOT, root_of, tasks_of, workflows_in
 from taskmq.errors import ConfigError, TaskNotFound
-from taskmq.policy.steps import Stage
+from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import Line
+from taskmq.web.context import Look, Page
 from taskmq.web.http import Refused
-from taskmq.web.look import Look, Page
 from taskmq.web.pages.task import find
-from taskmq.why import why
-from taskmq.workflow import ROOT, root_of, tasks_of, workflows_in
 
 SHOWN = 50
 MOST_LOOKS = 40

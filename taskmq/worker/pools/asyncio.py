@@ -1,10 +1,10 @@
 """N coroutines on one event loop thread, and a thread for each plain function among them.
 
 The loop takes jobs from the queue by itself, without a thread for each. At most one *runner*, an asyncio task, looks
-for jobs at a time: it runs one after another as long as they do not wait for anything (``drive.py`` tells how), and
-when one waits, another runner takes over the looking. There is no runner while all places are taken or the queue is
-empty; in the second case the pool is *parked* at the queue like a thread, and the next batch of jobs wakes the loop,
-once. After a few milliseconds a runner lets the others on the loop have their turn.
+for jobs at a time: it runs one after another as long as they do not wait for anything (``coroutine_runner.py`` tells
+how), and when one waits, another runner takes over the looking. There is no runner while all places are taken or the
+queue is empty; in the second case the pool is *parked* at the queue like a thread, and the next batch of jobs wakes the
+loop, once. After a few milliseconds a runner lets the others on the loop have their turn.
 
 Plain functions would block the loop and all coroutines with it, also those that return something to be awaited (an
 ``async def`` under an ordinary decorator): nobody knows what they do before. They run in threads of their own, started
@@ -24,20 +24,20 @@ from queue import SimpleQueue
 from threading import Semaphore
 from typing import TYPE_CHECKING
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.outcome import Outcome
 from taskmq.worker.executor import Executor
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.mailbox import Mailbox
+from taskmq.worker.outcome_buffer import YIELD
 from taskmq.worker.pools.base import FetchLoop, Pool
-from taskmq.worker.pools.drive import Drive
+from taskmq.worker.pools.coroutine_runner import Drive
 from taskmq.worker.pools.threads import run
-from taskmq.worker.settling import YIELD
 
 if TYPE_CHECKING:
     from taskmq.worker.loop import LoopThread
-    from taskmq.worker.service import Services
+    from taskmq.worker.threads import Services
 
 log = logging.getLogger("taskmq.worker")
 

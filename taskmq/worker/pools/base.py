@@ -12,9 +12,9 @@ from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
 
 if TYPE_CHECKING:
-    from taskmq.hooks import Rest
+    from taskmq._handlers.hooks import Rest
     from taskmq.worker.executor import Executor
-    from taskmq.worker.service import Services
+    from taskmq.worker.threads import Services
 
 
 class FetchLoop(Protocol):

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
@@ -21,7 +21,7 @@ from taskmq.worker.prefetch import COMPANY
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import Executor
-    from taskmq.worker.service import Services
+    from taskmq.worker.threads import Services
 
 LONG = 0.010
 """Seconds after which a running handler counts as long; also the deputy's polling interval."""

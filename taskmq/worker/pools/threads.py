@@ -7,15 +7,15 @@ from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
+from taskmq.worker.outcome_buffer import YIELD
 from taskmq.worker.pools.base import FetchLoop, Pool
-from taskmq.worker.settling import YIELD
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import Executor
-    from taskmq.worker.service import Services
+    from taskmq.worker.threads import Services
 
 
 class ThreadsPool(Pool):

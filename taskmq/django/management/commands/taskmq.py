@@ -8,7 +8,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
-from taskmq.cli.exits import OWN_PROCESS
+from taskmq.cli.errors import OWN_PROCESS
 from taskmq.cli.main import cli
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from taskmq.server.database import directory
+from taskmq._protocol.times import format_time
+from taskmq.server.database import tenants
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.routes.environments import gone, reaches
-from taskmq.wire.times import format_time
 
 
 async def list_notes(call: Call) -> Reply:
@@ -20,7 +20,7 @@ async def list_notes(call: Call) -> Reply:
         with call.node.database.read() as connection:
             if not reaches(connection, call, call.identity.grants, environment):
                 raise gone()
-            return directory.list_notes(connection, limit + 1, environment, after)
+            return tenants.list_notes(connection, limit + 1, environment, after)
 
     rows = await call.on_thread(work)
     last = rows[limit - 1]["audit_id"] if len(rows) > limit else None

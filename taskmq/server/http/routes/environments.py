@@ -7,16 +7,16 @@ from typing import Any
 
 from sqlalchemy import Connection
 
+from taskmq._protocol.times import format_time
 from taskmq.server import environments
-from taskmq.server.database import directory
-from taskmq.server.database.directory import Taken
+from taskmq.server.database import tenants
+from taskmq.server.database.tenants import Taken
 from taskmq.server.environments import NotEmpty
 from taskmq.server.errors import ApiError, not_found
-from taskmq.server.http.bodies import NewEnvironment, NewNamespace
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import ID
+from taskmq.server.http.requests import NewEnvironment, NewNamespace
 from taskmq.server.permissions import Grant, beyond
-from taskmq.wire.times import format_time
 
 MANAGE = (Grant("environments:manage"),)
 
@@ -26,7 +26,7 @@ def reaches(connection: Connection, call: Call, grants: Collection[Grant], envir
     if environment_id == call.identity.environment_id:
         return True
     application = call.identity.application_id
-    return beyond(MANAGE, grants) is None and bool(directory.list_environments(connection, application, environment_id))
+    return beyond(MANAGE, grants) is None and bool(tenants.list_environments(connection, application, environment_id))
 
 
 def gone() -> ApiError:
@@ -60,15 +60,15 @@ async def create(call: Call) -> Reply:
 
     def work() -> tuple[dict[str, Any], bool]:
         with call.node.database.write() as connection:
-            known = directory.find_scope(connection, *names)
+            known = tenants.find_scope(connection, *names)
             try:
-                place = directory.make_scope(connection, *names)
+                place = tenants.make_scope(connection, *names)
             except Taken:
                 raise _taken() from None
             if place != known:
                 detail = {"namespace": body.namespace, "environment": body.environment}
                 call.note(connection, "environment.create", place.environment_id, detail, place.environment_id)
-            (row,) = directory.list_environments(connection, place.application_id, place.environment_id)
+            (row,) = tenants.list_environments(connection, place.application_id, place.environment_id)
         return row, place != known
 
     return _made(*await call.make(work), "environment")
@@ -86,7 +86,7 @@ async def list_environments(call: Call) -> Reply:
 
     def work() -> list[dict[str, Any]]:
         with call.node.database.read() as connection:
-            return directory.list_environments(connection, call.identity.application_id)
+            return tenants.list_environments(connection, call.identity.application_id)
 
     return _page(call, await call.on_thread(work), "environment_id", after, filters)
 
@@ -103,7 +103,7 @@ async def _find(call: Call) -> dict[str, Any]:
 
     def work() -> list[dict[str, Any]]:
         with call.node.database.read() as connection:
-            return directory.list_environments(connection, call.identity.application_id, wanted)
+            return tenants.list_environments(connection, call.identity.application_id, wanted)
 
     rows = await call.on_thread(work)
     if not rows:
@@ -144,9 +144,9 @@ async def create_namespace(call: Call) -> Reply:
 
     def work() -> tuple[dict[str, Any], bool]:
         with call.node.database.write() as connection:
-            known = directory.find_namespace(connection, body.namespace)
-            made = known or directory.make_namespace(connection, body.namespace, application_id)
-            rows = directory.list_namespaces(connection, application_id, made)
+            known = tenants.find_namespace(connection, body.namespace)
+            made = known or tenants.make_namespace(connection, body.namespace, application_id)
+            rows = tenants.list_namespaces(connection, application_id, made)
             if not rows:
                 raise _taken()
             if known is None:
@@ -163,7 +163,7 @@ async def list_namespaces(call: Call) -> Reply:
 
     def work() -> list[dict[str, Any]]:
         with call.node.database.read() as connection:
-            return directory.list_namespaces(connection, call.identity.application_id)
+            return tenants.list_namespaces(connection, call.identity.application_id)
 
     return _page(call, await call.on_thread(work), "namespace_id", after, filters)
 
@@ -180,7 +180,7 @@ async def get_namespace(call: Call) -> Reply:
 
 def _namespace(connection: Connection, call: Call) -> dict[str, Any]:
     wanted = call.path["namespace_id"]
-    found = directory.list_namespaces(connection, call.identity.application_id, wanted) if ID.match(wanted) else []
+    found = tenants.list_namespaces(connection, call.identity.application_id, wanted) if ID.match(wanted) else []
     if not found:
         raise not_found("there is no such namespace")
     return found[0]
@@ -193,7 +193,7 @@ async def delete_namespace(call: Call) -> Reply:
         with call.node.database.write() as connection:
             row = _namespace(connection, call)
             namespace_id: str = row["namespace_id"]
-            if not directory.delete_namespace(connection, namespace_id):
+            if not tenants.delete_namespace(connection, namespace_id):
                 raise _not_empty(NotEmpty("the namespace has environments: delete them first"))
             call.note(connection, "namespace.delete", namespace_id, {"name": row["namespace"]})
         return namespace_id

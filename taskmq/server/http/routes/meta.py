@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from taskmq._protocol.metrics_auth import may_scrape
 from taskmq.server.auth import unauthenticated
 from taskmq.server.errors import invalid
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.metrics import CONTENT_TYPE
-from taskmq.wire.scraping import may_scrape
 
 
 async def healthz(call: Call) -> Reply:

@@ -11,23 +11,23 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
-from taskmq import purging
-from taskmq.names import check_code
+from taskmq._utils.validation import check_code
+from taskmq._workflows import purge as purging
 from taskmq.server.auth import unauthenticated
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
-from taskmq.server.database import directory
 from taskmq.server.database import queues as queue_rows
+from taskmq.server.database import tenants
 from taskmq.server.database.queue_settings import QueueRate, QueueSettings
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, not_found
-from taskmq.server.http.bodies import ChangeRate, NewQueue, PartitionAction, convert
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import ID
-from taskmq.server.http.views import partition_object, queue_object, state_of, stored_states
+from taskmq.server.http.requests import ChangeRate, NewQueue, PartitionAction, convert
+from taskmq.server.http.serializers import partition_object, queue_object, state_of, stored_states
 from taskmq.server.permissions import MATRIX
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MOST_COUNTED, MOST_SHOWN, PartitionInfo
-from taskmq.transport.serving import Search, ServingStore
+from taskmq.transport.server_store import Search, ServingStore
 
 ANY = tuple(MATRIX["GET /v1/queues"])
 MANAGE = MANAGE_QUEUE
@@ -72,7 +72,7 @@ async def create(call: Call) -> Reply:
     def work() -> tuple[QueueRecord, bool]:
         environment = call.identity.environment_id
         with call.node.database.write() as connection:
-            if not directory.hold_environment(connection, environment):
+            if not tenants.hold_environment(connection, environment):
                 raise unauthenticated()  # it was deleted a moment ago, and the token with it
             known = queue_rows.by_name(connection, environment, body.name)
             record = known or queue_rows.create(connection, environment, body.name, wanted)

@@ -8,15 +8,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from taskmq import scheduler, schedules
+from taskmq import _scheduler, schedules
+from taskmq._protocol.times import format_time
+from taskmq._scheduler import Stored
 from taskmq.errors import InvalidArgument
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Schedule, Version
-from taskmq.scheduler import Stored
 from taskmq.server.authorization import MANAGE_SCHEDULE, READ, SUBMIT
 from taskmq.server.errors import ApiError, invalid, not_found
-from taskmq.server.http.bodies import ScheduleDefinition
-from taskmq.server.http.definitions import (
+from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.params import ID
+from taskmq.server.http.requests import ScheduleDefinition
+from taskmq.server.http.routes.queues import check_revision
+from taskmq.server.http.routes.submit import accepted, queue_of
+from taskmq.server.http.schedules import (
     firing_object,
     read_definition,
     read_time,
@@ -25,15 +30,10 @@ from taskmq.server.http.definitions import (
     schedule_object,
     version_object,
 )
-from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.params import ID
-from taskmq.server.http.routes.queues import check_revision
-from taskmq.server.http.routes.submit import accepted, queue_of
 from taskmq.server.http.submissions import check_fields, check_header_key
 from taskmq.server.schedules import schedule_id
 from taskmq.transport.base import Publish
 from taskmq.transport.scheduling import ScheduleRow, scheduling
-from taskmq.wire.times import format_time
 
 TASK_DATA = ("payload", "partition", "resource_key", "traceparent")
 """The fields of a schedule's task that require ``tasks:read``."""
@@ -49,7 +49,7 @@ async def find(call: Call, *scopes: str) -> Stored:
 
     def look() -> list[Stored]:
         name = call.node.schedules.name(environment, wanted) if ID.match(wanted) else None
-        return [] if name is None else scheduler.read_all(store, [name])
+        return [] if name is None else _scheduler.read_all(store, [name])
 
     found = await call.on_thread(look)
     if not found:
@@ -116,7 +116,7 @@ async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False
     store = call.node.store_of(call.identity)
 
     def look() -> dict[str, Any]:
-        found = scheduler.read_all(store, [name])
+        found = _scheduler.read_all(store, [name])
         if not found:
             raise gone()
         return _shown(call, found, sent=sent)[0]
@@ -144,7 +144,7 @@ async def list_schedules(call: Call) -> Reply:
         names = scheduling(store).schedule_names() if wanted is None else [wanted]
         names = [name for name in names if name > after]
         for start in range(0, len(names), READ_BATCH):
-            rows = scheduler.read_all(store, names[start : start + READ_BATCH])
+            rows = _scheduler.read_all(store, names[start : start + READ_BATCH])
             yield from (one for one in rows if access.allows(READ, one.schedule.queue))
 
     def work() -> Reply:
@@ -249,7 +249,7 @@ async def create(call: Call) -> Reply:
             raise ApiError("ALREADY_EXISTS", "a schedule of this name has another definition", details=details)
         return None
 
-    await call.on_thread(scheduler.change, store, name, wanted)
+    await call.on_thread(_scheduler.change, store, name, wanted)
     if is_new:
         await _note(call, "schedule.create", name)
     return await _reply(call, name, 201 if is_new else 200, sent=True)
@@ -299,8 +299,8 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
         return new
 
     def work() -> list[Stored]:
-        scheduler.change(store, name, wanted)
-        return scheduler.read_all(store, [name])
+        _scheduler.change(store, name, wanted)
+        return _scheduler.read_all(store, [name])
 
     changed = await call.on_thread(work)
     if differs:
@@ -333,11 +333,11 @@ async def delete(call: Call) -> Reply:
     store = call.node.store_of(call.identity)
 
     def check(row: ScheduleRow) -> None:
-        schedule = scheduler.read(row).schedule
+        schedule = _scheduler.read(row).schedule
         _check_scopes(call, MANAGE_SCHEDULE, schedule.queue)
         check_revision(call, schedule.state.revision)
 
-    if not await call.on_thread(scheduler.delete, store, name, check):
+    if not await call.on_thread(_scheduler.delete, store, name, check):
         raise gone()
     await _note(call, "schedule.delete", name)
     return Reply({"schedule_id": call.path["schedule_id"], "deleted": True})
@@ -353,18 +353,18 @@ async def run(call: Call) -> Reply:
     def work() -> Reply:
         name = found.schedule.name
         try:
-            message = scheduler.made_by_hand(name, schedules.version_in_force(store, found.schedule), store.now(), at)
+            message = _scheduler.made_by_hand(name, schedules.version_in_force(store, found.schedule), store.now(), at)
         except InvalidArgument as error:
             raise invalid(str(error), "at") from None
         _check_scopes(call, (*MANAGE_SCHEDULE, *SUBMIT), message.queue)
-        made = None if at is None else scheduler.task_of(found.schedule, at)
+        made = None if at is None else _scheduler.task_of(found.schedule, at)
         if made is not None:
             return accepted(call, message.queue, made, duplicate=True, sent=False)
         if at is None:
             message = replace(message, key=key, content=f"schedule:{name}")
         (receipt,) = store.publish(Publish(messages=[message]))
         if not receipt.duplicate:
-            scheduler.note_run(store, message)
+            _scheduler.note_run(store, message)
         return accepted(call, message.queue, receipt.id, receipt.duplicate, sent=False)
 
     return await call.on_thread(work)

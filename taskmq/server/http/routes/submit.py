@@ -14,14 +14,14 @@ from taskmq.message import Message
 from taskmq.server.authorization import SUBMIT, Scopes
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
-from taskmq.server.http.bodies import Submit
 from taskmq.server.http.digest import digest_for
 from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.requests import Submit
 from taskmq.server.http.submissions import Prepared, check_header_key, check_twins, prepare
 from taskmq.state import TaskInfo
-from taskmq.transport import keyed
+from taskmq.transport import idempotency
 from taskmq.transport.base import Publish
-from taskmq.transport.serving import Keyed, ServingStore
+from taskmq.transport.server_store import Keyed, ServingStore
 
 
 async def queue_of(call: Call, body: Any, scopes: Scopes) -> QueueRecord:
@@ -119,8 +119,8 @@ def same_content(store: ServingStore, prepared: Prepared, holder: Keyed) -> str:
 
 def conflict(message: Message, holder: str, task: TaskInfo | Message | None) -> IdempotencyConflict:
     """The refusal that says what differs from the task that has the message's key."""
-    refusal = keyed.refusal([(message, holder)])
-    keyed.explain(refusal, message, holder, task)
+    refusal = idempotency.refusal([(message, holder)])
+    idempotency.explain(refusal, message, holder, task)
     return refusal
 
 

@@ -11,19 +11,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from taskmq._protocol.codes import MAX_BATCH
 from taskmq.errors import IdempotencyConflict, QueueFull, TaskMQError
 from taskmq.server.authorization import SUBMIT
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, as_api_error, too_large
-from taskmq.server.http.bodies import BatchItem, convert
 from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.requests import BatchItem, convert
 from taskmq.server.http.routes.submit import conflict, handlers_of, queue_of, same_content
+from taskmq.server.http.serializers import task_object
 from taskmq.server.http.submissions import Prepared, accepted, check_batch_key, check_twins, prepare
-from taskmq.server.http.views import task_object
 from taskmq.server.resources import Lookup
 from taskmq.transport.base import Publish
-from taskmq.transport.serving import Keyed, QuotaReached, ServingStore
-from taskmq.wire.codes import MAX_BATCH
+from taskmq.transport.server_store import Keyed, QuotaReached, ServingStore
 
 Answers = list[dict[str, Any] | None]
 Holders = Mapping[tuple[str, str], Keyed]

@@ -11,22 +11,22 @@ from typing import Any
 
 from msgspec import UNSET
 
-from taskmq.ids import is_step
+from taskmq._protocol.times import parse_time
+from taskmq._utils.ids import is_step
+from taskmq._workflows.runtime import cancel_steps
 from taskmq.outcome import storable
 from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
-from taskmq.server.changes import FIRST_LOOK, LAST_LOOK, wait_for
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.errors import ApiError, Conflict, invalid, not_found
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.holds import holds
+from taskmq.server.http.explain import holds
 from taskmq.server.http.params import ID
 from taskmq.server.http.routes.submit import queue_of
-from taskmq.server.http.views import reserved, state_of, stored_states
+from taskmq.server.http.serializers import reserved, state_of, stored_states
+from taskmq.server.task_waiters import FIRST_LOOK, LAST_LOOK, wait_for
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Found
-from taskmq.transport.serving import Revival, Search, ServingStore
-from taskmq.wire.times import parse_time
-from taskmq.workflow import cancel_steps
+from taskmq.transport.server_store import Revival, Search, ServingStore
 
 LOOK, PATIENCE = 5000, 2.0
 """Tasks that one read of a listing looks at, and seconds after which it answers with a cursor alone."""

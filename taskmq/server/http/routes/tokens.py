@@ -8,23 +8,23 @@ from typing import Any
 import msgspec
 from sqlalchemy import Connection
 
-from taskmq.clock import SystemClock
+from taskmq._protocol.times import format_time
+from taskmq._utils.clock import SystemClock
 from taskmq.server.auth import unauthenticated
-from taskmq.server.database import directory
 from taskmq.server.database import queues as queue_rows
-from taskmq.server.database.directory import Ended, NewToken, Token, Wider
+from taskmq.server.database import tenants
+from taskmq.server.database.tenants import Ended, NewToken, Token, Wider
 from taskmq.server.errors import ApiError, denied, invalid, not_found
-from taskmq.server.http import bodies
-from taskmq.server.http.definitions import read_time
+from taskmq.server.http import requests
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.params import TOKEN_ID
 from taskmq.server.http.routes import environments
 from taskmq.server.http.routes.environments import reaches
+from taskmq.server.http.schedules import read_time
 from taskmq.server.permissions import ADMIN, Grant, beyond
-from taskmq.wire.times import format_time
 
 MANAGE = (Grant("tokens:manage"),)
-MAX_ADMIN_OVERLAP_MS = bodies.DAY_MS
+MAX_ADMIN_OVERLAP_MS = requests.DAY_MS
 """A longer overlap would be a way to copy the scopes that only ``taskmq admin`` grants."""
 
 
@@ -55,7 +55,7 @@ async def list_tokens(call: Call) -> Reply:
         with call.node.database.read() as connection:
             if not reaches(connection, call, call.identity.grants, environment):
                 raise environments.gone()
-            rows = directory.list_tokens(connection, environment)[::-1]
+            rows = tenants.list_tokens(connection, environment)[::-1]
         rows = [row for row in rows if after is None or _place(row) < after]
         return [_shown(row) for row in rows[:limit]], _place(rows[limit - 1]) if len(rows) > limit else None
 
@@ -72,7 +72,7 @@ async def get(call: Call) -> Reply:
 
     def work() -> Reply:
         with call.node.database.read() as connection:
-            rows = directory.list_tokens(connection, token_id=token_id)
+            rows = tenants.list_tokens(connection, token_id=token_id)
             if not rows or not reaches(connection, call, call.identity.grants, rows[0]["environment_id"]):
                 raise _gone()
         return Reply(_shown(rows[0]))
@@ -94,7 +94,7 @@ def _times(times: dict[str, int | None]) -> dict[str, str]:
 
 async def create(call: Call) -> Reply:
     """A token with rights that the caller has."""
-    body: bodies.NewToken = call.body
+    body: requests.NewToken = call.body
     grants, expires_at = _grants(body.scopes), _read_end(body.expires_at)
     environment = call.identity.environment_id if body.environment_id is msgspec.UNSET else body.environment_id
 
@@ -109,7 +109,7 @@ async def create(call: Call) -> Reply:
                     raise denied(f"only taskmq admin grants {grant.scope}")
             _check_held(grants, caller)
             ends = _end(expires_at, caller)
-            made = directory.make_token(connection, environment, body.name, grants, ends)
+            made = tenants.make_token(connection, environment, body.name, grants, ends)
             detail = {"name": body.name, "scopes": grants}
             call.note(connection, "token.create", made.token_id, detail, environment)
             return _made(connection, made)
@@ -133,7 +133,7 @@ async def rotate(call: Call) -> Reply:
                     f"give at most {MAX_ADMIN_OVERLAP_MS}",
                     "overlap_ms",
                 )
-            made = directory.replace_token(connection, old, _end(expires_at, caller, old), body.overlap_ms * 1000)
+            made = tenants.replace_token(connection, old, _end(expires_at, caller, old), body.overlap_ms * 1000)
             subject = f"{token_id} {made.token_id}"
             call.note(connection, "token.rotate", subject, {"name": old.name}, old.environment_id)
             return _made(connection, made)
@@ -150,12 +150,12 @@ async def narrow(call: Call) -> Reply:
             _, token = _locked(connection, call, token_id)
             _check_queues(connection, token.environment_id, grants)
             try:
-                directory.narrow_token(connection, token, grants)
+                tenants.narrow_token(connection, token, grants)
             except Wider as error:
                 raise denied(str(error)) from None
             detail = {"name": token.name, "scopes": grants}
             call.note(connection, "token.narrow", token_id, detail, token.environment_id)
-            return Reply(_shown(directory.list_tokens(connection, token_id=token_id)[0]))
+            return Reply(_shown(tenants.list_tokens(connection, token_id=token_id)[0]))
 
     return await _unless_ended(call, work)
 
@@ -168,7 +168,7 @@ async def revoke(call: Call) -> Reply:
         with call.node.database.write() as connection:
             _, token = _locked(connection, call, token_id)
             if token.revoked_at is None:
-                directory.revoke_token(connection, token_id)
+                tenants.revoke_token(connection, token_id)
                 call.note(connection, "token.revoke", token_id, {"name": token.name}, token.environment_id)
         return Reply({"token_id": token_id, "revoked": True})
 
@@ -197,7 +197,7 @@ def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, T
     token that he makes would outlive that.
     """
     own = call.identity.token_id
-    found = {one: directory.find_token(connection, one) for one in sorted({own, token_id})}
+    found = {one: tenants.find_token(connection, one) for one in sorted({own, token_id})}
     caller, token = found[own], found[token_id]
     if caller is None or caller.ended(SystemClock().now()):
         raise unauthenticated()
@@ -207,7 +207,7 @@ def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, T
     return caller, token
 
 
-def _grants(scopes: Iterable[bodies.TokenScope]) -> list[Grant]:
+def _grants(scopes: Iterable[requests.TokenScope]) -> list[Grant]:
     return [Grant(one.scope, one.queues) for one in scopes]
 
 
@@ -248,7 +248,7 @@ def _end(wanted: int | None, *bounds: Token) -> int | None:
 
 def _made(connection: Connection, made: NewToken) -> Reply:
     """A new token, and the only time its secret."""
-    (row,) = directory.list_tokens(connection, token_id=made.token_id)
+    (row,) = tenants.list_tokens(connection, token_id=made.token_id)
     return Reply({**_shown(row), "token": made.token}, 201, {"Location": f"/v1/tokens/{made.token_id}"})
 
 

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+from taskmq._handlers.hooks import Hooks
+from taskmq._utils.ids import number_of, step_id
+from taskmq._workflows.runtime import root_of
 from taskmq.errors import ConfigError, TaskNotFound
-from taskmq.hooks import Hooks
-from taskmq.ids import number_of, step_id
 from taskmq.server.authorization import READ, SUBMIT
 from taskmq.server.errors import ApiError, not_found
-from taskmq.server.http.bodies import TaskFields
 from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.requests import TaskFields
 from taskmq.server.http.routes.submit import accepted, queue_of
 from taskmq.server.http.routes.tasks import find
 from taskmq.server.http.submissions import check_fields, check_header_key
 from taskmq.server.http.workflows import read_workflow
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Workflows
-from taskmq.transport.serving import ServingStore
-from taskmq.workflow import root_of
+from taskmq.transport.server_store import ServingStore
 
 KEPT = TaskFields(handler="h").retention_ms / 1000
 """Seconds that a workflow is kept, as other tasks are."""

@@ -35,13 +35,13 @@ from redis.exceptions import (
 )
 from redis.retry import Retry
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.outage import Mendable, ServerAway
+from taskmq.transport.reconnect import Mendable, ServerAway
 from taskmq.transport.redis.client.direct import direct
 from taskmq.transport.redis.client.errors import error_for
-from taskmq.transport.redis.client.exchange import Command, Piece, exchange, is_woken
 from taskmq.transport.redis.client.permission import rehearsal
+from taskmq.transport.redis.client.pipeline import Command, Piece, exchange, is_woken
 from taskmq.transport.redis.client.replicas import doubt, trace, wait_command
 from taskmq.transport.redis.client.scripts import LIBRARY, Call, library
 from taskmq.transport.redis.client.sentinels import Sentinels

@@ -7,7 +7,7 @@ from redis.exceptions import ConnectionError as ConnectionLost
 from redis.exceptions import TimeoutError as TimedOut
 
 from taskmq.errors import ConfigError, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.outage import Mendable, ServerAway
+from taskmq.transport.reconnect import Mendable, ServerAway
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
 _NO_MASTER = (

@@ -15,7 +15,7 @@ from typing import Any
 from redis.exceptions import OutOfMemoryError
 
 from taskmq.errors import OutcomeUnknown
-from taskmq.transport.redis.client.exchange import Command
+from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import Call
 from taskmq.transport.redis.client.settings import Settings
 

@@ -1,4 +1,4 @@
-"""Where scripts run: on the server, or in this process (``?lua=off``). For a cluster see nodes.py."""
+"""Where scripts run: on the server, or in this process (``?lua=off``). For a cluster see cluster.py."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from taskmq.transport.base import Finding
-from taskmq.transport.redis.client.checkup import checkup, checkup_watched
 from taskmq.transport.redis.client.connection import Server
-from taskmq.transport.redis.client.exchange import Command
+from taskmq.transport.redis.client.diagnostics import checkup, checkup_watched
+from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import Call
 from taskmq.transport.redis.client.settings import Settings
 

@@ -17,9 +17,9 @@ from redis.exceptions import AuthenticationError, NoPermissionError, RedisError
 from redis.retry import Retry
 
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
-from taskmq.transport.outage import Mendable, ServerAway
+from taskmq.transport.reconnect import Mendable, ServerAway
 from taskmq.transport.redis.client.errors import error_for
-from taskmq.transport.redis.client.exchange import exchange
+from taskmq.transport.redis.client.pipeline import exchange
 from taskmq.transport.redis.client.settings import Address, Settings
 
 

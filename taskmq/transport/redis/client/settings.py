@@ -9,11 +9,11 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 import redis
 from redis.connection import parse_url
 
+from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport.outage import keep_alive
+from taskmq.transport.reconnect import keep_alive
 from taskmq.transport.redis.keys import DEFAULT_PREFIX
-from taskmq.transport.stranger import REDIS, TLS, refuse_strangers
-from taskmq.urls import check_files, without_secrets
+from taskmq.transport.server_probe import REDIS, TLS, refuse_strangers
 
 CONNECT_TIMEOUT = 3.0
 """Seconds for a connection to open, and for the answers to its first commands: who takes a connection may be frozen,

@@ -6,10 +6,11 @@ one queue, so the rest is done here.
 Claiming from several queues
     For example, a worker wants 4 tasks of "emails" and "reports":
 
-    1.  It looks at both queues, in one round trip (looks.py). "emails" is a plain queue, and the beginning of its line
+    1.  It looks at both queues, in one round trip (peek.py). "emails" is a plain queue, and the beginning of its line
         says enough: two tasks of priority 0. "reports" has partitions, so its own script says what it would give: a
         head of priority 5, and behind it, in the same ordered partition, three followers.
-    2.  It chooses by the same rule as every store (peeked.py, policy/claim.py): first the head of "reports", which is
+    2.  It chooses by the same rule as every store (selection.py, policy/claim.py): first the head of "reports", which
+    is
         the most urgent, then both tasks of "emails", and a follower of "reports" for the place that is left.
     3.  It claims, in a second round trip. "emails" is told to give 2 heads, "reports" 1 head and 1 follower.
     4.  If another worker was faster and "emails" gives only one task, it starts again at 1 for the missing one, at most
@@ -57,7 +58,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.errors import ConfigError, IdempotencyConflict, OutcomeUnknown, TaskMQError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import TaskState
@@ -71,14 +72,13 @@ from taskmq.transport.base import (
     Settle,
     Wait,
 )
-from taskmq.transport.group import Call as Wish
-from taskmq.transport.moving import BATCH
+from taskmq.transport.group_commit import Call as Wish
 from taskmq.transport.redis import records
-from taskmq.transport.redis.client.nodes import Cluster, all_or_error
-from taskmq.transport.redis.client.nodes import Wish as Asked
+from taskmq.transport.redis.client.cluster import Cluster, all_or_error
+from taskmq.transport.redis.client.cluster import Wish as Asked
 from taskmq.transport.redis.client.scripts import Call, script
-from taskmq.transport.redis.cluster.looks import Look, Looks
-from taskmq.transport.redis.cluster.peeked import Peeked, choose_from, plans
+from taskmq.transport.redis.cluster.peek import Look, Looks
+from taskmq.transport.redis.cluster.selection import Peeked, choose_from, plans
 from taskmq.transport.redis.cluster.workflows import ClusterWorkflows
 from taskmq.transport.redis.inspect import REPLAY
 from taskmq.transport.redis.keys import Keys
@@ -98,6 +98,7 @@ from taskmq.transport.redis.transport import (
     reserved,
 )
 from taskmq.transport.scheduling import ScheduleRow, WriteSchedule
+from taskmq.transport.transfer import BATCH
 
 T = TypeVar("T")
 
@@ -220,7 +221,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return list(all_or_error(self._each(calls, again=again)))
 
     def _each(self, wishes: Sequence[Asked], *, again: bool = False, hasty: int = 0) -> list[Any]:
-        """The replies, with errors in the places of those that failed (nodes.py)."""
+        """The replies, with errors in the places of those that failed (cluster.py)."""
         makes = {
             wish.home for wish in wishes if isinstance(wish, Call) and wish.script.writes and wish.script is not RESERVE
         }

@@ -12,15 +12,15 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq.errors import IdempotencyConflict, InvalidArgument, OutcomeUnknown, TransportUnavailable
-from taskmq.ids import is_step, number_of, step_id, workflow_of
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.steps import next_look, until_its_turn
+from taskmq.policy.workflow import next_look, until_its_turn
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
-from taskmq.transport.redis.client.exchange import Command
-from taskmq.transport.redis.client.nodes import Bundle, slot_of
+from taskmq.transport.redis.client.cluster import Bundle, slot_of
+from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.keys import FLOWS, flow_home
 from taskmq.transport.redis.transport import RedisTransport

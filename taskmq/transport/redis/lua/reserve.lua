@@ -11,7 +11,7 @@
 --        "1" if it is an aging one; ""; for each task its record and its id. {"?", ""} if the digest is not known.
 --        Of "peek": "1" if there is more to do; next due time or ""; served; weight; the
 --        priorities of the heads in one word; for each follower the position of its head and a comma; "1" if heads wait
---        to be parked; how many lines the queue has, or 0 if it knows partitions or limits (cluster/looks.py)
+--        to be parked; how many lines the queue has, or 0 if it knows partitions or limits (cluster/peek.py)
 
 local function without_repeats(words, from)
   local list, seen = {}, {}

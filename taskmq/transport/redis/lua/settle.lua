@@ -52,7 +52,7 @@ local function relabel(q, t, version)
   count(q, 'h' .. t.spec, 1)
 end
 
--- End one delivery. at: where the arguments of its kind begin. Twin of policy/ending.py.
+-- End one delivery. at: where the arguments of its kind begin. Twin of policy/transitions.py.
 local function settle(t, kind, ago, ARGV, at)
   local q = queue(t.texts.queue)
   local f = flow(q, code(t))

@@ -10,7 +10,7 @@ import select
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, TypeVar
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.mysql import statements
@@ -31,9 +31,9 @@ from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.mysql.shortlist import MysqlCrowd
 from taskmq.transport.sql.mysql.user_transaction import GuestSession, within
-from taskmq.transport.sql.servers.away import HEARD, Lookout, stands_still, waits
-from taskmq.transport.sql.servers.engine import ServerEngine
-from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction, own_beside
+from taskmq.transport.sql.networked.engine import ServerEngine
+from taskmq.transport.sql.networked.timeouts import HEARD, Lookout, stands_still, waits
+from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
@@ -146,7 +146,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return result
 
     def checkup(self) -> list[Finding]:
-        from taskmq.transport.sql.mysql.checkup import checkup  # for operators only: no worker pays for it
+        from taskmq.transport.sql.mysql.diagnostics import checkup  # for operators only: no worker pays for it
 
         with self._reader() as connection:
             return checkup(lambda statement: self._rows(connection, statement, {}), self.namespace)

@@ -17,11 +17,11 @@ from tempfile import NamedTemporaryFile
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
+from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
-from taskmq.extras import how_to_install
-from taskmq.transport.outage import keep_alive
-from taskmq.transport.sql.servers.away import HUSH, Lookout
-from taskmq.transport.sql.servers.user_connection import Awaited
+from taskmq.transport.reconnect import keep_alive
+from taskmq.transport.sql.networked.timeouts import HUSH, Lookout
+from taskmq.transport.sql.networked.user_connection import Awaited
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 

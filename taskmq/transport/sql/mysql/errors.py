@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from taskmq.errors import InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.outage import Mendable, ServerAway
+from taskmq.transport.reconnect import Mendable, ServerAway
 
 CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, a lock that did not come, a record that changed: the transaction is undone and may be run again."""

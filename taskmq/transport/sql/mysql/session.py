@@ -23,12 +23,15 @@ from msgspec.structs import astuple
 from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.sql.codes import SHARED_BATCH
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, listed, numbers, records
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.packet import Sent
+from taskmq.transport.sql.networked.clock import ServerTime
+from taskmq.transport.sql.operations.publish import publish_plain
 from taskmq.transport.sql.rows import (
     RARELY_SET,
     ClaimedTask,
@@ -47,14 +50,11 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     flow_values,
 )
-from taskmq.transport.sql.servers.clock import ServerTime
 from taskmq.transport.sql.session import Guest
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.schedules import NEW_MYSQL
 from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL, Rare
-from taskmq.transport.sql.verbs.publish import publish_plain
-from taskmq.transport.terms import part
 
 SLOTS = 16
 LONG_SLOTS = range(SLOTS, 1 << 15)

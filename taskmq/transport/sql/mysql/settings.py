@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
+from taskmq.transport.server_probe import MYSQL, Door
 from taskmq.transport.sql.mysql.drivers import Tls, driver_of
-from taskmq.transport.sql.servers.away import ANSWER, CONNECT, OPTIONS
-from taskmq.transport.stranger import MYSQL, Door
-from taskmq.urls import check_files, without_secrets
+from taskmq.transport.sql.networked.timeouts import ANSWER, CONNECT, OPTIONS
 
 POOL, PATIENCE = 4, 30.0
 _FILES = ("ssl_ca", "ssl_cert", "ssl_key")

@@ -1,15 +1,15 @@
-"""Shortlists of very many queues on MySQL and MariaDB (servers/shortlist.py)."""
+"""Shortlists of very many queues on MySQL and MariaDB (networked/shortlist.py)."""
 
 from __future__ import annotations
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
-from taskmq.transport.sql.codes import SHORTLIST_INDEXES
+from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
-from taskmq.transport.sql.servers.shortlist import Guess, Rank, ShortlistedCrowd
+from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistedCrowd
 from taskmq.transport.sql.statements.fragments import NEVER
+from taskmq.transport.sql.statements.queue_ranking import SURE, Ask, Numbers
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, QUEUE, STRANGER, Statements
-from taskmq.transport.sql.statements.standing import SURE, Ask, Numbers
 
 
 def _having(given: str, table: str, condition: str) -> str:

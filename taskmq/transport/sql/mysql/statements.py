@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import msgspec
 
-from taskmq.transport.sql.codes import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.mysql.dialect import COUNTS
 from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, FlowValues, NewTask, TaskUpdate
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, counted, first

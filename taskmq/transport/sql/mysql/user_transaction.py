@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from taskmq.errors import InvalidArgument
-from taskmq.transport.sql.codes import COUNT_QUEUED
+from taskmq.transport.sql.constants import COUNT_QUEUED
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import numbers
 from taskmq.transport.sql.mysql.drivers import MysqlCursor

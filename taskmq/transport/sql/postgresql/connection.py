@@ -9,10 +9,14 @@ from typing import Any, ClassVar, TypeVar
 import psycopg
 from psycopg.types.numeric import Int8Dumper
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding
-from taskmq.transport.outage import SILENT
+from taskmq.transport.reconnect import SILENT
+from taskmq.transport.server_probe import is_silent
+from taskmq.transport.sql.networked.engine import ServerEngine
+from taskmq.transport.sql.networked.timeouts import HEARD, Lookout
+from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
@@ -24,19 +28,15 @@ from taskmq.transport.sql.postgresql.errors import (
     translate,
     translate_for_guest,
 )
-from taskmq.transport.sql.postgresql.exchange import Exchanger, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
+from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
 from taskmq.transport.sql.postgresql.shortlist import PgCrowd
 from taskmq.transport.sql.postgresql.user_transaction import GuestSession, within
-from taskmq.transport.sql.servers.away import HEARD, Lookout
-from taskmq.transport.sql.servers.engine import ServerEngine
-from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
-from taskmq.transport.stranger import is_silent
 
 T = TypeVar("T")
 K = TypeVar("K", bound=psycopg.Connection[Any])
@@ -199,7 +199,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return result
 
     def checkup(self) -> list[Finding]:
-        from taskmq.transport.sql.postgresql.checkup import checkup  # for operators only: no worker pays for it
+        from taskmq.transport.sql.postgresql.diagnostics import checkup  # for operators only: no worker pays for it
 
         with self._reader() as connection:
             return checkup(connection, self.settings, self.namespace)

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import psycopg
 
 from taskmq.errors import ConfigError, InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.outage import Mendable, ServerAway
+from taskmq.transport.reconnect import Mendable, ServerAway
 
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure, deadlock: the transaction was undone and may be run again."""

@@ -1,4 +1,6 @@
-"""The fast path's statements on PostgreSQL: what fast_path.py says of plain tasks and queues, decided by the server."""
+"""The fast path's statements on PostgreSQL: what operations/fast_path.py says of plain tasks and queues, decided by the
+server.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +11,11 @@ import msgspec
 
 from taskmq.message import Message
 from taskmq.transport.base import Reserve
-from taskmq.transport.sql.codes import COUNT_READY, COUNT_RUNNING, COUNT_SCHEDULED, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, COUNT_SCHEDULED, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.operations.publish import plain_task
 from taskmq.transport.sql.postgresql.dialect import COUNTS
-from taskmq.transport.sql.postgresql.exchange import Parameters, Sent
+from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.statements import (
     CLAIMED,
     CLOCK,
@@ -26,7 +29,6 @@ from taskmq.transport.sql.postgresql.statements import (
 )
 from taskmq.transport.sql.rows import ClaimedTask, PlainClaim, PlainSuccess, PlainTask, StageCount
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, counted, first
-from taskmq.transport.sql.verbs.publish import plain_task
 
 _NOW = f"coalesce(%(now)s::bigint, {CLOCK})"
 """The server's time as the statement begins, which is after the wait for a lock; tests say another one."""

@@ -23,8 +23,8 @@ from hashlib import blake2b
 import psycopg
 
 from taskmq.errors import TaskMQError
-from taskmq.transport.sql.postgresql.exchange import PipelineConnection, Sent
-from taskmq.transport.sql.servers.wakeup import Bells
+from taskmq.transport.sql.networked.wakeup import Bells
+from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, Sent
 
 QUIET, LONG_QUIET = 0.025, 0.25
 """Seconds between two notices of a process, and before one that says only that tasks have ended."""

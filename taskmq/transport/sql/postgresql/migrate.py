@@ -12,7 +12,7 @@ import psycopg
 from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.transport.sql.postgresql.connection import plain_connection
 from taskmq.transport.sql.postgresql.errors import map_errors
-from taskmq.transport.sql.postgresql.exchange import is_pooled
+from taskmq.transport.sql.postgresql.pipeline import is_pooled
 from taskmq.transport.sql.postgresql.settings import Settings
 from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, Migrator
 from taskmq.transport.sql.schema.plan import store_plan

@@ -2,9 +2,10 @@
 
 *Locks.* Every verb that decides anything locks the rows of its queues first, in id order, and keeps them until its
 commit: whoever holds a queue's row is alone with its tasks, flows and counts, as SQLite's writer is with its file, so
-the same bodies serve both. Deciding without the lock and repairing afterwards was measured and lost (reserve.py).
-Concurrency limits may be shared by queues; who touches them takes one lock for all limits of the namespace, after its
-queues: keys are found while a claim looks at heads, so they cannot be locked in order one by one.
+the same bodies serve both. Deciding without the lock and repairing afterwards was measured and lost
+(operations/reserve.py). Concurrency limits may be shared by queues; who touches them takes one lock for all limits of
+the namespace, after its queues: keys are found while a claim looks at heads, so they cannot be locked in order one by
+one.
 
 *Snapshots.* Under READ COMMITTED each statement sees what was committed when it began. A statement that waits for a
 lock has begun before: what it reads beside the locked row is as old as the wait. So the lock is a statement of its
@@ -12,14 +13,15 @@ own, and what is to be true is read by the next one, in the same exchange.
 
 *Exchanges.* What only writes is kept back (``_later``) and sent with the next question, or with COMMIT, as one
 pipeline. BEGIN, the lock, the queues and the first heads of their lines are one exchange; what the claim marked comes
-back with the COMMIT, as a promise. So a claim and a settle are two in all, and what is plain is one (fast_path.py).
+back with the COMMIT, as a promise. So a claim and a settle are two in all, and what is plain is one
+(operations/fast_path.py).
 
 *Without the lock.* A plain publish looks at its queue, and where nothing but its own row is to change – no partition,
 no key, no limit, no bound, nothing due that would have to come first – it adds the task and counts it in
 ``taskmq_count_deltas``, in one statement. It holds a shared advisory lock of the queue's name, which meets only
 ``delete_queue``. One thing can go wrong: the unpartitioned flow runs empty, or the first partition is born, between the
 look and the commit. Then a task stands in a line that has not joined; the next claim looks, and lets it join
-(reserve.py). How users' transactions publish: verbs/publish_in_transaction.py.
+(operations/reserve.py). How users' transactions publish: operations/publish_in_transaction.py.
 """
 
 from __future__ import annotations
@@ -33,13 +35,15 @@ import psycopg
 
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.sql.codes import SHARED_BATCH
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
+from taskmq.transport.sql.networked.clock import ServerTime
 from taskmq.transport.sql.postgresql import statements
-from taskmq.transport.sql.postgresql.ahead import Ahead
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
-from taskmq.transport.sql.postgresql.exchange import NotSent, Parameters, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
+from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
+from taskmq.transport.sql.postgresql.read_ahead import Ahead
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
@@ -58,12 +62,10 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     flow_values,
 )
-from taskmq.transport.sql.servers.clock import ServerTime
 from taskmq.transport.sql.session import Guest
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.shared import Rare
-from taskmq.transport.terms import part
 
 SLOTS = 16
 """Rows among which the deltas of one count are spread."""

@@ -7,11 +7,11 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict
 
+from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport import outage
-from taskmq.transport.sql.servers.away import ANSWER, CONNECT, OPTIONS, stands_still, waits
-from taskmq.transport.stranger import POSTGRESQL, Door
-from taskmq.urls import without_secrets
+from taskmq.transport import reconnect
+from taskmq.transport.server_probe import POSTGRESQL, Door
+from taskmq.transport.sql.networked.timeouts import ANSWER, CONNECT, OPTIONS, stands_still, waits
 
 POOL = 4
 """Connections that write, beside the one for heartbeats, those that read, and the listener."""
@@ -34,9 +34,9 @@ it has a million rows. The hot statements have one right plan each – nested lo
 the index – so our own connections leave the planner nothing else. JIT compiled for 10–150 ms in each claim."""
 ALIVE = {
     "connect_timeout": CONNECT,
-    "keepalives_idle": outage.ALIVE["TCP_KEEPIDLE"],
-    "keepalives_interval": outage.ALIVE["TCP_KEEPINTVL"],
-    "keepalives_count": outage.ALIVE["TCP_KEEPCNT"],
+    "keepalives_idle": reconnect.ALIVE["TCP_KEEPIDLE"],
+    "keepalives_interval": reconnect.ALIVE["TCP_KEEPINTVL"],
+    "keepalives_count": reconnect.ALIVE["TCP_KEEPCNT"],
 }
 """What libpq is told unless the URL says otherwise: so firewalls do not forget a connection that idles."""
 SOON = 5.0

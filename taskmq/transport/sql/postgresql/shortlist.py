@@ -1,4 +1,4 @@
-"""Shortlists of very many queues on PostgreSQL (servers/shortlist.py).
+"""Shortlists of very many queues on PostgreSQL (networked/shortlist.py).
 
 To sort the queues' rows takes the server half as long as a claim. So they are kept in order here, and only those are
 fetched that may have changed: a row names the transaction that wrote it (``xmin``), and a snapshot the oldest one that
@@ -15,12 +15,12 @@ from operator import attrgetter
 from weakref import WeakKeyDictionary
 
 from taskmq.policy.claim import CATCH_UP
-from taskmq.transport.sql.codes import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
+from taskmq.transport.sql.constants import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
+from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistedCrowd
 from taskmq.transport.sql.postgresql.dialect import DIALECT
-from taskmq.transport.sql.servers.shortlist import Guess, Rank, ShortlistedCrowd
 from taskmq.transport.sql.statements.fragments import exists
+from taskmq.transport.sql.statements.queue_ranking import Ask, Numbers
 from taskmq.transport.sql.statements.shortlist import BETWEEN, QUEUE, STRANGER, Statements
-from taskmq.transport.sql.statements.standing import Ask, Numbers
 
 
 def _having(given: str, table: str, condition: str) -> str:

@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.transport.sql.codes import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT
 from taskmq.transport.sql.rows import (
     ClaimedTask,

@@ -6,7 +6,13 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from taskmq.transport.sql.codes import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, SCHEMA_VERSION, SHORTLIST_INDEXES
+from taskmq.transport.sql.constants import (
+    ADDED_INDEXES,
+    ADDED_TABLES,
+    ADDED_TO_FILES,
+    SCHEMA_VERSION,
+    SHORTLIST_INDEXES,
+)
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 

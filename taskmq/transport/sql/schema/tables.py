@@ -15,7 +15,7 @@ Short names, here and in rows.py
     h1 h2 hseq       the sort key of a flow's first task, ``hhandler`` its handler
     p1 p2 pseq       the sort key of an ordered flow's first parked task
     k2 k3            the order of the flows' turns behind h1
-    v j              a queue's virtual time and join counter (policy/turns.py)
+    v j              a queue's virtual time and join counter (policy/partition_fairness.py)
     utag ulive       tag of the unpartitioned flow, and whether it has joined
     elig             a flow whose head may be claimed; ``n_run`` ``n_wait`` its tasks running, and waiting aside
     pweight pmax     what a task brings to its partition: weight and max_running
@@ -26,7 +26,7 @@ is the sum of both tables. There tasks get their ``seq`` before they are written
 
 ``ADDED`` are the tables that came later and that nothing older needs: an earlier taskmq works beside them, so they have
 no schema number of their own. SQLite files get them when they are opened, database servers by ``taskmq migrate up``.
-The same holds for the indexes that ``codes.py`` names.
+The same holds for the indexes that ``constants.py`` names.
 
 Times are microseconds since the epoch. No foreign keys.
 
@@ -60,7 +60,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.types import TypeEngine
 
-from taskmq.transport.sql.codes import ADDED_TABLES, BLOCK_END, MOMENT, STOPPED, URGENT
+from taskmq.transport.sql.constants import ADDED_TABLES, BLOCK_END, MOMENT, STOPPED, URGENT
 
 SERVERS = ("postgresql", "mysql")
 ENGINES = ("sqlite", *SERVERS)
@@ -148,7 +148,7 @@ counts = Table(
     "taskmq_counts",
     metadata,
     Column("handler_id", Integer, primary_key=True, autoincrement=False),
-    Column("kind", SmallInteger, primary_key=True, autoincrement=False, comment="see codes.py"),
+    Column("kind", SmallInteger, primary_key=True, autoincrement=False, comment="see constants.py"),
     Column("priority", SmallInteger, primary_key=True, autoincrement=False),
     Column("n", _Big, nullable=False),
     comment="how many tasks there are, so that nobody counts them",
@@ -160,7 +160,7 @@ count_deltas = Table(
     "taskmq_count_deltas",
     metadata,
     Column("handler_id", Integer, primary_key=True, autoincrement=False),
-    Column("kind", SmallInteger, primary_key=True, autoincrement=False, comment="see codes.py"),
+    Column("kind", SmallInteger, primary_key=True, autoincrement=False, comment="see constants.py"),
     Column("priority", SmallInteger, primary_key=True, autoincrement=False),
     Column("slot", SmallInteger, primary_key=True, autoincrement=False, comment="so that writers do not meet"),
     Column("n", _Big, nullable=False),
@@ -539,7 +539,7 @@ rates = Table(
     Column("handler_id", Integer, comment="of a line"),
     Column("terms", _bytes(40), comment="of a line: n, count, microseconds, burst"),
     _big("opens_at", "when the next token comes for a line"),
-    comment="rates by key, while tokens are taken or tasks parked (policy/pace.py)",
+    comment="rates by key, while tokens are taken or tasks parked (policy/key_rate.py)",
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.errors import ConfigError
-from taskmq.transport.sql.codes import SCHEMA_VERSION
+from taskmq.transport.sql.constants import SCHEMA_VERSION
 
 
 def is_older(place: str, found: int) -> bool:

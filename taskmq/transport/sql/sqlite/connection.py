@@ -14,13 +14,14 @@ from stat import S_ISDIR
 from typing import Self, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from taskmq.clock import Clock, SystemClock
+from taskmq._utils.clock import Clock, SystemClock
+from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.transport.base import Capabilities, Finding
-from taskmq.transport.sql.codes import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
+from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
+from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.schema.version import is_older
-from taskmq.transport.sql.servers.user_connection import driver_connection, no_transaction
 from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
 from taskmq.transport.sql.sqlite.file_identity import FileIdentity
@@ -31,7 +32,6 @@ from taskmq.transport.sql.sqlite.wakeup import Wakeup
 from taskmq.transport.sql.sqlite.writer import Turnstile, Writer
 from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.sql.transport import SqlTransport
-from taskmq.urls import without_secrets
 
 T = TypeVar("T")
 OLDEST = (3, 37, 0)
@@ -217,13 +217,13 @@ class SqliteEngine:
         return self._wakeup.watch(self.reader, self._gate, self.namespace, task_id, timeout)
 
     def checkup(self) -> list[Finding]:
-        from taskmq.transport.sql.sqlite.checkup import checkup  # for operators only: no worker pays for it
+        from taskmq.transport.sql.sqlite.diagnostics import checkup  # for operators only: no worker pays for it
 
         with self.reader() as connection, self._gate:
             return checkup(self.settings.path, connection, self.namespace)
 
     def damage(self) -> list[Finding]:
-        from taskmq.transport.sql.sqlite.checkup import damage
+        from taskmq.transport.sql.sqlite.diagnostics import damage
 
         with self.reader() as connection, self._gate:
             return damage(self.settings.path, connection)

@@ -10,7 +10,7 @@ import msgspec
 
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import next_due
-from taskmq.transport.sql.statements.standing import Ask
+from taskmq.transport.sql.statements.queue_ranking import Ask
 
 
 def as_json_list(values: Iterable[Any]) -> str:

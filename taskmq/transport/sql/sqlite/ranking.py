@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator, Sequence
 from heapq import nsmallest
 from operator import itemgetter
 
-from taskmq.forks import renew_in_forks
+from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.policy.claim import CATCH_UP
-from taskmq.policy.rivals import in_turn
+from taskmq.policy.queue_ranking import in_turn
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.sqlite.dialect import DIALECT, as_json_list
-from taskmq.transport.sql.statements.standing import KEPT, Ask, Crowd, Row, found, standing
+from taskmq.transport.sql.statements.queue_ranking import KEPT, Ask, Crowd, Row, found, standing
 
 _TICK = "(SELECT coalesce(max(tick), 0)+1 FROM taskmq_changes)"
 _STAMP = f"UPDATE taskmq_changes SET tick={_TICK} WHERE queue_id={{}}.queue_id AND watched=1"

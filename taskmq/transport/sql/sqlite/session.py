@@ -19,11 +19,12 @@ from typing import Any, ClassVar
 import msgspec
 from msgspec.structs import astuple
 
-from taskmq.clock import Clock
+from taskmq._utils.clock import Clock
 from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.sql.codes import BATCH
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.constants import BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.rows import (
     ClaimedTask,
@@ -49,7 +50,6 @@ from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, as_json_list
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.shared import Rare
-from taskmq.transport.terms import part
 
 _rows = msgspec.json.Decoder(list[list[Any]]).decode
 _flow_rows = msgspec.json.Decoder(list[FlowRow]).decode

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq.transport.sql.codes import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, NewTask, TaskRow, TaskUpdate
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, any_due, counted, first
 

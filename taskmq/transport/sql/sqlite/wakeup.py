@@ -32,7 +32,7 @@ from typing import Protocol
 
 from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, asker
 from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
-from taskmq.transport.sql.statements.standing import Crowd
+from taskmq.transport.sql.statements.queue_ranking import Crowd
 
 POLL = 0.007
 """Seconds between two looks while the file is being written, or where nobody tells. Half of it is the median delay."""

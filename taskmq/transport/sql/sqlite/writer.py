@@ -1,8 +1,8 @@
 """One writer a process, many callers a commit. Essay: group commit and the turnstile.
 
 SQLite lets one connection write at a time, and with ``synchronous=FULL`` each commit waits for the disk. Callers that
-come together therefore share a transaction (``transport/group.py``). Each caller's statements stand in a SAVEPOINT of
-their own: an error undoes them and is raised there only; a failed COMMIT is raised to all of the group.
+come together therefore share a transaction (``transport/group_commit.py``). Each caller's statements stand in a
+SAVEPOINT of their own: an error undoes them and is raised there only; a failed COMMIT is raised to all of the group.
 
 Who writes a hundred tasks at a time commits alone: others would wait for that at each step of a short task. Whose calls
 are long is not declared, it shows in the processor time of the last ones (``connection.py``). Beside a flood, a short
@@ -13,7 +13,7 @@ busy writer. So writers pass a *turnstile*, a file lock that is held while tryin
 the transaction has begun. A writer that has just finished and wants to go again finds the turnstile in the hands of
 whoever waits for the database, so it cannot barge. It is polled with a deadline rather than awaited: a process that
 was stopped in the middle of a transaction must turn into a clear error here, not into a hang. Nobody waits out his
-patience for one that stands still: who holds the database is looked up (``holder.py``), and named.
+patience for one that stands still: who holds the database is looked up (``lock_owner.py``), and named.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from taskmq.errors import TransportError, TransportUnavailable
-from taskmq.transport.group import Call, Group
+from taskmq.transport.group_commit import Call, Group
 from taskmq.transport.sql.sqlite.errors import map_errors
 from taskmq.transport.sql.sqlite.forks import ForkGate
-from taskmq.transport.sql.sqlite.holder import Holder, holder
+from taskmq.transport.sql.sqlite.lock_owner import Holder, holder
 
 try:
     import fcntl

@@ -35,7 +35,7 @@ class Dialect:
     ``counts``            the tables whose sum is the count of a handler's tasks
     ``least``             the function for the least of several values
     ``given``             the numbers of a parameter as a table ``g`` with the column ``n``, packed by ``pack_given``
-    ``steps``             whether it has partial indexes, and steps through them from queue to queue (steps.py)
+    ``steps``             whether it has partial indexes, and steps through them from queue to queue (skip_scan.py)
     ``keyed``             who has the keys ``:keys`` of a queue, where the common text may be planned badly
     """
 

@@ -2,14 +2,14 @@
 
 So a look does not go through the queues: it steps through what waits for a moment – delays, leases, blocks, late
 starts – from queue to queue, and a queue without any costs nothing. A namespace of few queues is asked queue by queue,
-for the steps would meet those of all the others. So is MariaDB, which takes no such steps (standing.py): there very
-many queues are asked in rounds. Who claims does what is due in its own queues anyway.
+for the steps would meet those of all the others. So is MariaDB, which takes no such steps (queue_ranking.py): there
+very many queues are asked in rounds. Who claims does what is due in its own queues anyway.
 """
 
 from __future__ import annotations
 
 from taskmq.transport.sql.statements.fragments import BLOCK, LEASE, NEVER, TASK, first, first_expiry, ours
-from taskmq.transport.sql.statements.steps import steps
+from taskmq.transport.sql.statements.skip_scan import steps
 
 FEW = 100
 """Queues that are rather asked one by one."""

@@ -6,7 +6,7 @@ its own that holds nothing else.
 
 from __future__ import annotations
 
-from taskmq.transport.sql.codes import COUNT_RUNNING, DUE, READY, RUNNING
+from taskmq.transport.sql.constants import COUNT_RUNNING, DUE, READY, RUNNING
 from taskmq.transport.sql.rows import TaskRow
 
 NEVER = 1 << 62

@@ -16,7 +16,7 @@ from taskmq.policy import claim
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MOST_COUNTED, Line, Order, PartitionInfo
 from taskmq.transport.listing import Moment, Place, Turn, cursor, head_of, in_turn, page, place_of
-from taskmq.transport.sql.codes import DUE, FAILED, READY, RUNNING, STOPPED
+from taskmq.transport.sql.constants import DUE, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.statements.dialect import Dialect
 
 Ask = Callable[..., Sequence[Sequence[Any]]]

@@ -7,10 +7,10 @@ from typing import Any
 
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.sql.codes import PARKED
+from taskmq.transport.limit_encoding import join, with_terms
+from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.rows import ParkedRow, RateRow, TaskRow
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
-from taskmq.transport.terms import join, with_terms
 
 DELETE_LIMITS = tuple(
     f"DELETE FROM taskmq_{table} WHERE namespace=:namespace AND limit_key=:key" for table in ("limits", "parked")

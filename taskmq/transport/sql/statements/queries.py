@@ -7,25 +7,25 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
-from taskmq.policy.allowance import STARTS, SUBMITS, Allowance
-from taskmq.policy.steps import Stage
+from taskmq.policy.quota import STARTS, SUBMITS, Allowance
+from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import MOST_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
+from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import DueSchedules, ScheduleRow
-from taskmq.transport.serving import Keyed
-from taskmq.transport.settings import StoredConfig
-from taskmq.transport.sql.codes import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING
-from taskmq.transport.sql.configs import QUEUE_CONFIGS, stored_configs
+from taskmq.transport.server_store import Keyed
+from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING
+from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, stored_configs
 from taskmq.transport.sql.rows import Due, QuotaRow, RateRow, Row
-from taskmq.transport.sql.statements import due, emptying, moving, schedules
+from taskmq.transport.sql.statements import due, purge, schedules, transfer
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.finding import BY_ID, HISTORY, TASKS, as_rows, find
 from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due, exists
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.parked import OPENS_AT, SPENT
 from taskmq.transport.sql.statements.quotas import APPLICATION, QUOTAS, allowance_of, count_tasks
-from taskmq.transport.sql.statements.stages import STAGES, STAGES_BETWEEN, STALE, stage
+from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_rows, find
 from taskmq.transport.sql.statements.stats import OVERDUE, RETRY_IN_LINE, RETRY_OVERDUE, Counts, queue_stats
+from taskmq.transport.sql.statements.workflows import STAGES, STAGES_BETWEEN, STALE, stage
 
 
 def _without(text: str, *columns: str) -> str:
@@ -204,15 +204,15 @@ class Queries:
         return find(self._ask, self._dialect, params, now)
 
     def waiting(self, queues: Sequence[str], after: int, limit: int) -> list[Row]:
-        rows = self._ask(moving.WAITING, queues=queues, after=after, limit=limit)
-        return [dict(zip(moving.NAMES, row, strict=True)) for row in rows]
+        rows = self._ask(transfer.WAITING, queues=queues, after=after, limit=limit)
+        return [dict(zip(transfer.NAMES, row, strict=True)) for row in rows]
 
     def newest(self) -> int:
-        newest: int = self._ask(emptying.NEWEST)[0][0]
+        newest: int = self._ask(purge.NEWEST)[0][0]
         return newest
 
     def in_wait(self, queue: str, partition: str | None, until: int) -> list[int]:
-        return emptying.waiting(self._ask, queue, partition, until)
+        return purge.waiting(self._ask, queue, partition, until)
 
     def held_by(self, worker: str) -> list[Row]:
         return self._dicts(

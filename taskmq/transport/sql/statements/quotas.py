@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
-from taskmq.policy.allowance import Allowance
+from taskmq.policy.quota import Allowance
 from taskmq.queue import Rate
 from taskmq.transport.sql.rows import QuotaRow
 from taskmq.transport.sql.statements.dialect import Dialect

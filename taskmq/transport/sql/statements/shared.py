@@ -11,16 +11,16 @@ from functools import partial
 from typing import Any, ClassVar
 
 from taskmq.message import Message
-from taskmq.transport.settings import StoredConfig
-from taskmq.transport.sql.codes import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
-from taskmq.transport.sql.configs import QUEUE_CONFIGS, config_columns, stored_configs
+from taskmq.transport.queue_config import StoredConfig
+from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
 from taskmq.transport.sql.rows import DeadLetter, Entrance, Position, QueueRow, Record, Row
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import ours
 from taskmq.transport.sql.statements.queries import tasks_by_id
 from taskmq.transport.sql.statements.quotas import QuotaStatements
 from taskmq.transport.sql.statements.schedules import ScheduleStatements
-from taskmq.transport.sql.statements.stages import StageStatements
+from taskmq.transport.sql.statements.workflows import StageStatements
 
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
 CONFIGURE = """

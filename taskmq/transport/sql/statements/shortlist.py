@@ -1,4 +1,4 @@
-"""What a database server is asked for a shortlist of very many queues (servers/shortlist.py).
+"""What a database server is asked for a shortlist of very many queues (networked/shortlist.py).
 
 The indexes over all queues must not tempt a planner when one queue is meant, in statements of earlier versions either.
 So PostgreSQL's have conditions that no other statement implies, and MySQL's begin with a column of few values that no
@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from taskmq.transport.sql.codes import READY
+from taskmq.transport.sql.constants import READY
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import exists
-from taskmq.transport.sql.statements.standing import NEWEST, PAGE, SURE
+from taskmq.transport.sql.statements.queue_ranking import NEWEST, PAGE, SURE
 
 STRANGER, AWAY, IN_BAND = "012"
 """``:marks`` has one of these for each number from the first queue of a subscription to its last."""

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from taskmq.names import MAX_PRIORITY
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import MOST_COUNTED, QueueStats
-from taskmq.transport.sql.codes import COUNT_DEAD, COUNT_READY, COUNT_RETRYING, COUNT_RUNNING, COUNT_SCHEDULED
-from taskmq.transport.sql.configs import decode_config
+from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_READY, COUNT_RETRYING, COUNT_RUNNING, COUNT_SCHEDULED
+from taskmq.transport.sql.queue_config import decode_config
 
 OVERDUE, RETRY_OVERDUE, RETRY_IN_LINE = 10, 11, 12
-"""Kinds beside those of codes.py, for tasks whose count lags behind the time: due for the first time, due again and
+"""Kinds beside those of constants.py, for tasks whose count lags behind the time: due for the first time, due again and
 not promoted yet; in line, but waiting for the end of a delay."""
 
 Counts = dict[tuple[int, int], int]

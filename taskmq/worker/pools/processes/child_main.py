@@ -25,25 +25,25 @@ from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from taskmq._utils.clock import monotonic
 from taskmq.app import App
-from taskmq.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.logs import mark_records
 from taskmq.message import Delivery
 from taskmq.outcome import Yield, blocked_by
 from taskmq.state import Progress
 from taskmq.worker.auto_reset_event import AutoResetEvent
+from taskmq.worker.blocking_guard import Waits
 from taskmq.worker.executor import Executor
 from taskmq.worker.failure import describe, trace
 from taskmq.worker.interpreter import SWITCH_INTERVAL, print_by_line
 from taskmq.worker.logs import log_to_stderr
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.os_signals import ignore_signals
-from taskmq.worker.pools.processes import frames
-from taskmq.worker.pools.processes.blackbox import BlackBox
-from taskmq.worker.pools.processes.home import open_home
+from taskmq.worker.pools.processes import protocol
+from taskmq.worker.pools.processes.app_loader import open_home
+from taskmq.worker.pools.processes.shared_status import BlackBox
 from taskmq.worker.prefetch import COMPANY
-from taskmq.worker.waits import Waits
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -88,7 +88,7 @@ class ChildMain:
     def __init__(self, line: socket.socket, box: BlackBox) -> None:
         self._line = line
         self._box = box
-        self._todo: deque[frames.Work | frames.Heard] = deque()
+        self._todo: deque[protocol.Work | protocol.Heard] = deque()
         self._blocked: set[tuple[str, str | None]] = set()
         """Partitions that a handler here has blocked: what the worker had sent before it knew must not start."""
         self._event = AutoResetEvent()
@@ -106,7 +106,7 @@ class ChildMain:
         """From the first frame to the last."""
         messages = self._messages()
         hello = next(messages)
-        assert isinstance(hello, frames.Hello)
+        assert isinstance(hello, protocol.Hello)
         self._max_memory = hello.max_memory
         try:
             sys.path[:] = hello.path
@@ -115,7 +115,7 @@ class ChildMain:
             if not isinstance(app, App):
                 raise ConfigError(f"{':'.join(hello.home.app)} is {app!r} in a child process, and not an App")
         except BaseException as error:
-            self._send(frames.frame(frames.Failed(describe(error), trace(error))))
+            self._send(protocol.frame(protocol.Failed(describe(error), trace(error))))
             return 1
         log_to_stderr(hello.log_level, hello.log_format)
         mark_records()
@@ -125,7 +125,7 @@ class ChildMain:
         app.hooks.fire("worker_start", me, run=self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
         start_new_thread(self._read, (messages,))
-        self._send(frames.frame(frames.Ready(sorted(app.handlers), memory_in_use())))
+        self._send(protocol.frame(protocol.Ready(sorted(app.handlers), memory_in_use())))
         self._work()
         app.hooks.fire("worker_stop", me, run=self._loop.run)
         self._loop.stop(1.0)
@@ -143,7 +143,7 @@ class ChildMain:
                     return
                 self._event.wait()
                 continue
-            if isinstance(work, frames.Heard):
+            if isinstance(work, protocol.Heard):
                 self._blocked.discard((work.queue, work.partition))
                 if not todo:
                     self._flush()
@@ -154,11 +154,11 @@ class ChildMain:
                 self._flush()
                 self._weigh(ended.ended)
 
-    def _run(self, work: frames.Work) -> frames.Ended:
+    def _run(self, work: protocol.Work) -> protocol.Ended:
         now = monotonic()
         if self._over_memory or now >= work.usable_until or (work.queue, work.partition) in self._blocked:
-            return frames.Ended(work.number, 0.0, now, _YIELD)
-        delivery = frames.delivery(work)
+            return protocol.Ended(work.number, 0.0, now, _YIELD)
+        delivery = protocol.delivery(work)
         self._running, self._said = (work.number, delivery), None
         self._box.start(work.number, now)
         outcome = self._executor.run(delivery)
@@ -169,10 +169,10 @@ class ChildMain:
             self._over_memory = memory > self._max_memory
         if blocked_by(outcome, work.partition):
             self._blocked.add((work.queue, work.partition))
-        return frames.Ended(work.number, now, monotonic(), outcome, self._said)
+        return protocol.Ended(work.number, now, monotonic(), outcome, self._said)
 
-    def _keep(self, ended: frames.Ended) -> None:
-        data = frames.frame(ended)
+    def _keep(self, ended: protocol.Ended) -> None:
+        data = protocol.frame(ended)
         with self._sending:
             if not self._box.keep(data):
                 self._send_kept()
@@ -228,37 +228,37 @@ class ChildMain:
     def _read(self, messages: Iterator[Any]) -> None:
         for message in messages:
             kind = type(message)
-            if kind is frames.Batch:
+            if kind is protocol.Batch:
                 self._todo.extend(message.items)
                 self._event.ring()
-            elif kind is frames.Heard:  # in line: what was sent before it must not start
+            elif kind is protocol.Heard:  # in line: what was sent before it must not start
                 self._todo.append(message)
                 self._event.ring()
-            elif kind is frames.TakeBack:
+            elif kind is protocol.TakeBack:
                 self._take_back()
-            elif kind is frames.Flush:
+            elif kind is protocol.Flush:
                 self._flush()
-            elif kind is frames.Cancel:
+            elif kind is protocol.Cancel:
                 running = self._running
                 if running is not None and running[0] == message.number:
                     self._executor.cancel(running[1], message.stop)
-            elif kind is frames.Leave:
+            elif kind is protocol.Leave:
                 self._leaving = True
                 self._event.ring()
 
     def _take_back(self) -> None:
-        back: list[frames.Work | frames.Heard] = []
+        back: list[protocol.Work | protocol.Heard] = []
         with suppress(IndexError):
             while True:
                 back.append(self._todo.pop())
         back.reverse()
-        self._todo.extend(message for message in back if isinstance(message, frames.Heard))
+        self._todo.extend(message for message in back if isinstance(message, protocol.Heard))
         self._event.ring()
         self._flush()  # what has ended goes first, so that the worker never sees a gap
-        self._send(frames.frame(frames.Returned([work.number for work in back if isinstance(work, frames.Work)])))
+        self._send(protocol.frame(protocol.Returned([work.number for work in back if isinstance(work, protocol.Work)])))
 
     def _messages(self) -> Iterator[Any]:
-        cut = frames.Frames()
+        cut = protocol.Frames()
         while True:
             try:
                 data = self._line.recv(FROM_SOCKET)
@@ -267,7 +267,7 @@ class ChildMain:
             if not data:
                 self._exit_orphaned()
             for encoded in cut.feed(data):
-                yield frames.to_child.decode(encoded)
+                yield protocol.to_child.decode(encoded)
 
 
 def memory_in_use() -> int:

@@ -13,9 +13,9 @@ from pathlib import Path
 from time import sleep
 from typing import Any
 
-from taskmq.clock import monotonic
-from taskmq.worker.pools.processes import frames
-from taskmq.worker.pools.processes.blackbox import BlackBox, shared_memory
+from taskmq._utils.clock import monotonic
+from taskmq.worker.pools.processes import protocol
+from taskmq.worker.pools.processes.shared_status import BlackBox, shared_memory
 
 FROM_SOCKET = 1 << 18
 FREEZING = 0.05
@@ -59,7 +59,7 @@ class Process:
         self.death: int | None = _death_watch(self.pid)
         """A descriptor that can be read once it is dead, although something it forked keeps its socket open."""
         self._out = bytearray()
-        self._cut = frames.Frames()
+        self._cut = protocol.Frames()
         self.send(hello)
 
     # ── talking ──
@@ -96,11 +96,11 @@ class Process:
                 data = b""
             if not data:
                 return said, False
-            said += map(frames.to_worker.decode, self._cut.feed(data))
+            said += map(protocol.to_worker.decode, self._cut.feed(data))
 
     def unsent(self) -> Iterator[Any]:
         """The outcomes it has not sent. Exact only while it is frozen or dead."""
-        return map(frames.to_worker.decode, frames.Frames().feed(self.box.kept()))
+        return map(protocol.to_worker.decode, protocol.Frames().feed(self.box.kept()))
 
     # ── force ──
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import Job
-from taskmq.worker.pools.processes.blackbox import Note
 from taskmq.worker.pools.processes.child_process import Process
+from taskmq.worker.pools.processes.shared_status import Note
 
 
 class ProcessDied(Exception):

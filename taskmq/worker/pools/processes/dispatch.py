@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.mailbox import Mailbox
-from taskmq.worker.pools.processes import frames
+from taskmq.worker.outcome_buffer import YIELD
+from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Flight, Slot
 from taskmq.worker.pools.processes.supervisor import Supervisor
 from taskmq.worker.prefetch import FILL, SHORTEST, smooth
-from taskmq.worker.settling import YIELD
 
 BATCH = 64
 """Most jobs in one batch."""
@@ -98,7 +98,7 @@ class Dispatch:
 
     def _fill(self, slot: Slot, child: ChildState, most: int, now: float) -> bool:
         """Send up to so many jobs; False when none could be sent because the next must wait for an idle child."""
-        items: list[frames.Work] = []
+        items: list[protocol.Work] = []
         size = 0
         queue = self._queue
         ahead = True
@@ -119,14 +119,14 @@ class Dispatch:
             self._send(slot, child, items)
         return ahead or bool(items)
 
-    def _work(self, child: ChildState, job: Job, now: float) -> frames.Work:
+    def _work(self, child: ChildState, job: Job, now: float) -> protocol.Work:
         self._number += 1
         child.flying[self._number] = Flight(job, now)
         child.count += 1
-        return frames.work(self._number, job.usable_until, job.delivery)
+        return protocol.work(self._number, job.usable_until, job.delivery)
 
-    def _send(self, slot: Slot, child: ChildState, items: list[frames.Work]) -> None:
-        child.process.send(frames.frame(frames.Batch(items)))
+    def _send(self, slot: Slot, child: ChildState, items: list[protocol.Work]) -> None:
+        child.process.send(protocol.frame(protocol.Batch(items)))
         if child.process.stuck:
             self._supervisor.watch(slot, child)
 

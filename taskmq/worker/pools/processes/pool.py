@@ -10,12 +10,12 @@ One thread of the worker, *children*, speaks with all child processes over socke
 jobs from the queue like a handler thread and returns their outcomes to it. Fetching, settling, leases and shutdown are
 what they are for the other pools.
 
-Which child gets how many jobs is decided in ``dispatch.py``, timeouts and cancels are enforced by ``enforcement.py``,
+Which child gets how many jobs is decided in ``dispatch.py``, timeouts and cancels are enforced by ``termination.py``,
 and children are started and replaced by ``supervisor.py``; here is the thread that calls them, and what children say.
 
 What is authoritative. ``Child.flying`` holds every job that was sent and has not come back; only this thread changes
-it. Numbers name jobs, and grow over all children. Which job a child runs stands in its *black box* (``blackbox.py``),
-memory that the child shares with us and that survives it.
+it. Numbers name jobs, and grow over all children. Which job a child runs stands in its *black box*
+(``shared_status.py``), memory that the child shares with us and that survives it.
 
 Why a black box. The worker must know which task was running when a child dies, and must not lose the outcomes of those
 that had ended before it. A message at each start and each end would tell, for two system calls and a wake-up of this
@@ -66,29 +66,29 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.outcome import blocked_by
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.mailbox import Mailbox
+from taskmq.worker.outcome_buffer import YIELD
 from taskmq.worker.pools.base import FetchLoop, Pool
-from taskmq.worker.pools.processes import frames
-from taskmq.worker.pools.processes.blackbox import Note
+from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 from taskmq.worker.pools.processes.dispatch import Dispatch
-from taskmq.worker.pools.processes.enforcement import Enforcement
+from taskmq.worker.pools.processes.shared_status import Note
 from taskmq.worker.pools.processes.supervisor import Supervisor
+from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.prefetch import COMPANY, HOLD
-from taskmq.worker.settling import YIELD
 
 if TYPE_CHECKING:
     from threading import Thread
 
-    from taskmq.hooks import Rest
+    from taskmq._handlers.hooks import Rest
     from taskmq.worker.executor import Executor
-    from taskmq.worker.news import News
-    from taskmq.worker.service import Services
+    from taskmq.worker.progress import News
+    from taskmq.worker.threads import Services
 
 log = logging.getLogger("taskmq.worker")
 
@@ -107,7 +107,7 @@ class ProcessesPool(Pool):
         self,
         queue: LocalQueue,
         executor: Executor,
-        hello: Callable[[], frames.Hello],
+        hello: Callable[[], protocol.Hello],
         news: News,
         max_tasks: int | None,
         max_memory: int | None,
@@ -264,7 +264,7 @@ class ProcessesPool(Pool):
             return
         if now - child.heard > COMPANY and not child.poked and len(child.flying) > 1:
             child.poked = True
-            child.process.send(frames.frame(frames.Flush()))
+            child.process.send(protocol.frame(protocol.Flush()))
         if not child.revoking and len(child.flying) > 1:
             waiting = next((flight.sent for key, flight in child.flying.items() if key != child.running), now)
             if now - waiting > HOLD:
@@ -317,22 +317,22 @@ class ProcessesPool(Pool):
         child.poked = False
         count, time = 0, 0.0
         for message in said:
-            if type(message) is frames.Ended:
+            if type(message) is protocol.Ended:
                 ran = self._ended(slot, child, message)
                 if ran is not None:
                     count += 1
                     time += ran
-            elif type(message) is frames.Returned:
+            elif type(message) is protocol.Returned:
                 self._came_back(child, message.numbers)
-            elif type(message) is frames.Ready:
+            elif type(message) is protocol.Ready:
                 self._supervisor.ready(slot, child, message)
-            elif type(message) is frames.Failed:
+            elif type(message) is protocol.Failed:
                 log.error("a child process cannot import the app: %s\n%s", message.error, message.traceback)
                 self._supervisor.complaint = message.error
         if count:
             self._dispatch.learn(time / count, count)
 
-    def _ended(self, slot: Slot, child: ChildState, message: frames.Ended) -> float | None:
+    def _ended(self, slot: Slot, child: ChildState, message: protocol.Ended) -> float | None:
         """How long it ran; None if it was not started, or has been heard of before."""
         flight = child.flying.pop(message.number, None)
         if flight is None:
@@ -351,14 +351,14 @@ class ProcessesPool(Pool):
             self._note(child, message.number, job, Note(message.number, message.progress))
         self._queue.done(job, message.outcome)
         if blocked_by(message.outcome, job.delivery.partition):
-            child.process.send(frames.frame(frames.Heard(job.delivery.queue, job.delivery.partition)))
+            child.process.send(protocol.frame(protocol.Heard(job.delivery.queue, job.delivery.partition)))
         return ran
 
     # ── taking back ──
 
     def _take_back(self, child: ChildState) -> None:
         child.revoking = child.distrust = True
-        child.process.send(frames.frame(frames.TakeBack()))
+        child.process.send(protocol.frame(protocol.TakeBack()))
 
     def _came_back(self, child: ChildState, numbers: list[int]) -> None:
         child.revoking = False
@@ -425,7 +425,7 @@ class ProcessesPool(Pool):
         """Let all children leave, and listen to them until they have."""
         for _, child in self._supervisor.all():
             child.leaving = True
-            child.process.send(frames.frame(frames.Leave()))
+            child.process.send(protocol.frame(protocol.Leave()))
         self._withdrawing = True
         while (left := self._end_at - monotonic()) > 0 and self._supervisor.all():
             self._select(left)

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from taskmq.clock import monotonic
+from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.worker.backoff import pause
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.pools.processes import frames
+from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 
@@ -48,7 +48,7 @@ class Supervisor:
         self,
         queue: LocalQueue,
         executor: Executor,
-        hello: Callable[[], frames.Hello],
+        hello: Callable[[], protocol.Hello],
         selector: selectors.BaseSelector,
         max_tasks: int | None,
         max_memory: int | None,
@@ -68,7 +68,7 @@ class Supervisor:
 
     def open(self) -> None:
         """Settle what every child is told first."""
-        self._hello = frames.frame(self._make_hello())
+        self._hello = protocol.frame(self._make_hello())
 
     def all(self) -> list[tuple[Slot, ChildState]]:
         """Every child that has not ended."""
@@ -140,7 +140,7 @@ class Supervisor:
     def _retire(self, slot: Slot, child: ChildState) -> None:
         log.debug("child %d leaves after %d tasks, with %d MiB", child.process.pid, child.count, _mib(child))
         child.leaving = True
-        child.process.send(frames.frame(frames.Leave()))
+        child.process.send(protocol.frame(protocol.Leave()))
         self._leavers.add(child)
         slot.child = None
         self._change_places(-1)
@@ -150,7 +150,7 @@ class Supervisor:
         self._queue.places += change
         self._queue.wake()
 
-    def ready(self, slot: Slot, child: ChildState, message: frames.Ready) -> None:
+    def ready(self, slot: Slot, child: ChildState, message: protocol.Ready) -> None:
         """A child has come up."""
         child.ready = True
         slot.failures = 0
@@ -161,7 +161,7 @@ class Supervisor:
             self._look_over(message)
         self._promote(slot)
 
-    def _look_over(self, message: frames.Ready) -> None:
+    def _look_over(self, message: protocol.Ready) -> None:
         """What the first child shows to be wrong with all of them."""
         missing = sorted(self._executor.known - set(message.handlers))
         if missing:

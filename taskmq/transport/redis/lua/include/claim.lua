@@ -1,5 +1,5 @@
 -- The general path of a claim: its candidates for `choose`, and what a claim writes. Twin of policy/claim.py (Queue)
--- and memory/gate.py.
+-- and memory/eligibility.py.
 --
 -- A candidate c has
 --   q           its queue
@@ -307,7 +307,7 @@ end
 
 end
 
--- What was chosen among the queues of a cluster, told to each of them (cluster/peeked.py):
+-- What was chosen among the queues of a cluster, told to each of them (cluster/selection.py):
 -- "heads,followers,look,seen,served"
 --   heads, followers  how many tasks to claim
 --   look              whether to look at the next head after that, so that it is parked if it must be

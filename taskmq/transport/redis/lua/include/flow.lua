@@ -1,5 +1,5 @@
 -- Flows: partitions, and all tasks of a queue without one together. Twin of memory/records.py (FlowRecord,
--- update_eligibility) and policy/turns.py.
+-- update_eligibility) and policy/partition_fairness.py.
 --
 -- part:<len>:<q>:<code>   ZSET of line members by score: a partition's line
 -- line:<spec>:<q>         the same: a line of tasks without a partition
@@ -9,7 +9,7 @@
 -- flows:<q>               HASH code → its text (format.lua), only for a partition about which there is more to say than
 --                         its line and turn: one that runs, waits, is stopped or has a weight
 --                           live           it has a turn
---                           tag, weight    policy/turns.py
+--                           tag, weight    policy/partition_fairness.py
 --                           aside          how many of its tasks wait outside its line: for a retry, or parked
 --                           blocked_until  a retry or deferral of the task blocked_seq stops it until then
 --                           paused         an operator stopped it

@@ -71,7 +71,7 @@ local TEXTS = {
   'p', 'partition',
   'k', 'key',
   'l', 'limit', -- its key
-  'r', 'terms', -- of a limit with a rate (terms.py): a worker that knows none misses `slots`, and its claim fails
+  'r', 'terms', -- of a limit with a rate (limit_encoding.py): a worker that knows none misses `slots`, and its claim fails
   'g', 'tags', -- JSON
   'd', 'digest', -- of a key that it does not hold any more; while it does, the digest is in key:<q>:<key>
   'm', 'moves_to' -- a queue in another slot of a cluster (depart.lua)
@@ -328,7 +328,7 @@ end
 
 end
 
--- Whether a task is a step of a workflow (ids.py).
+-- Whether a task is a step of a workflow (_utils/ids.py).
 local function is_step(id) return byte(id, 13) == 56 end -- '8'
 
 -- ── members of sorted sets ──

@@ -13,7 +13,7 @@
 -- tags:<…>                the same name: ZSET of their seqs by tag
 -- owing:<q>               ZSET of "key\0n\0spec" of the parked lines from which a task may return
 --
--- A limit with a rate (policy/pace.py) has terms (terms.py) in the place of n, and three keys of its own:
+-- A limit with a rate (policy/key_rate.py) has terms (limit_encoding.py) in the place of n, and three keys of its own:
 --
 -- rated:<key>             until when the key is booked, and "\n"; then its parked lines as above, each with `seen` at its end;
 --                         after the last "\n", its sliding windows, each as "size,period,starts,last "

@@ -1,5 +1,5 @@
 -- A claim from very many queues opens those only from which it may take something: the first in turn, and those of which
--- only a claim can tell, because something is due there or they have a limit or a rate. Twin of policy/rivals.py, where
+-- only a claim can tell, because something is due there or they have a limit or a rate. Twin of policy/queue_ranking.py, where
 -- the essay is.
 --
 -- The server keeps a *ranking* for each such set of queues, which all its workers share. A claim brings it up to date

@@ -2,7 +2,7 @@
 --
 -- conf:<q>      its settings (format.lua); there is none while they are the defaults
 -- state:<q>     what it remembers. Every queue that was ever used has it, so it is what makes a queue exist
---                 v, j         virtual time and join counter (policy/turns.py)
+--                 v, j         virtual time and join counter (policy/partition_fairness.py)
 --                 tag          of the flow of tasks without a partition; plain_live: whether that one has a head
 --                 flows        how many partitions there are
 --                 limited      it has seen a task with a limit
@@ -21,7 +21,7 @@
 --               it exists: so the others pay nothing
 
 local PB = 2 ^ 49 -- one priority in the score of a line or a turn: (9 - priority) * PB + seq or tag
-local U = 2 ^ 24 -- one turn (policy/turns.py)
+local U = 2 ^ 24 -- one turn (policy/partition_fairness.py)
 local function join(j, v, tag) -- a flow joins the turns: J and the flow's tag afterwards
   j = max(j + 1, v)
   return j, max(tag, j)

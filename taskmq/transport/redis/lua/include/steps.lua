@@ -1,4 +1,4 @@
--- Workflows: when steps have ended, open those that wait for them. Twin of policy/steps.py (essay there: steps, stages,
+-- Workflows: when steps have ended, open those that wait for them. Twin of policy/workflow.py (essay there: steps, stages,
 -- root).
 --
 -- stages:<workflow>  ZSET of "first:last:opens" by last: the stages. opens: for each stage that waits for this one the
@@ -41,7 +41,7 @@ local function workflow(id)
   return w
 end
 
-local function split(id) return workflow(sub(id, 1, 26)), tonumber(sub(id, 27), 16) end -- ids.py
+local function split(id) return workflow(sub(id, 1, 26)), tonumber(sub(id, 27), 16) end -- _utils/ids.py
 
 -- A number of a workflow; nil: the workflow is deleted.
 local function get(w, field)

@@ -1,0 +1,76 @@
+"""Keep the import paths of earlier releases working after their modules have moved.
+
+The table covers the modules that type annotations and third-party stores could name. An old path imports the same
+module object as the new one.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+MOVED = {
+    "taskmq.carry": "taskmq._handlers.propagation",
+    "taskmq.client.calls": "taskmq.client.requests",
+    "taskmq.client.held_tasks": "taskmq.client.in_flight",
+    "taskmq.client.link": "taskmq.client.connection",
+    "taskmq.client.objects": "taskmq.client.models",
+    "taskmq.client.target": "taskmq.client.config",
+    "taskmq.clock": "taskmq._utils.clock",
+    "taskmq.codec": "taskmq._utils.envelope",
+    "taskmq.config": "taskmq._config.app_config",
+    "taskmq.context": "taskmq._handlers.context",
+    "taskmq.conversion": "taskmq._handlers.conversion",
+    "taskmq.decorators": "taskmq._handlers.unwrap",
+    "taskmq.derived": "taskmq._handlers.computed_options",
+    "taskmq.doctor": "taskmq._diagnostics.doctor",
+    "taskmq.durations": "taskmq._utils.durations",
+    "taskmq.extras": "taskmq._utils.extras",
+    "taskmq.forks": "taskmq._utils.fork_safety",
+    "taskmq.hooks": "taskmq._handlers.hooks",
+    "taskmq.ids": "taskmq._utils.ids",
+    "taskmq.names": "taskmq._utils.validation",
+    "taskmq.plural": "taskmq._utils.text",
+    "taskmq.policy.allowance": "taskmq.policy.quota",
+    "taskmq.policy.ending": "taskmq.policy.transitions",
+    "taskmq.policy.pace": "taskmq.policy.key_rate",
+    "taskmq.policy.rate": "taskmq.policy.queue_rate",
+    "taskmq.policy.rivals": "taskmq.policy.queue_ranking",
+    "taskmq.policy.steps": "taskmq.policy.workflow",
+    "taskmq.policy.turns": "taskmq.policy.partition_fairness",
+    "taskmq.scheduler": "taskmq._scheduler",
+    "taskmq.settings": "taskmq._config.sources",
+    "taskmq.signals": "taskmq._handlers.control_flow",
+    "taskmq.signature": "taskmq._handlers.signature",
+    "taskmq.steps": "taskmq._workflows.builder",
+    "taskmq.transport.emptying": "taskmq.transport.purge",
+    "taskmq.transport.group": "taskmq.transport.group_commit",
+    "taskmq.transport.keyed": "taskmq.transport.idempotency",
+    "taskmq.transport.moving": "taskmq.transport.transfer",
+    "taskmq.transport.outage": "taskmq.transport.reconnect",
+    "taskmq.transport.serving": "taskmq.transport.server_store",
+    "taskmq.transport.settings": "taskmq.transport.queue_config",
+    "taskmq.transport.stranger": "taskmq.transport.server_probe",
+    "taskmq.transport.terms": "taskmq.transport.limit_encoding",
+    "taskmq.twins": "taskmq._async",
+    "taskmq.urls": "taskmq._utils.urls",
+    "taskmq.why": "taskmq._diagnostics.explain",
+    "taskmq.workflow": "taskmq._workflows.runtime",
+}
+
+
+class MovedModuleFinder:
+    """A finder and loader for ``sys.meta_path`` that resolves the paths in ``MOVED``."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Return a spec for an old path, or None for any other name."""
+        return ModuleSpec(name, self) if name in MOVED else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create the placeholder that ``exec_module`` replaces."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Replace the placeholder with the moved module."""
+        sys.modules[module.__name__] = import_module(MOVED[module.__name__])

@@ -1,0 +1,1 @@
+"""An app's configuration and the sources of its settings."""

@@ -1,0 +1,153 @@
+"""The settings of an app: frozen, checked when they are built, all faults reported at once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from os import PathLike
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, TypedDict
+
+from taskmq._config.sources import DEFAULT_URL, KIB, find
+from taskmq._utils.durations import Duration, seconds
+from taskmq._utils.urls import check_url, is_parsable, scheme_of, without_secrets
+from taskmq._utils.validation import check_int, check_name, short
+from taskmq.errors import ConfigError, InvalidArgument
+from taskmq.queue import QueueConfig
+from taskmq.transport.registry import SERVERS
+
+if TYPE_CHECKING:
+    from taskmq._protocol.credentials import Credentials
+
+MAX_BODY = 900 * KIB
+
+
+class ConfigSettings(TypedDict, total=False):
+    """The fields of Config, for ``App(url, …)``."""
+
+    url: str
+    credentials: Credentials | str | None
+    namespace: str
+    lease: Duration
+    queues: Mapping[str, QueueConfig]
+    max_payload: int
+    max_result: int
+    grace: Duration
+    misfit_wait: Duration
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class Config:
+    """Settings of an app. What is not given comes from the environment (``TASKMQ_URL``, ``TASKMQ_LEASE``…), else from
+    ``[tool.taskmq]`` of ./pyproject.toml, else it has its default.
+
+    ``url``          where the store is; default ``sqlite:///taskmq.db``
+    ``credentials``  for a server's URL, ``https://…``: a file, or ``taskmq.client.Credentials``; else the file that
+                     TASKMQ_CREDENTIALS_FILE names
+    ``namespace``    apps of different namespaces in one store do not see each other; 1 to 64 characters
+    ``lease``        how long a worker may be silent before its tasks go to others: 0.2 s to 1 h, default 30 s
+    ``queues``       the queues' settings by name; outside of code: ``[tool.taskmq.queue.NAME]``, JSON in TASKMQ_QUEUE
+    ``max_payload``  bytes of a task's arguments, ``max_result`` of its result: at most 900 KiB, default 256 KiB
+    ``grace``        how long running tasks may go on at shutdown: 0 to 24 h, default 25 s
+    ``misfit_wait``  how long a task whose arguments a worker's handler does not take waits for another version of it
+                     before it is dead: 0 to 7 days, default 1 h
+
+    Raises ConfigError, which names every fault.
+    """
+
+    url: str = field(default_factory=partial(find, "url"))
+    namespace: str = field(default_factory=partial(find, "namespace"))
+    lease: Duration = field(default_factory=partial(find, "lease"))
+    queues: Mapping[str, QueueConfig] = field(default_factory=partial(find, "queue"))
+    max_payload: int = field(default_factory=partial(find, "max_payload"))
+    max_result: int = field(default_factory=partial(find, "max_result"))
+    grace: Duration = field(default_factory=partial(find, "grace"))
+    misfit_wait: Duration = field(default_factory=partial(find, "misfit_wait"))
+    credentials: Credentials | str | None = None
+
+    def __post_init__(self) -> None:
+        checks: tuple[Callable[[], object], ...] = (
+            lambda: _check_url(self.url),
+            lambda: _check_credentials(self.credentials, self.url),
+            lambda: _check_namespace(self.namespace),
+            lambda: self.lease_s,
+            lambda: self.grace_s,
+            lambda: self.misfit_wait_s,
+            lambda: check_int("max_payload", self.max_payload, 1, MAX_BODY),
+            lambda: check_int("max_result", self.max_result, 1, MAX_BODY),
+            lambda: _check_queues(self.queues),
+        )
+        faults = [fault for fault in map(_fault, checks) if fault is not None]
+        if faults:
+            raise ConfigError("; ".join(faults))
+        object.__setattr__(self, "lease", self.lease_s)
+        object.__setattr__(self, "grace", self.grace_s)
+        object.__setattr__(self, "misfit_wait", self.misfit_wait_s)
+        object.__setattr__(self, "queues", MappingProxyType(dict(self.queues)))
+
+    def __repr__(self) -> str:
+        return f"<Config url={self.safe_url!r} namespace={self.namespace!r}>"
+
+    @property
+    def lease_s(self) -> float:
+        """``lease`` in seconds."""
+        return seconds("lease", self.lease, 0.2, 3600.0)
+
+    @property
+    def grace_s(self) -> float:
+        """``grace`` in seconds."""
+        return seconds("grace", self.grace, 0.0, 86400.0)
+
+    @property
+    def misfit_wait_s(self) -> float:
+        """``misfit_wait`` in seconds."""
+        return seconds("misfit_wait", self.misfit_wait, 0.0, 7 * 86400.0)
+
+    @property
+    def safe_url(self) -> str:
+        """The URL without its secrets, for logs and messages."""
+        return without_secrets(self.url)
+
+
+def _fault(check: Callable[[], object]) -> str | None:
+    try:
+        check()
+    except (InvalidArgument, ConfigError) as error:
+        return str(error)
+    return None
+
+
+def _check_url(url: Any) -> None:
+    if not isinstance(url, str) or "://" not in url:
+        shown = repr(without_secrets(url)) if isinstance(url, str) else short(url)
+        raise InvalidArgument(f"url {shown} is not a store's URL, e.g. {DEFAULT_URL}")
+    if not is_parsable(url):
+        check_url(url)
+    if any(0xD800 <= ord(character) <= 0xDFFF for character in url):
+        raise InvalidArgument(f"url {without_secrets(url)!r} is not text: it has bytes that are not UTF-8")
+
+
+def _check_credentials(credentials: Any, url: Any) -> None:
+    if credentials is None:
+        return
+    from taskmq._protocol.credentials import Credentials  # for those who have a server
+
+    if scheme_of(str(url)) not in SERVERS:
+        raise InvalidArgument(f"credentials are for a server, https://…, and not for {without_secrets(str(url))!r}")
+    if not isinstance(credentials, (str, PathLike, Credentials)):
+        raise InvalidArgument(f"credentials must be a file's name or Credentials, not {type(credentials).__name__}")
+
+
+def _check_namespace(namespace: Any) -> None:
+    if len(check_name("namespace", namespace)) > 64:
+        raise InvalidArgument(f"namespace {namespace!r} is longer than 64 characters")
+
+
+def _check_queues(queues: Any) -> None:
+    if not isinstance(queues, Mapping):
+        raise InvalidArgument(f"queues must map names to QueueConfig, not be {short(queues)}")
+    for name, config in queues.items():
+        check_name("queue", name)
+        if not isinstance(config, QueueConfig):
+            raise InvalidArgument(f"queue {name!r} has {short(config)} instead of a QueueConfig")

@@ -1,0 +1,1 @@
+"""Explanations for operators: why a task waits, and what is wrong with a deployment."""

@@ -1,0 +1,193 @@
+"""A store as it stood when it was examined: read once, each read bounded."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from taskmq._config.app_config import Config
+from taskmq._diagnostics.doctor.workflows import examine_workflows
+from taskmq._utils.validation import covers
+from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.queue import Limit
+from taskmq.schedules import ScheduleInfo, list_schedules
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import (
+    MOST_LOOKED_AT,
+    MOST_SHOWN,
+    Find,
+    Finding,
+    LimitInfo,
+    PartitionInfo,
+    QueueStats,
+    Store,
+    WorkerInfo,
+)
+
+SAMPLE = 100
+
+T = TypeVar("T")
+
+
+class Handler(Protocol):
+    """What is asked of an app's handler."""
+
+    name: str
+    can_be_cancelled: bool
+    timeout: int | None
+    awaits_tasks: bool
+
+
+class Patient(Protocol):
+    """What is examined: an app, with or without handlers."""
+
+    @property
+    def config(self) -> Config: ...
+
+    @property
+    def handlers(self) -> Mapping[str, Any]: ...
+
+    @property
+    def declared(self) -> Mapping[str, Any]: ...
+
+    @property
+    def store(self) -> Store: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    """A store as it stood, and the app that looks at it.
+
+    ``now``       the store's clock, and ``clock`` this machine's at the same moment
+    ``stopped``   of each queue, the partitions that do not go on
+    ``newest``    the newest task · ``running`` some of those in workers' hands
+    ``rated``     limits with a rate for which some of the newest tasks are parked, and how their keys stand
+    ``handlers``  the app's by name; empty: there is no app at hand
+    """
+
+    now: int
+    clock: int
+    durable: bool
+    shared: bool
+    config: Config
+    handlers: Mapping[str, Handler]
+    queues: list[QueueStats]
+    workers: list[WorkerInfo]
+    stopped: Mapping[str, list[PartitionInfo]]
+    newest: TaskInfo | None
+    running: list[TaskInfo]
+    rated: list[tuple[Limit, LimitInfo]]
+    schedules: list[ScheduleInfo]
+    workflows: list[Finding]
+    """Workflows that cannot continue without help."""
+
+    def serving(self, queue: str) -> list[WorkerInfo]:
+        """The live workers that subscribe to a queue."""
+        return [worker for worker in self.workers if covers(worker.queues, queue)]
+
+
+def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = False) -> Facts:
+    """The snapshot; what cannot be read becomes a finding and is taken for empty."""
+    queues = read(store.stats, found)
+    before = _clock()
+    now = read(lambda: [store.now()], found) or [before]
+    clock = (before + _clock()) // 2
+    running = Find(states=[TaskState.RUNNING], limit=SAMPLE)
+
+    def find(wanted: Find) -> list[TaskInfo]:
+        return read(lambda: store.find(wanted).tasks, found) if store.capabilities.records else []
+
+    waiting = find(Find(states=[TaskState.QUEUED], limit=SAMPLE, look=MOST_LOOKED_AT))
+    rated = {task.limit.key: task.limit for task in waiting if task.parked and task.limit and task.limit.rate}
+    newest = find(Find(limit=1, look=SAMPLE))
+    stopped = {
+        queue.name: read(partial(store.partitions, queue.name, stopped=True), found)
+        for queue in queues
+        if queue.partitions
+    }
+    return Facts(
+        now=now[0],
+        clock=clock,
+        durable=store.capabilities.durable,
+        shared=store.capabilities.shared,
+        config=app.config,
+        handlers=app.handlers,
+        queues=queues,
+        workers=read(store.workers, found),
+        stopped=stopped,
+        newest=newest[0] if newest else None,
+        running=find(running),
+        rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], found) if rated else [],
+        schedules=read(lambda: _schedules(app, store), found),
+        workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), found),
+    )
+
+
+def read_queue_facts(store: Store) -> Facts:
+    """Read only the queues, the workers and the partitions that dead tasks may hold. Raises TransportError."""
+    queues, now = store.stats(), store.now()
+    holding = [queue.name for queue in queues if queue.partitions and queue.dead and queue.config.on_dead == "hold"]
+    return Facts(
+        now=now,
+        clock=now,
+        durable=store.capabilities.durable,
+        shared=store.capabilities.shared,
+        config=Config(url="memory://"),
+        handlers={},
+        queues=queues,
+        workers=store.workers(),
+        stopped={name: store.partitions(name, stopped=True, limit=MOST_SHOWN) for name in holding},
+        newest=None,
+        running=[],
+        rated=[],
+        schedules=[],
+        workflows=[],
+    )
+
+
+def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:
+    """The store's schedules. One that keeps none is a fault only where there are to be some."""
+    try:
+        return list_schedules(store)
+    except ConfigError as error:
+        if app.declared:
+            raise TransportError(f"schedules do not run: {error}") from error
+        return []
+
+
+def read(what: Callable[[], list[T]], found: list[Finding]) -> list[T]:
+    """What is read, or nothing and a finding."""
+    try:
+        return what()
+    except TransportError as error:
+        found.append(unusable(error))
+    except Exception as error:  # a record that somebody has tampered with may raise anything
+        found.append(
+            Finding(
+                check="content",
+                level="error",
+                text=f"something in the store cannot be read: {type(error).__name__}: {error}",
+                fix="find the record with the store's own tools; mend or delete it",
+            )
+        )
+    return []
+
+
+def unusable(error: TaskMQError) -> Finding:
+    """The finding for a store or an app that cannot be opened."""
+    if isinstance(error, ConfigError):
+        fix = "correct what it names; until then neither publishing nor working is possible"
+    elif isinstance(error, StoreFull):
+        fix = "make room; until then nothing can be published"
+    elif isinstance(error, TransportUnavailable):
+        fix = "start the store, or end what locks it, and run doctor again"
+    else:
+        fix = "mend the store: until then neither publishing nor working is possible"
+    return Finding(check="store", level="error", text=str(error), fix=fix)
+
+
+def _clock() -> int:
+    return time.time_ns() // 1000

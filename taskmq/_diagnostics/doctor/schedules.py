@@ -1,0 +1,29 @@
+"""Report schedules that are blocked, conflicting or removed from the code."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from taskmq._diagnostics.doctor.facts import Facts
+from taskmq._diagnostics.schedule_health import CONFLICT_FIX
+from taskmq.transport.base import Finding
+
+
+def schedule_health(facts: Facts) -> Iterator[Finding]:
+    """Yield a warning for each schedule that does not run as its code says."""
+    for info in facts.schedules:
+        if info.block is not None and info.block.long:
+            yield _warning(f"schedule {info.name} is blocked: {info.block.text}", info.block.fix)
+        if info.conflict is not None:
+            yield _warning(f"schedule {info.name}: {info.conflict}", CONFLICT_FIX)
+        if info.removed_from_code:
+            yield _warning(
+                f"schedule {info.name} still runs, but the app.schedule() call that created it is no longer in the "
+                "code of any live worker",
+                f"run `taskmq schedule delete {info.name}`; schedules declared with @app.cron(…, args=…) or "
+                "@app.every(…, args=…) stop when their code is removed",
+            )
+
+
+def _warning(text: str, fix: str) -> Finding:
+    return Finding(check="schedules", level="warning", text=text, fix=fix)

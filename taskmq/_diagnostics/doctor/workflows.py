@@ -1,0 +1,114 @@
+"""Find the workflows that cannot continue without help."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Literal
+
+from taskmq._diagnostics.blockers import (
+    WorkflowView,
+    awaits_turn,
+    deadlock_victim,
+    describe_deadlock,
+    find_deadlock,
+    partition_holder,
+    waiting_tasks,
+)
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._utils.text import counted
+from taskmq._workflows.runtime import PAGE, START, interrupted_start, is_stalled
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport.base import PUBLISH_BATCH, Finding, PartitionInfo, QueueStats, Store, Workflows
+
+START_TIMEOUT = 60_000_000
+"""Microseconds after which every start should have stored all its steps."""
+MAX_EXAMINED, MAX_EXAMINED_QUICKLY = 200, 20
+"""The most workflows, and the most partitions, that are examined with separate queries."""
+MAX_FAILED_NAMED = 20
+
+
+def examine_workflows(
+    store: Store, queues: Sequence[QueueStats], stopped: Mapping[str, Sequence[PartitionInfo]], *, quick: bool
+) -> list[Finding]:
+    """Return findings for deadlocked, half-stored, stalled and failed workflows.
+
+    ``quick`` reads only the first page of each queue's WAITING tasks.
+    """
+    if not isinstance(store, Workflows):
+        return []
+    limit = MAX_EXAMINED_QUICKLY if quick else MAX_EXAMINED
+    roots: list[TaskInfo] = []
+    steps: Counter[str] = Counter()
+    for queue in queues:
+        for page in islice(waiting_tasks(store, queue.name), 1 if quick else None) if queue.scheduled else ():
+            for task in page:
+                if is_step(task.id) and not task.epoch and number_of(task.id):
+                    steps[workflow_of(task.id)] += 1
+                elif is_step(task.id) and not number_of(task.id):
+                    roots.append(task)
+    return [*_deadlocks(store, stopped, limit), *_stalled(store, roots, limit), *_failed(store, steps, limit)]
+
+
+def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], limit: int) -> Iterator[Finding]:
+    blocked = [one for partitions in stopped.values() for one in partitions if (one.blocked_until or 0) >= UNKNOWN]
+    named: set[str] = set()
+    for partition in sorted(blocked, key=lambda one: one.since or 0)[:limit]:
+        holder = partition_holder(store, partition.queue, partition.code)
+        cycle = [] if holder is None or holder.id in named else find_deadlock(store, holder)
+        if cycle:
+            named.update(wait.task.id for wait in cycle)
+            victim = deadlock_victim(cycle).id
+            fix = f"a running worker fails task {victim} within about a minute; or taskmq workflow cancel {victim}"
+            yield _finding("error", f"ordered partitions are in a deadlock: {describe_deadlock(cycle)}", fix)
+
+
+def _stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iterator[Finding]:
+    """Report roots that wait although no step can run. Those without a released first step are examined first."""
+    before = store.now() - START_TIMEOUT
+    old = sorted((root for root in roots if root.created_at < before), key=lambda root: root.created_at)
+    unstarted: list[TaskInfo] = []
+    started: list[TaskInfo] = []
+    for start in range(0, len(old), PAGE):
+        page = old[start : start + PAGE]
+        for root, first in zip(page, store.get([step_id(workflow_of(root.id), 1) for root in page]), strict=True):
+            (unstarted if first is None or awaits_turn(first) else started).append(root)
+    for suspects in (unstarted, started):
+        for root in suspects[:limit]:
+            view = WorkflowView(store, workflow_of(root.id))
+            if suspects is unstarted and view.step_count > PUBLISH_BATCH:  # the steps that were stored may still run
+                yield _interrupted(root)
+            elif is_stalled(store, root, view):
+                fix = f"start a worker, whose maintenance continues it; or taskmq workflow cancel {root.id}"
+                text = f"workflow {root.id} is unfinished, but none of its steps can run"
+                yield _finding("error", text, fix) if view.is_started() else _interrupted(root)
+
+
+def _interrupted(root: TaskInfo) -> Finding:
+    text = f"workflow {root.id} was not stored to its end: its start was interrupted"
+    return _finding("error", text, interrupted_start(root))
+
+
+def _failed(store: Store, steps: Counter[str], limit: int) -> Iterator[Finding]:
+    """Report failed workflows whose remaining steps wait for a retry."""
+    workflows = list(steps)
+    roots: dict[str, TaskInfo | None] = {}
+    for start in range(0, len(workflows), PAGE):
+        page = workflows[start : start + PAGE]
+        roots.update(zip(page, store.get([step_id(workflow, 0) for workflow in page]), strict=True))
+    for workflow in [workflow for workflow, root in roots.items() if root is None][:limit]:  # steps of a handler
+        for stage in WorkflowView(store, workflow).stages[:1]:
+            roots[workflow] = store.get([stage.root or ""])[0]
+    failed = [(root, steps[workflow]) for workflow, root in roots.items() if root and root.state is TaskState.FAILED]
+    for root, count in failed[:MAX_FAILED_NAMED]:
+        text = f"workflow {root.id} has failed, and {counted(count, 'step of it waits', 'steps of it wait')}: "
+        fix = f"fix the cause, then taskmq workflow retry {root.id}; or taskmq workflow cancel {root.id}"
+        yield _finding("warning", f"{text}{root.error}", interrupted_start(root) if root.reason == START else fix)
+    if more := failed[MAX_FAILED_NAMED:]:
+        text = f"{counted(len(more), 'more workflow has', 'more workflows have')} failed with steps that wait"
+        yield _finding("warning", text, "list them: taskmq workflow list --state failed")
+
+
+def _finding(level: Literal["error", "warning"], text: str, fix: str) -> Finding:
+    return Finding(check="workflows", level=level, text=text, fix=fix)

@@ -1,0 +1,1 @@
+"""How handlers are declared and called: signatures, argument conversion, context and hooks."""

@@ -1,0 +1,117 @@
+"""JSON objects out of a text: one a line, in an array, or one after the other over several lines."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any
+
+import msgspec
+
+from taskmq._importer.csv_reader import Row, RowFault
+
+_CHUNK = 1 << 16
+_PLACE = re.compile(r"\(byte (\d+)\)\Z")
+_GAP = " \t\r\n,"
+
+
+def read_objects(lines: Iterator[str]) -> Iterator[Row]:
+    """The objects, each with the line it starts on; raises RowFault."""
+    blank = 0
+    for first in lines:
+        if first.strip():
+            break
+        blank += 1
+    else:
+        return iter(())
+    again = chain([first], lines)
+    over_lines = first.lstrip()[0] == "[" or first.strip() == "{"
+    return _scanned(again, blank + 1) if over_lines else _by_line(again, blank + 1)
+
+
+def _by_line(lines: Iterator[str], number: int) -> Iterator[Row]:
+    decode = msgspec.json.Decoder().decode
+    for line, text in enumerate(lines, number):
+        if text.strip():
+            yield _row(line, text, decode)
+
+
+def _row(line: int, text: str, decode: Any) -> Row:
+    try:
+        value = decode(text)
+    except (msgspec.DecodeError, RecursionError) as error:
+        place = _PLACE.search(str(error))
+        rest = text.encode()[int(place[1]) :].decode(errors="replace") if place else ""
+        raise RowFault(line, f"not JSON: {error}{_at(rest)}") from error
+    if not isinstance(value, dict):
+        raise RowFault(line, f"not a JSON object but {_kind(value)}")
+    return Row(line, value)
+
+
+def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
+    """The standard library's scanner finds where each value ends; msgspec reads it, as it does everywhere else."""
+    scan = json.JSONDecoder().raw_decode
+    decode = msgspec.json.Decoder().decode
+    text = _chunk(lines, _CHUNK)
+    at = len(text) - len(text.lstrip())
+    array = text[at] == "["
+    at += array
+    while True:
+        start = at
+        while at < len(text) and text[at] in _GAP:
+            at += 1
+        line += text.count("\n", start, at)
+        if array and text[at : at + 1] == "]":
+            if any(map(str.strip, chain([text[at + 1 :]], lines))):
+                raise RowFault(line, "there is more after the end of the array")
+            return
+        try:
+            _, end = scan(text, at)
+        except (json.JSONDecodeError, RecursionError) as error:
+            rest = text[at:]
+            cut = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip()) - 1
+            more = _chunk(lines, max(_CHUNK, len(rest))) if cut or _within_a_value(error) else ""
+            if more:
+                text, at = rest + more, 0
+                continue
+            if not rest and not array:
+                return
+            if cut:
+                raise RowFault(line, "the file ends before its JSON does") from error
+            if isinstance(error, json.JSONDecodeError):
+                raise RowFault(line, f"not JSON: {error.msg}{_at(text[error.pos :])}") from error
+            raise RowFault(line, f"not JSON: {error}") from error
+        yield _row(line, text[at:end], decode)
+        line += text.count("\n", at, end)
+        at = end
+
+
+def _within_a_value(error: Exception) -> bool:
+    """Whether the text may only have ended too early, in a string or a word."""
+    if not isinstance(error, json.JSONDecodeError):
+        return False
+    return error.msg.startswith("Unterminated") or len(error.doc) - error.pos <= len(r"\ud83e\udd89")
+
+
+def _chunk(lines: Iterator[str], size: int) -> str:
+    """Lines, of at least this size together if there are so many."""
+    taken = []
+    for line in lines:
+        taken.append(line)
+        size -= len(line)
+        if size <= 0:
+            break
+    return "".join(taken)
+
+
+def _at(rest: str) -> str:
+    """Where a text is wrong, by what stands there: a comment, ``NaN`` or a fence tells more than its number."""
+    rest = rest.strip()
+    return f", at {rest[:20]!r}" if rest else ""
+
+
+def _kind(value: Any) -> str:
+    kinds: dict[type, str] = {list: "an array", str: "a string", bool: "a boolean", type(None): "null"}
+    return kinds.get(type(value), "a number")

@@ -1,0 +1,82 @@
+"""Files of rows, read one by one from bytes, so that every fault has a line number.
+
+The text is UTF-8, or UTF-16 as its byte-order mark or its zero bytes show; any other encoding has to be said. Lines end
+as on Unix, Windows or old Macs. Blank lines are skipped.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import IO, Literal, NamedTuple
+
+from taskmq._importer.csv_reader import Fits, Row, RowFault, Table, Totals, read_table
+from taskmq._importer.json_reader import read_objects
+
+__all__ = ["Format", "Reading", "Row", "RowFault", "read_rows"]
+
+Format = Literal["csv", "json", "jsonl"]
+
+_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx and .ods, .xls
+_PIECE = 1 << 16
+_UNDECODED = re.compile("[\udc80-\udcff]")
+
+
+class Reading(NamedTuple):
+    """What the user says of a file. None: as the file shows."""
+
+    form: Format
+    encoding: str | None = None
+    separator: str | None = None
+    header_line: int | None = None
+    totals: Totals | None = None
+
+
+def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> tuple[Table | None, Iterator[Row]]:
+    """The table (None where only the rows know their columns: JSON) and the rows.
+
+    Raises RowFault: for the header at once, for a row when the iteration comes to it.
+    """
+    lines = _decoded(source, reading)
+    if reading.form != "csv":
+        return None, read_objects(lines)
+    table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals)
+    return table, table.rows
+
+
+def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
+    """The lines; long ones of a JSON array in pieces, because programs write all of it into one."""
+    buffered = io.BufferedReader(source, 1 << 16)  # type: ignore[type-var]  # whatever is open for reading bytes
+    start = buffered.peek(4)[:4]
+    if start in _WORKBOOKS:
+        raise RowFault(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
+    encoding = reading.encoding or _encoding(start)
+    errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
+    text = io.TextIOWrapper(buffered, encoding, errors, newline="")
+    array = reading.form != "csv" and buffered.peek().decode(encoding, "ignore").lstrip().startswith("[")
+    number, before = 1, 0
+    try:
+        while line := text.readline(_PIECE if array else -1):
+            if not line.isascii() and (stray := _UNDECODED.search(line)):
+                at = before + len(line[: stray.start()].encode()) + 1
+                raise RowFault(
+                    number,
+                    f"not UTF-8 (byte {at}); say its encoding, e.g. --encoding cp1252 for a file of Western Windows",
+                )
+            yield line
+            number, before = (number + 1, 0) if line[-1] in "\r\n" else (number, before + len(line.encode()))
+    except UnicodeError as error:
+        raise RowFault(number, f"not {encoding}: {error}; say its encoding with --encoding") from error
+    finally:
+        with suppress(ValueError):  # closed already
+            text.detach().detach()
+
+
+def _encoding(start: bytes) -> str:
+    if start[:2] in (b"\xff\xfe", b"\xfe\xff"):
+        return "utf-16"
+    if len(start) > 1 and start.count(0):
+        return "utf-16-be" if start[0] == 0 else "utf-16-le"
+    return "utf-8-sig"

@@ -1,0 +1,156 @@
+"""One task for each row of a file: checked, and published in batches.
+
+Of a regular file every row is made into a task and checked first, and nothing is published if one of them is wrong; the
+error names the first five, and counts the others. The tasks wait in a temporary file; if the disk has no room for it,
+the file is read again. What cannot be read twice (a pipe) is published batch by batch, up to the fault.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import TYPE_CHECKING, NamedTuple
+
+from taskmq._importer.reader import RowFault
+from taskmq._importer.row_mapper import Recipe, Source
+from taskmq._importer.spool import Item, Spool
+from taskmq._utils.text import counted
+from taskmq.errors import IdempotencyConflict, InvalidArgument, TaskMQError
+from taskmq.transport.base import PUBLISH_BATCH
+from taskmq.transport.batching import batches
+
+if TYPE_CHECKING:
+    from taskmq.app import App
+
+_TOLD = 5
+"""So many faults of a file are told at once."""
+
+_FIRST = 3  # rows that --dry-run shows
+
+
+class Counts(NamedTuple):
+    """What was published, and what had been before."""
+
+    published: int
+    duplicates: int
+
+
+@dataclass(slots=True)
+class _Faults:
+    """The first faults of a file, and how many more there are: each holds on to its row and its frames."""
+
+    first: list[RowFault] = field(default_factory=list)
+    more: int = 0
+
+    def add(self, fault: RowFault) -> None:
+        if len(self.first) < _TOLD:
+            self.first.append(fault)
+        else:
+            self.more += 1
+
+
+@dataclass(slots=True)
+class Publication:
+    """The publishing of one source; ``published`` and ``duplicates`` grow as it goes.
+
+    ``skip_conflicts``  a row whose key was published with other options counts as a duplicate; each costs a round trip
+    """
+
+    app: App
+    source: Source
+    recipe: Recipe
+    skip_conflicts: bool = False
+    published: int = field(default=0, init=False)
+    duplicates: int = field(default=0, init=False)
+    first: list[Item] = field(default_factory=list, init=False)
+    _spool: Spool = field(default_factory=Spool, init=False)
+    _spooled: bool = field(default=False, init=False)
+
+    def close(self) -> None:
+        """Remove the temporary file."""
+        self._spool.close()
+
+    def check(self, progress: Callable[[int], None]) -> int:
+        """Validate and count all rows without enqueueing. Raises InvalidArgument that names the invalid rows.
+
+        ``first`` then has the first tasks.
+        """
+        count, faults = 0, _Faults()
+        items = self.recipe.items(self.source, faults.add)
+        self._spooled = True
+        try:
+            while batch := list(islice(items, PUBLISH_BATCH)):
+                self.first = self.first or batch[:_FIRST]
+                count += len(batch)
+                progress(len(batch))
+                if self._spooled:
+                    try:
+                        self._spool.add(batch)
+                    except OSError:
+                        self._spooled = False
+        except KeyboardInterrupt as interrupt:
+            raise KeyboardInterrupt("interrupted while checking; nothing was published") from interrupt
+        except RowFault as fault:  # the reader's: what comes behind cannot be told
+            faults.add(fault)
+        if faults.first:
+            told = "; ".join(str(fault) for fault in faults.first)
+            others = f"; {counted(faults.more, 'more row is', 'more rows are')} wrong" if faults.more else ""
+            raise InvalidArgument(f"{self.source.name}, {told}{others}; nothing was published") from faults.first[0]
+        return count
+
+    def run(self, progress: Callable[[int], None]) -> Counts:
+        """Enqueue all rows. An error says how many were enqueued before it."""
+        items = iter(self._spool if self._spooled else self.recipe.items(self.source))
+        try:
+            while batch := list(islice(items, PUBLISH_BATCH)):
+                rows = iter(batch)  # split as enqueue_many would, so that a failed call has stored nothing
+                for chunk in batches(self.app.store, [message for _, message in batch]):
+                    self._publish(list(islice(rows, len(chunk))))
+                progress(len(batch))
+        except RowFault as fault:
+            raise TaskMQError(f"{self.source.name}, {fault}; {self._so_far()}") from fault
+        except KeyboardInterrupt as interrupt:
+            raise KeyboardInterrupt(f"interrupted; at least {self._so_far()}") from interrupt
+        return Counts(self.published, self.duplicates)
+
+    def _publish(self, batch: list[Item]) -> None:
+        while True:
+            try:
+                handles = self.app.enqueue_many([message for _, message in batch])
+                break
+            except IdempotencyConflict as conflict:  # nothing of the batch was stored
+                if not self.skip_conflicts:
+                    told = f"{self.source.name}, {self._describe(conflict, batch)}; {self._so_far()}"
+                    raise TaskMQError(told) from conflict
+                batch = _without_last(batch, conflict.key)
+                self.duplicates += 1
+            except TaskMQError as error:
+                error.add_note(self._so_far())
+                raise
+        duplicates = sum(handle.duplicate for handle in handles)
+        self.duplicates += duplicates
+        self.published += len(handles) - duplicates
+
+    def _so_far(self) -> str:
+        before = f" (and {self.duplicates:,} were duplicates)" if self.duplicates else ""
+        rows = counted(self.published, "row before was", "rows before were")
+        return f"{rows} published{before}; running it again continues from there"
+
+    def _describe(self, conflict: IdempotencyConflict, batch: Iterable[Item]) -> str:
+        lines = [f"{line:,}" for line, message in batch if message.key == conflict.key]
+        where = f"line {' and line '.join(lines)}: the key {conflict.key!r}"
+        told = f" ({', '.join(conflict.differs)})" if conflict.differs else ""
+        if self.recipe.columns.key is not None:
+            column = self.recipe.columns.key
+            return f"{where} belongs to a row or task with other content{told}; a key of {column} names one"
+        return (
+            f"{where} belongs to task {conflict.task_id}, published with other options{told}; "
+            "--skip-conflicts leaves such rows as they are, another --source-id publishes all rows once more"
+        )
+
+
+def _without_last(batch: list[Item], key: str) -> list[Item]:
+    """The batch without its last row of this key, so that the first of several new ones is published."""
+    last = max(index for index, (_, message) in enumerate(batch) if message.key == key)
+    return batch[:last] + batch[last + 1 :]

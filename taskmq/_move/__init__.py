@@ -1,0 +1,1 @@
+"""The transfer of waiting tasks between stores, for ``taskmq move``."""

@@ -1,0 +1,504 @@
+"""How the waiting tasks of one store move to another, and none is lost or runs twice, whenever it is broken off.
+
+The queues are paused in both stores until all of their tasks have moved. Then a batch takes three steps:
+
+1. It is published at the target, under the same ids. There it waits, so however often this is repeated, a task is known
+   by its id.
+2. The source lets go those that still wait. For each task this is one step, and decides where it will run.
+3. What did not wait any more, because somebody has resumed the queue, stays where it is: its copy is deleted.
+
+A move that was killed leaves copies that were not decided. The next one finds the queues of the target still paused,
+and a mark that says that a move did it. It publishes and lets go the same tasks again, and looks at all copies before
+the queues go on.
+
+Schedules stop at the source before the tasks move, and continue at the target afterwards (``schedules.py``).
+
+An ordered partition stays at the source while one of its tasks runs, waits for a retry, holds it or belongs to a
+workflow. The move then pauses the partition at the target, so that newer tasks cannot overtake it, and the next move
+resumes it. If a task is rejected after the tasks ahead of it have moved, the partition is paused in both stores.
+
+Tasks that were enqueued at the target before the move stand ahead of older ones (``order.py``). They are appended
+again: copied to the source as a backup, ended at the target from the last to the first, and moved like any other task.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, fields
+from itertools import chain
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from taskmq._move.order import Entry, PartitionKey, created_at, ordered_partition, to_append_again
+from taskmq._move.schedules import stop_schedules, transfer_schedules
+from taskmq._utils import envelope
+from taskmq._utils.ids import is_step, new_id
+from taskmq._utils.text import counted
+from taskmq._utils.validation import covers
+from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQError
+from taskmq.message import DAY, Message
+from taskmq.queue import QueueConfig
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport import idempotency
+from taskmq.transport.base import Line, Publish, QueueStats, Receipt
+from taskmq.transport.batching import batches
+from taskmq.transport.reordering import check_reorder
+from taskmq.transport.transfer import BATCH, MOVED, MovingStore
+
+_TURN = "move"
+"""The named lease of who moves tasks into a store."""
+_LEASE = 15_000_000
+_MARKED = 365 * DAY
+_PAGE = 1000
+_SORT_ROUNDS = 20
+"""How often a partition is sorted again because a publisher added a task meanwhile."""
+_UNFINISHED = "unfinished move"
+"""Part of the name of the mark that a queue has at the target from the start of a move to its end."""
+_OVER_QUEUES = "limit_counts_over_all_queues"
+
+
+class Left(NamedTuple):
+    """What is still at the source, and why.
+
+    ``behind``  tasks of partitions that stand still there: for a running task, a delay or a dead task
+    ``steps``   tasks of workflows, which end where they began
+    ``conflicts``  tasks whose idempotency key belongs to a different task at the target
+    ``full``    tasks that did not fit into the target's queue
+    """
+
+    running: int
+    behind: int
+    steps: int
+    dead: int
+    conflicts: int = 0
+    full: int = 0
+
+
+def waiting(stats: QueueStats) -> int:
+    """How many tasks of a queue wait."""
+    return stats.scheduled + stats.ready + stats.retrying
+
+
+@dataclass(slots=True)
+class Move:
+    """Moves these queues, or all.
+
+    ``moved``, ``schedules``  the number of tasks and schedules moved so far
+    ``conflicts``  the error for each task whose idempotency key is taken at the target, by task id
+    ``paused``     ordered partitions that stay paused at the target, because older tasks are still at the source
+    ``unsorted``   ordered partitions that stay paused at the target, because their tasks could not be put in order
+    ``overtaken``  ordered partitions that arrived in a queue whose workers were started too early
+    """
+
+    source: MovingStore
+    target: MovingStore
+    queues: Sequence[str] = ()
+    batch: int = BATCH
+    sleep: Callable[[float], None] = time.sleep
+    moved: int = field(default=0, init=False)
+    schedules: int = field(default=0, init=False)
+    conflicts: dict[str, IdempotencyConflict] = field(default_factory=dict, init=False)
+    paused: set[PartitionKey] = field(default_factory=set, init=False)
+    unsorted: set[PartitionKey] = field(default_factory=set, init=False)
+    overtaken: set[PartitionKey] = field(default_factory=set, init=False)
+    _appended: dict[PartitionKey, set[str]] = field(default_factory=lambda: defaultdict(set), init=False)
+    _blocked: set[PartitionKey] = field(default_factory=set, init=False)
+    """Partitions whose tasks stay at the source."""
+    _split: set[PartitionKey] = field(default_factory=set, init=False)
+    """Ordered partitions with a task that the target has rejected."""
+    _full: set[str] = field(default_factory=set, init=False)
+    _stay: Counter[str] = field(default_factory=Counter, init=False)
+    _owner: str = field(default_factory=new_id, init=False)
+
+    def look(self) -> list[QueueStats]:
+        """Return the source's queues. Raise ConfigError, InvalidArgument or QueueFull if they cannot move."""
+        if _are_one(self.source, self.target):
+            raise ConfigError("--from and --to lead to the same store")
+        found = self.source.stats(self.queues)
+        if missing := sorted(set(self.queues) - {stats.name for stats in found}):
+            raise ConfigError(f"the store that --from names has no queue {missing[0]!r}")
+        there = self._there(found)  # raises ConfigError for a name that it cannot take
+        for stats in found:
+            if stats.name not in there:
+                continue
+            config = there[stats.name].config if _has_settings(there[stats.name]) else stats.config
+            check_reorder(there[stats.name], config)
+            most = config.max_queued
+            if most is not None and not self._is_marked(self.target, stats.name):
+                queued = waiting(there[stats.name])
+                if queued + waiting(stats) > most:
+                    raise QueueFull(
+                        f"queue {stats.name!r} has {counted(queued, 'task')} waiting at the new store "
+                        f"and takes {most:,} "
+                        f"(max_queued): {waiting(stats):,} more do not fit, nothing was moved",
+                        queue=stats.name,
+                        max_queued=most,
+                        queued=queued,
+                    )
+        if len(found) > 1 and _OVER_QUEUES in self.target.limitations and _OVER_QUEUES not in self.source.limitations:
+            self._check_limits([stats.name for stats in found])
+        return found
+
+    def _there(self, found: Sequence[QueueStats]) -> dict[str, QueueStats]:
+        names = [stats.name for stats in found]
+        return {stats.name: stats for stats in self.target.stats(names)} if names else {}
+
+    def _check_limits(self, names: Sequence[str]) -> None:
+        """Raise ConfigError for a limit that would hold for each queue by itself."""
+        queue_of: dict[str, str] = {}
+        for batch in self.source.waiting(names):
+            for message in batch:
+                limit = message.limit
+                if limit is not None and queue_of.setdefault(limit.key, message.queue) != message.queue:
+                    raise ConfigError(
+                        f"the limit {limit.key!r} bounds tasks of the queues {queue_of[limit.key]!r} and "
+                        f"{message.queue!r} together, and the new store would count it in each by itself; nothing was "
+                        "moved (--queue moves one queue all the same)"
+                    )
+
+    def run(self, progress: Callable[[int], None] = lambda count: None) -> Left:
+        """Move what can move; tells what cannot.
+
+        Raises TaskMQError while another move into this store is under way, and what ``look`` and ``publish`` raise. It
+        can be repeated after any end.
+        """
+        found = self.look()
+        names = [stats.name for stats in found]
+        self._wait_for_turn()
+        try:
+            begun = [name for name in names if self._was_interrupted(name)]
+            there, served = self._there(found), self._served_too_early(names)
+            stop_schedules(self.source, self.queues)
+            for stats in found:
+                self._hold(stats, there.get(stats.name))
+            resumed = {key for name in names for key in self._resume_partitions(self.target, name)}
+            for name in names:
+                self._resume_partitions(self.source, name)
+            while self._move_all(names, progress) >= self.batch:  # publishers may still be at the source
+                pass
+            if begun:
+                for batch in self.target.waiting(begun):
+                    self._drop_copies([message.id for message in batch])
+            self._sort_partitions(begun, resumed)
+            self._pause_partitions()
+            self.overtaken = {key for key in self._appended if key[0] in served}
+            self.schedules += transfer_schedules(self.source, self.target, self.queues)
+            for name in names:
+                self._go_on(name)
+            return self._left(names)
+        finally:
+            self.target.unlock(_TURN, self._owner)
+
+    def _left(self, names: Sequence[str]) -> Left:
+        now = self.source.stats(names) if names else []
+        running, dead = sum(one.running for one in now), sum(one.dead for one in now)
+        return Left(running, self._stay["behind"], self._stay["steps"], dead, len(self.conflicts), self._stay["full"])
+
+    def _wait_for_turn(self) -> None:
+        """Let a lease run out whose move was killed; raises TaskMQError while another move is under way."""
+        for _ in range(_LEASE // 1_000_000):
+            if self.target.lock(_TURN, self._owner, _LEASE):
+                return
+            self.sleep(1)
+        self._keep_turn()
+
+    def _keep_turn(self) -> None:
+        if not self.target.lock(_TURN, self._owner, _LEASE):
+            raise TaskMQError("another taskmq move into this store is under way; repeat this when it has ended")
+
+    # ── queues ──
+
+    @staticmethod
+    def _mark(*subject: str) -> str:
+        """Return the name of the lease that records that a move, not an operator, has paused a queue or partition."""
+        return f"{_TURN}:{hashlib.blake2b(chr(0).join(subject).encode(), digest_size=16).hexdigest()}"
+
+    def _was_interrupted(self, queue: str) -> bool:
+        return self._is_marked(self.target, queue) or self._is_marked(self.target, queue, _UNFINISHED, "")
+
+    def _served_too_early(self, names: Sequence[str]) -> set[str]:
+        """Return the queues that have workers at the target although they were never moved."""
+        workers = self.target.workers()
+        served = [name for name in names if any(covers(worker.queues, name) for worker in workers)]
+        return {name for name in served if not self._is_marked(self.source, name)}
+
+    def _works(self, store: MovingStore, stats: QueueStats) -> bool:
+        """Whether no operator has paused this queue."""
+        return not stats.config.paused or self._is_marked(store, stats.name)
+
+    def _is_marked(self, store: MovingStore, *subject: str) -> bool:
+        mark = self._mark(*subject)
+        if not store.lock(mark, self._owner, 1):
+            return True
+        store.unlock(mark, self._owner)
+        return False
+
+    def _hold(self, stats: QueueStats, there: QueueStats | None) -> None:
+        """Pause a queue in both stores, with its settings where the target has none of its own."""
+        worked = self._works(self.source, stats)
+        if worked if there is None else self._works(self.target, there):
+            self.target.lock(self._mark(stats.name), _TURN, _MARKED)
+        if worked:
+            self.source.lock(self._mark(stats.name), _TURN, _MARKED)
+        self.target.lock(self._mark(stats.name, _UNFINISHED, ""), _TURN, _MARKED)
+        default = QueueConfig()
+        if there is None or not _has_settings(there):
+            values = {one.name: getattr(stats.config, one.name) for one in fields(QueueConfig) if one.name != "paused"}
+            changes = {name: value for name, value in values.items() if value != getattr(default, name)}
+            self.target.change_queue(stats.name, {**changes, "paused": True})
+        else:
+            self.target.pause_queue(stats.name, True)
+        self.source.pause_queue(stats.name, True)
+
+    def _go_on(self, queue: str) -> None:
+        self.target.unlock(self._mark(queue, _UNFINISHED, ""), _TURN)
+        if self._is_marked(self.target, queue):
+            self.target.pause_queue(queue, False)
+            self.target.unlock(self._mark(queue), _TURN)
+
+    # ── partitions ──
+
+    def _resume_partitions(self, store: MovingStore, queue: str) -> list[PartitionKey]:
+        """Resume the partitions that an earlier move has paused, and return them. The queue must be paused."""
+        stopped = store.partitions(queue, stopped=True)
+        marked = [(queue, info.code) for info in stopped if info.paused and self._is_marked(store, queue, info.code)]
+        for key in marked:
+            self._keep_turn()
+            store.pause_partition(*key, False)
+            store.unlock(self._mark(*key), _TURN)
+        return marked
+
+    def _pause_partitions(self) -> None:
+        """Pause the ordered partitions whose tasks would otherwise overtake older ones."""
+        self.paused = {key for key in self._blocked if key[1].startswith("!")}
+        split = self._split & self._appended.keys()
+        for store, keys in ((self.source, split), (self.target, self.paused | self.unsorted)):
+            for queue, code in sorted(keys):
+                self._keep_turn()
+                if not any(info.paused for info in store.partitions(queue, [code])):
+                    store.lock(self._mark(queue, code), _TURN, _MARKED)
+                    store.pause_partition(queue, code, True)
+
+    def _with_workflows(self, names: Sequence[str]) -> set[PartitionKey]:
+        """Return the ordered partitions that cannot move, because steps of workflows cannot be moved or sorted."""
+        blocked: set[PartitionKey] = set()
+        oldest: dict[PartitionKey, int] = {}
+        stats = self.source.stats(names) if names else []
+        for key, message in self._ordered(self.source, [one.name for one in stats if one.partitions or one.scheduled]):
+            oldest.setdefault(key, created_at(message))
+            if _belongs_to_workflow(message):
+                blocked.add(key)
+        for key, message in self._ordered(self.target, sorted({queue for queue, _ in oldest})):
+            if key in oldest and oldest[key] < created_at(message) and _belongs_to_workflow(message):
+                blocked.add(key)
+        return blocked
+
+    def _ordered(self, store: MovingStore, queues: Sequence[str]) -> Iterator[tuple[PartitionKey, Message]]:
+        """Yield the waiting tasks of ordered partitions, each partition in its order."""
+        for batch in store.waiting(queues) if queues else ():
+            self._keep_turn()
+            yield from ((key, message) for message in batch if (key := ordered_partition(message)) is not None)
+
+    def _sort_partitions(self, interrupted: Sequence[str], resumed: set[PartitionKey]) -> None:
+        """Put the ordered partitions that have received tasks in the order of acceptance."""
+        queues = sorted({*interrupted, *(queue for queue, _ in chain(resumed, self._appended))})
+
+        def misplaced(tasks: Iterator[tuple[PartitionKey, Message]]) -> dict[PartitionKey, list[str]]:
+            entries: dict[PartitionKey, list[Entry]] = defaultdict(list)
+            for position, (key, message) in enumerate(tasks):
+                entries[key].append(Entry(created_at(message), position, message.id))
+            found = {
+                key: to_append_again(current, None if key[0] in interrupted or key in resumed else self._appended[key])
+                for key, current in entries.items()
+                if key[0] in interrupted or key in resumed or key in self._appended
+            }
+            return {key: ids for key, ids in found.items() if ids and key not in self.unsorted}
+
+        for rounds_left in reversed(range(_SORT_ROUNDS)):
+            keys = misplaced(self._ordered(self.target, queues)).keys()
+            if not keys or not rounds_left:
+                self.unsorted.update(keys)
+                return
+            queues = sorted({queue for queue, _ in keys})
+            tasks = [(key, message) for key, message in self._ordered(self.target, queues) if key in keys]
+            by_id = {message.id: message for _, message in tasks}
+            for key, ids in misplaced(iter(tasks)).items():
+                if not self._append_again([by_id[task_id] for task_id in ids]):
+                    self.unsorted.add(key)
+
+    def _append_again(self, messages: Sequence[Message]) -> bool:
+        """Move these tasks of the target to the end of their partition. Return False if that is not possible."""
+        if any(map(_belongs_to_workflow, messages)):
+            return False
+        pages = [messages[start : start + self.batch] for start in range(0, len(messages), self.batch)]
+        if not all(map(self._back_up, pages)):
+            for page in pages:
+                _delete(self.source, [message.id for message in page])
+            return False
+        for page in reversed(pages):  # after a crash, the tasks that are left must be the first ones
+            self._keep_turn()
+            self.target.let_go([message.id for message in reversed(page)])
+        for page in pages:
+            self._transfer(page)
+        return True
+
+    def _back_up(self, messages: Sequence[Message]) -> bool:
+        """Copy the target's tasks to the source, without keys if one is taken there. Return whether it worked."""
+        self._keep_turn()
+        with suppress(IdempotencyConflict, QueueFull):
+            if _copy(self.source, messages) == len(messages):
+                return True
+        _delete(self.source, [message.id for message in messages])
+        with suppress(QueueFull):
+            return _copy(self.source, [_without_key(message) for message in messages]) == len(messages)
+        return False
+
+    def _stopped(self, queue: str) -> set[str]:
+        """The ordered partitions that cannot move now, and parallel ones that are blocked."""
+        now = self.source.now()
+        stopped: set[str] = set()
+        for info in self.source.partitions(queue, stopped=True):
+            if info.paused:
+                self.target.pause_partition(queue, info.code, True)
+            if info.held_by is not None or (info.blocked_until or 0) > now:
+                stopped.add(info.code)
+        page = self.source.line(Line(queue=queue, state=TaskState.RUNNING, limit=_PAGE, brief=True))
+        while True:
+            stopped.update(task.partition for task in page.tasks if (task.partition or "").startswith("!"))  # type: ignore[misc]
+            if page.cursor is None:
+                return stopped
+            after = page.cursor
+            page = self.source.line(Line(queue=queue, state=TaskState.RUNNING, limit=_PAGE, brief=True, after=after))
+
+    # ── tasks ──
+
+    def _move_all(self, names: Sequence[str], progress: Callable[[int], None]) -> int:
+        """Move the waiting tasks that can move, and return how many there were."""
+        before = self.moved
+        self._blocked = {(name, code) for name in names for code in self._stopped(name)} | self._with_workflows(names)
+        self._stay.clear()
+        self.conflicts.clear()
+        for batch in self.source.waiting(names, self.batch):
+            count = self._transfer(batch)
+            self.moved += count
+            progress(count)
+        return self.moved - before
+
+    def _why_it_stays(self, message: Message) -> str | None:
+        """Return the field of ``Left`` that counts a task, or None if the task can move."""
+        if _belongs_to_workflow(message):
+            return "steps"
+        if message.partition is not None and (message.queue, message.partition.code) in self._blocked:
+            return "behind"
+        return "full" if message.queue in self._full else None
+
+    def _transfer(self, batch: Sequence[Message]) -> int:
+        """Move tasks in order and return how many moved. A batch that the target rejects is split to find the cause."""
+        why = [self._why_it_stays(message) for message in batch]
+        self._stay.update(filter(None, why))
+        self._reject([message for message, reason in zip(batch, why, strict=True) if reason == "full"])
+        messages = [message for message, reason in zip(batch, why, strict=True) if reason is None]
+        if not messages:
+            return 0
+        self._keep_turn()
+        try:
+            _copy(self.target, messages)
+        except (IdempotencyConflict, QueueFull) as error:
+            if half := len(messages) // 2:
+                return self._transfer(messages[:half]) + self._transfer(messages[half:])
+            if isinstance(error, IdempotencyConflict):
+                self.conflicts[messages[0].id] = error
+            else:
+                self._full.add(messages[0].queue)
+                self._stay["full"] += 1
+            self._reject(messages)
+            return 0
+        for message in messages:
+            if (key := ordered_partition(message)) is not None:
+                self._appended[key].add(message.id)
+        return self._let_go([message.id for message in messages])
+
+    def _reject(self, messages: Sequence[Message]) -> None:
+        """Keep the tasks behind these at the source, where they are in ordered partitions."""
+        keys = set(filter(None, map(ordered_partition, messages)))
+        self._blocked |= keys
+        self._split |= keys
+
+    def _let_go(self, task_ids: Sequence[str]) -> int:
+        """End these at the source, or delete the copies of those that do not wait there any more."""
+        if self.source.let_go(task_ids) == len(task_ids):
+            return len(task_ids)
+        return len(task_ids) - self._drop_copies(task_ids)
+
+    def _drop_copies(self, task_ids: Sequence[str]) -> int:
+        """Delete those that the source has not let go; how many there were."""
+        infos = self.source.get(task_ids)
+        stay = [info.id for info in infos if info is not None and info.reason != MOVED]
+        _delete(self.target, stay)
+        return len(stay)
+
+
+def _copy(store: MovingStore, messages: Sequence[Message]) -> int:
+    """Store these tasks and return how many now wait there under their own id.
+
+    Tasks that have moved away from this store before come back in the given order.
+    """
+    pairs = list(zip(messages, _send(store, messages), strict=True))
+    own = [message for message, receipt in pairs if receipt.id == message.id]  # else another task has its key
+    known = [receipt.id for message, receipt in pairs if receipt.duplicate and receipt.id == message.id]
+    infos = store.get(known) if known else []
+    ran = {info.id for info in infos if info is not None and info.reason != MOVED and not _waits(info)}
+    back = [message for message in own if message.id not in ran]
+    if any(info is None or info.reason == MOVED for info in infos):
+        _delete(store, [message.id for message in back])
+        # A key with its own lifetime has outlived the record and still belongs to the task.
+        _send(store, [message if message.key_ttl is None else _without_key(message) for message in back])
+    return len(back)
+
+
+def _send(store: MovingStore, messages: Sequence[Message]) -> list[Receipt]:
+    def send(messages: Sequence[Message]) -> list[Receipt]:
+        return store.publish(Publish(messages=messages))
+
+    return [receipt for batch in batches(store, messages) for receipt in idempotency.publish(store, batch, send)]
+
+
+def _delete(store: MovingStore, task_ids: Sequence[str]) -> None:
+    """Delete copies of tasks."""
+    if task_ids:
+        store.let_go(task_ids)  # after a crash here, the next move must not take a copy for a cancelled task
+        store.cancel(task_ids)
+        store.purge(task_ids)
+
+
+def _has_settings(stats: QueueStats) -> bool:
+    return stats.config != QueueConfig(paused=stats.config.paused)
+
+
+def _waits(info: TaskInfo) -> bool:
+    return not info.state.terminal and info.state is not TaskState.RUNNING
+
+
+def _without_key(message: Message) -> Message:
+    """Return the message without its idempotency key."""
+    return replace(message, key=None, key_ttl=None)
+
+
+def _belongs_to_workflow(message: Message) -> bool:
+    return is_step(message.id) or (b'"returned"' in message.body and envelope.decode(message.body).returned is not None)
+
+
+def _are_one(one: MovingStore, other: MovingStore) -> bool:
+    """Whether two URLs lead to the same place: a named lease taken here is taken there."""
+    name = f"{_TURN}:{new_id()}"
+    one.lock(name, "one", _LEASE)
+    try:
+        return not other.lock(name, "other", _LEASE)
+    finally:
+        other.unlock(name, "other")
+        one.unlock(name, "one")

@@ -1,0 +1,84 @@
+"""Move schedules between stores so that each tick fires in only one of them.
+
+The old store keeps each schedule, paused and marked as moved. If the row were deleted, a worker that finishes workflows
+there would declare the schedule again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from taskmq import _scheduler
+from taskmq._scheduler import Stored
+from taskmq.errors import InvalidArgument
+from taskmq.policy.schedule import Moved, Schedule, same_times
+from taskmq.transport.base import Store
+from taskmq.transport.scheduling import WriteSchedule, scheduling
+
+_PAGE = 1000
+
+
+def stop_schedules(source: Store, queues: Sequence[str]) -> None:
+    """Pause the schedules of these queues (all, if none are given) at the old store and mark them as moved."""
+    while running := [stored for stored in _read(source, queues) if stored.schedule.state.moved is None]:
+        for page in _pages(running):  # a write that loses to a worker is repeated in the next round
+            writes = [_mark(stored, Moved(was_paused=stored.schedule.state.paused)) for stored in page]
+            scheduling(source).write_schedules(writes)
+
+
+def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> int:
+    """Let the stopped schedules continue at the new store, and return how many it did not have before."""
+    stopped = [one for one in _read(source, queues) if (moved := one.schedule.state.moved) and not moved.complete]
+    added = 0
+    for page in _pages(stopped):
+        now, resumed = target.now(), [_resumed(stored.schedule) for stored in page]
+        writes = [_scheduler.writing(None, schedule.name, schedule, now, ()) for schedule in resumed]
+        for schedule, is_new in zip(resumed, scheduling(target).write_schedules(writes), strict=True):
+            added += is_new or _merge_into(target, schedule)
+        marks = [_mark(one, Moved(new.state.paused, complete=True)) for one, new in zip(page, resumed, strict=True)]
+        scheduling(source).write_schedules(marks)
+    return added
+
+
+def _read(store: Store, queues: Sequence[str]) -> list[Stored]:
+    return [stored for stored in _scheduler.read_all(store) if not queues or stored.row.queue in queues]
+
+
+def _pages(schedules: Sequence[Stored]) -> Iterator[Sequence[Stored]]:
+    return (schedules[start : start + _PAGE] for start in range(0, len(schedules), _PAGE))
+
+
+def _mark(stored: Stored, moved: Moved) -> WriteSchedule:
+    schedule = stored.schedule._replace(state=replace(stored.schedule.state, paused=True, moved=moved))
+    return _scheduler.writing(stored, schedule.name, schedule, None, ())
+
+
+def _resumed(schedule: Schedule) -> Schedule:
+    moved = schedule.state.moved
+    assert moved is not None
+    return schedule._replace(state=replace(schedule.state, paused=moved.was_paused, moved=None))
+
+
+def _merge_into(target: Store, arriving: Schedule) -> bool:
+    """Combine a schedule with the new store's schedule of that name. Return whether that one had moved away."""
+    returned = False
+
+    def merged(existing: Schedule | None, now: int) -> Schedule:
+        nonlocal returned
+        if existing is None or existing.state.moved is not None:
+            returned = True
+            return arriving
+        own, other = existing.state, arriving.state
+        at = max(own.at, other.at)
+        first, second = (schedule.versions[-1].definition for schedule in (existing, arriving))
+        if not own.history and not other.paused and same_times(first, second, other.at):
+            at = other.at  # a run that fell due between the last old worker and the first new one follows misfire
+        tasks = tuple(dict.fromkeys((*other.tasks, *own.tasks)))[-2:]
+        return existing._replace(state=replace(own, at=at, tasks=tasks))
+
+    with suppress(InvalidArgument):  # the new store's schedule is damaged, which its workers report
+        _scheduler.change(target, arriving.name, merged)
+    return returned

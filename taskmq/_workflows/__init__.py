@@ -1,0 +1,1 @@
+"""How workflows are built, started and purged."""

@@ -1,0 +1,540 @@
+"""Steps of a workflow as users write them: calls whose results are not known yet.
+
+    total = add_up.step([resize.step(photo) for photo in photos])
+    print(app.start(total).result())
+
+``step`` is typed as what the handler returns. So a type checker takes a step where another handler wants that value,
+and nowhere else, and nobody writes the graph down a second time. What Python sees is a ``Step``, which knows its
+``Call`` and refuses to be used as the value that it only stands for.
+
+``Plan`` numbers the calls that a value needs, so that each comes after those that it waits for, and turns them into
+messages. They are stored from the last to the first: whatever starts finds its followers there.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from hashlib import blake2b
+from typing import Any, NamedTuple, NoReturn, TypeVar, cast
+
+import msgspec
+
+from taskmq._diagnostics.blockers import awaits_turn
+from taskmq._handlers.hooks import Hooks
+from taskmq._handlers.propagation import Carrier, carried, with_headers
+from taskmq._handlers.signature import Signature
+from taskmq._utils import envelope as codec
+from taskmq._utils.clock import SECOND, monotonic
+from taskmq._utils.durations import TEN_YEARS, Moment
+from taskmq._utils.envelope import Envelope, Place, Returned
+from taskmq._utils.ids import is_step, new_workflow, step_id, workflow_of
+from taskmq._utils.validation import short
+from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, withdraw, workflows_in
+from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
+from taskmq.message import Message
+from taskmq.options import Fields, PublishOptions, check_options
+from taskmq.policy.workflow import Edge, When, arrange, until_its_turn
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport import idempotency
+from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo, Workflows
+from taskmq.transport.reconnect import RESTART, until_back
+
+T = TypeVar("T")
+
+MAX_STEPS = 1_000_000
+MAX_FOLLOWERS = 1000
+KEEP = round(TEN_YEARS * 1e6)
+"""Microseconds that a step's record is kept: it goes with the workflow's."""
+ROOT_ATTEMPTS = 10
+"""Of a root, which runs no code of a user's: only dead workers use them up."""
+_OF_ROOT = frozenset(
+    ("queue", "priority", "key", "key_ttl", "key_until", "deadline", "retention", "headers", "tags", "connection")
+)
+_NOT_OF_STEPS = ("key", "key_ttl", "key_until", "retention", "connection")
+
+_TOKEN_PREFIX = re.compile(r"[0-9a-f]{16}/")
+_created = itertools.count()
+NO_HEADERS: Mapping[str, str] = {}
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A handler's call in a workflow that is being written.
+
+    ``gaps``    where results of others belong in the arguments
+    ``edges``   what it waits for
+    ``depth``   of the longest way to it; ``order`` that of its making
+    ``number``  in its ``workflow``, once it is in one
+    """
+
+    name: str
+    signature: Signature
+    fields: Fields
+    args: msgspec.Raw
+    kwargs: msgspec.Raw
+    gaps: list[Gap]
+    edges: list[tuple[When, Call]]
+    depth: int
+    order: int
+    number: int = 0
+    workflow: str | None = None
+
+    @classmethod
+    def of(
+        cls,
+        name: str,
+        signature: Signature,
+        fields: Fields,
+        options: PublishOptions,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+    ) -> Call:
+        """The call of this handler with these arguments; raises InvalidArgument for what cannot be one."""
+        for option in _NOT_OF_STEPS:
+            if options.get(option) is not None:
+                raise InvalidArgument(f"a step takes no {option}: give it to app.start")
+        run_after = fields.message.get("run_after")
+        if run_after is not None and not run_after.relative:
+            raise InvalidArgument("a step takes no moment as run_after: give delay, which counts from its turn")
+        gaps: list[Gap] = []
+        plain_args = [_cut(value, (at,), gaps) for at, value in enumerate(args)]
+        plain_kwargs = {at: _cut(value, (at,), gaps) for at, value in kwargs.items()}
+        wire = signature.encode_with_gaps(plain_args, plain_kwargs, {gap.path[0] for gap in gaps})
+        edges = dict.fromkeys(("ended" if gap.optional else "ok", call) for gap in gaps for call in gap.calls)
+        for when, call in _wishes(options.get("after")):
+            if when == "failed" and ("ok", call) in edges:
+                raise InvalidArgument(f"{name} takes the result of {call.name} and runs only if that fails")
+            edges[when, call] = None
+        depth = max((call.depth + 1 for _, call in edges), default=0)
+        return cls(name, signature, fields, *wire, gaps, list(edges), depth, next(_created))  # type: ignore[arg-type]
+
+    def message(self, workflow: str, *, gated: bool, guards: Sequence[str] = ()) -> Message:
+        """Build the task. ``gated`` makes it WAITING even if it waits for no step; see ``Envelope.guards``."""
+        envelope = Envelope(
+            args=self.args,
+            kwargs=self.kwargs,
+            places=_places(self.gaps),
+            optional=tuple(_optional(self.gaps)),
+            guards=tuple(guards),
+            **self.fields.envelope,
+        )
+        fields = {**self.fields.message, "retention": KEEP}
+        message = Message(id=step_id(workflow, self.number), handler=self.name, body=codec.encode(envelope), **fields)
+        return until_its_turn(message) if gated or self.edges else message
+
+
+class Step:
+    """Stands for what a handler will return."""
+
+    __slots__ = ("_call", "_optional")
+    __hash__ = object.__hash__
+
+    def __init__(self, call: Call, *, optional: bool = False) -> None:
+        self._call = call
+        self._optional = optional
+
+    def __repr__(self) -> str:
+        return f"<Step {self._call.name}>"
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        _refuse(self)
+
+
+def _refuse(step: Step, *_: Any) -> NoReturn:
+    raise TypeError(
+        f"the result of {step._call.name} is not known yet: give the step to another one, or return steps from a "
+        "handler that takes it"
+    )
+
+
+for _name in (
+    *("bool", "str", "format", "int", "float", "index", "len", "iter", "getitem", "contains", "call", "eq", "ne"),
+    *("lt", "le", "gt", "ge", "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "mod", "neg"),
+):
+    setattr(Step, f"__{_name}__", _refuse)
+
+
+# ── what it waits for ────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class After(NamedTuple):
+    """What ``using(after=…)`` asks of these steps."""
+
+    when: When
+    calls: tuple[Call, ...]
+
+
+def ended(*steps: object) -> After:
+    """Make a step run once these steps have finished or can no longer run: ``using(after=ended(a, b))``.
+
+    With no steps, or an empty list of them, there is nothing to wait for. Raises InvalidArgument for other values.
+    """
+    return After("ended", tuple(call for step in steps for call in _calls("ended", step)))
+
+
+def failed(step: object, /) -> After:
+    """Make a step run only if this step does not succeed, or is blocked by a failure: ``using(after=failed(a))``.
+
+    Raises InvalidArgument if ``step`` is not a step.
+    """
+    calls = _calls("failed", step)
+    if not calls:
+        raise InvalidArgument(f"failed takes a step, as shop.fetch.step(7) makes them, not {short(step)}")
+    return After("failed", calls)
+
+
+def optional(step: T, /) -> T | None:
+    """Stand for the result of a step, or for None if the step does not succeed.
+
+    ``merge.step([optional(part) for part in parts])`` runs when all parts have finished, and receives the results that
+    exist. Raises InvalidArgument if ``step`` is not a single step.
+    """
+    if not isinstance(step, Step):
+        raise InvalidArgument(f"optional takes one step, not {short(step)}: write [optional(one) for one in steps]")
+    return cast(T, Step(step._call, optional=True))
+
+
+def _calls(what: str, value: object) -> tuple[Call, ...]:
+    gaps: list[Gap] = []
+    _cut(value, (), gaps)
+    if not gaps and not _has_empty_group(value):
+        raise InvalidArgument(f"{what} takes steps, as shop.fetch.step(7) makes them, not {short(value)}")
+    return tuple(call for gap in gaps for call in gap.calls)
+
+
+def _has_empty_group(value: Any) -> bool:
+    """Return whether a value is or contains an empty list, tuple or dict, which may be a group without steps."""
+    if type(value) not in (list, tuple, dict):
+        return False
+    return not value or any(map(_has_empty_group, value.values() if type(value) is dict else value))
+
+
+def _wishes(after: object) -> Iterator[tuple[When, Call]]:
+    if isinstance(after, After):
+        yield from ((after.when, call) for call in after.calls)
+    elif type(after) in (list, tuple):
+        for one in after:  # type: ignore[attr-defined]
+            yield from _wishes(one)
+    elif after is not None:
+        when: When = "ended" if type(after) is Step and after._optional else "ok"
+        yield from ((when, call) for call in _calls("after", after))
+
+
+# ── steps in values ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class Gap(NamedTuple):
+    """Where a value had a step; or, ``whole``, a list of nothing but steps."""
+
+    path: tuple[int | str, ...]
+    calls: Sequence[Call]
+    whole: bool
+    optional: bool
+
+
+def _cut(value: Any, path: tuple[int | str, ...], gaps: list[Gap]) -> Any:
+    """The value without its steps, which are noted in ``gaps``."""
+    kind = type(value)
+    if kind is Step:
+        gaps.append(Gap(path, [value._call], whole=False, optional=value._optional))
+        return None
+    if kind in (list, tuple) and value and _is_group(value):
+        gaps.append(Gap(path, [item._call for item in value], whole=True, optional=value[0]._optional))
+        return []
+    known = len(gaps)
+    if kind in (list, tuple):
+        cut: Any = [_cut(item, (*path, at), gaps) for at, item in enumerate(value)]
+    elif kind is dict:
+        cut = {key: _cut(item, (*path, str(key)), gaps) for key, item in value.items()}
+    return value if len(gaps) == known else cut
+
+
+def _is_group(items: Sequence[Any]) -> bool:
+    """Return whether these are all steps, and either all optional or all required."""
+    return all(type(item) is Step and item._optional == items[0]._optional for item in items)
+
+
+def _optional(gaps: Sequence[Gap]) -> list[int]:
+    return [at for at, gap in enumerate(gaps) if gap.optional]
+
+
+def _places(gaps: Sequence[Gap]) -> list[Place]:
+    """The gaps by numbers; what follows one another takes no more room however much it is."""
+    places = []
+    for path, calls, whole, _ in gaps:
+        steps: list[int] = []
+        for call in calls:
+            if steps and steps[-1] == call.number - 1:
+                steps[-1] = call.number
+            else:
+                steps += (call.number, call.number)
+        places.append(Place(list(path), steps if whole else calls[0].number))
+    return places
+
+
+def has_steps(value: Any) -> bool:
+    """Whether a value has steps in it."""
+    gaps: list[Gap] = []
+    try:
+        _cut(value, (), gaps)
+    except RecursionError:  # who encodes it says so
+        return False
+    return bool(gaps)
+
+
+def refuse_steps(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    """Raise InvalidArgument if steps are among the arguments of a plain task."""
+    if has_steps([*args, kwargs]):
+        raise InvalidArgument(f"a step is no argument of enqueue: {name}.step(…) and app.start")
+
+
+def decoder(value: Any) -> Callable[[Any], Any]:
+    """What turns a stored value into the types that the handlers of its steps return."""
+    if type(value) is Step:
+        decode = value._call.signature.decode_result
+        return (lambda found: None if found is None else decode(found)) if value._optional else decode
+    if type(value) in (list, tuple):
+        items = [decoder(item) for item in value]
+        return lambda found: type(value)(decode(item) for decode, item in zip(items, found, strict=True))
+    if type(value) is dict:
+        named = {str(key): (key, decoder(item)) for key, item in value.items()}
+        return lambda found: {named[key][0]: named[key][1](item) for key, item in found.items()}
+    return lambda found: found
+
+
+# ── from steps to tasks ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class Plan:
+    """A workflow that is not stored yet: what a value and some other steps need, numbered.
+
+    ``queue`` is where the root goes if there are no steps. Raises InvalidArgument for a value that has neither steps
+    nor an empty group, for a step that was started before, and for too many steps.
+    """
+
+    def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default") -> None:
+        self._queue = queue
+        self._guarded = False
+        gaps: list[Gap] = []
+        self._value = msgspec.Raw(msgspec.json.encode(_cut(value, (), gaps)))
+        self._gaps = gaps
+        if not gaps and not _has_empty_group(value):
+            raise InvalidArgument(f"start takes a step, as shop.fetch.step(7) makes them, not {short(value)}")
+        wanted = [call for gap in gaps for call in gap.calls]
+        for other in also:
+            wanted += _calls("start", other)
+        self.calls = _with_all_before(wanted)
+        if len(self.calls) > MAX_STEPS:
+            raise InvalidArgument(f"{len(self.calls):,} steps are more than {MAX_STEPS:,}")
+        for number, call in enumerate(self.calls, 1):
+            if call.workflow is not None:
+                raise InvalidArgument(f"this step of {call.name} was started before, in {call.workflow}")
+            call.number = number
+
+    def start(
+        self,
+        store: Store,
+        options: PublishOptions,
+        hooks: Hooks,
+        carriers: Sequence[Carrier] = (),
+        workflow: str | None = None,
+    ) -> tuple[Receipt, str]:
+        """Store it with a root that has these options; the root's receipt and queue.
+
+        The hook ``before_enqueue`` and the carriers are called for the root alone; what they carry goes with all steps.
+        ``workflow`` is the id to use, if the caller has already handed it out.
+        """
+        workflow, connection = workflow or new_workflow(), options.get("connection")
+        root = self._root(workflow, options)
+        self._guarded = root.deadline is not None
+        refuse_old_workers(store)
+        if hooks.before_enqueue:
+            hooks.fire("before_enqueue", root)
+        with carried(carriers, [root]) as headers:
+            return self._store(store, workflow, root, headers, connection), root.queue
+
+    def _store(
+        self, store: Store, workflow: str, root: Message, headers: Mapping[str, str], connection: Any
+    ) -> Receipt:
+        workflows = workflows_in(store)
+        found: Receipt | None = None
+        began = monotonic()
+        pieces: Iterable[Start] = self._own_pieces(workflow, root, headers)
+        if connection is not None:  # one refusal must undo all of it, and nothing else of the transaction
+            first, *more = pieces
+            pieces = [msgspec.structs.replace(first, more=more)]
+        try:
+            for piece in pieces:
+                send = partial(_send, workflows, piece, connection)
+                receipt = idempotency.publish(store, piece.messages, send, partial(self._digest_like, store))[0]
+                if found is None:
+                    found = receipt
+                    if receipt.duplicate:
+                        self._complete(store, workflow_of(receipt.id), headers)
+                        break
+        except QueueFull:
+            if connection is None:
+                stored = workflow if found is None else workflow_of(found.id)
+                withdraw(store, stored, with_root=root.key_ttl is None)  # such a key would outlive it
+            raise
+        assert found is not None
+        if connection is None and (monotonic() - began) * SECOND > STALLED_AFTER:  # maintenance may have given up on it
+            self._complete(store, workflow_of(found.id), headers)
+        for call in self.calls:
+            call.workflow = workflow_of(found.id)
+        return found
+
+    def _own_pieces(self, workflow: str, root: Message | None, headers: Mapping[str, str]) -> Iterator[Start]:
+        """Return the pieces of a workflow that ``start`` stores; ``root`` is None if it is stored already."""
+        root_id = step_id(workflow, 0)
+        return self.pieces(workflow, root_id, first=root, headers=headers, guards=[root_id] if self._guarded else [])
+
+    def _complete(self, store: Store, workflow: str, headers: Mapping[str, str]) -> None:
+        """Store what an interrupted start has left out, and retry the root if it has failed for that reason."""
+        free = sum(not call.edges for call in self.calls[:PUBLISH_BATCH])  # these are stored and released last
+        root, *steps = store.get([step_id(workflow, number) for number in range(free + 1)])
+        gave_up = root is not None and root.state is TaskState.FAILED and root.reason == START
+        waiting = root is not None and root.state is TaskState.WAITING
+        if (gave_up or waiting) and any(step is None or awaits_turn(step) for step in steps):
+            for piece in self._own_pieces(workflow, None, headers):
+                workflows_in(store).start_steps(piece)
+        if gave_up:
+            store.replay([step_id(workflow, 0)])
+
+    @property
+    def queues(self) -> set[str]:
+        """The queues of its steps."""
+        return {call.fields.message["queue"] for call in self.calls}
+
+    def returned(self, workflow: str, replays: int = 0) -> Returned:
+        """The value, to be filled when its steps have ended."""
+        return Returned(workflow, self._value, _places(self._gaps), replays, _optional(self._gaps))
+
+    def pieces(
+        self,
+        workflow: str,
+        root: str,
+        *,
+        first: Message | None = None,
+        gated: bool = False,
+        headers: Mapping[str, str] = NO_HEADERS,
+        guards: Sequence[str] = (),
+    ) -> Iterator[Start]:
+        """All of it in pieces, the last steps first. ``root``: the task that ends with it; ``first``: if it is new.
+
+        ``gated``: nothing starts before the root has begun to wait. ``headers``: what goes along with all of them.
+        """
+        zero, *stages = arrange([_edges(call) for call in self.calls], root)
+        for stage in stages:
+            if len(stage.opens) > MAX_FOLLOWERS:
+                call = self.calls[stage.first - 1]
+                raise InvalidArgument(
+                    f"{len(stage.opens):,} different steps wait for {call.name}; {MAX_FOLLOWERS:,} are allowed: return "
+                    "them from a handler that takes its result"
+                )
+        opening = [first] if first is not None else []
+        own = [zero]
+        for end in range(len(self.calls), 0, -PUBLISH_BATCH) or [0]:
+            begin = max(0, end - PUBLISH_BATCH)
+            while stages and stages[-1].last > begin:
+                own.append(stages.pop())
+            messages = [
+                *opening,
+                *(call.message(workflow, gated=gated, guards=guards) for call in self.calls[begin:end]),
+            ]
+            if headers:
+                messages = [with_headers(message, headers) for message in messages]
+            yield Start(workflow=workflow, messages=messages, stages=own)
+            opening, own = [], []
+
+    def _root(self, workflow: str, options: PublishOptions) -> Message:
+        fields = check_options(options)
+        for name, value in options.items():
+            if name not in _OF_ROOT and value is not None:
+                raise InvalidArgument(f"start takes no {name}: give it to a step, shop.ship.using({name}=…).step(…)")
+        calls = self._gaps[0].calls if self._gaps else self.calls
+        first = calls[0].fields.message if calls else {"queue": self._queue}
+        message = fields.over({"queue": first["queue"], "priority": first.get("priority", 0)}).message
+
+        root = Message(
+            id=step_id(workflow, 0),
+            handler=ROOT,
+            body=codec.encode(Envelope(returned=self.returned(workflow), **fields.envelope)),
+            run_after=Moment(UNKNOWN, relative=False) if calls else None,
+            max_attempts=ROOT_ATTEMPTS,
+            **message,
+        )
+        if root.key is None:
+            return root
+        whole, bare = blake2b(digest_size=16), blake2b(digest_size=16)
+        for part in self._contents(root):
+            digest = part.digest()
+            whole.update(digest.encode())
+            bare.update((part.bare_digest() if part.may_have_labels else digest).encode())
+        return msgspec.structs.replace(root, content=whole.hexdigest(), bare_content=bare.hexdigest())
+
+    def _contents(self, root: Message) -> Iterator[Message]:
+        """What "the same workflow" means for a key: the root and the steps, without the name of this one."""
+        envelope = msgspec.structs.replace(codec.decode(root.body), returned=self.returned(""))
+        yield msgspec.structs.replace(root, body=codec.encode(envelope), content=None, bare_content=None)
+        for call in self.calls:
+            yield call.message("", gated=False)
+
+    def _digest_like(self, store: Store, root: Message, task: TaskInfo) -> str | None:
+        """The digest that this workflow would have with the labels of the one that has its key."""
+        if task.returned is None or not is_step(task.id):
+            return None
+        try:
+            steps = tasks_of(store, workflow_of(task.id), range(1, len(self.calls) + 1))
+            whole = blake2b(digest_size=16)
+            for message, one in zip(self._contents(root), itertools.chain([task], steps), strict=True):
+                whole.update(message.digest_with(idempotency.labels(one)).encode())
+        except TaskNotFound:
+            return None
+        return msgspec.structs.replace(root, content=whole.hexdigest()).digest()
+
+
+def _send(workflows: Workflows, piece: Start, connection: Any, messages: Sequence[Message]) -> list[Receipt]:
+    return workflows.start_steps(msgspec.structs.replace(piece, messages=messages), connection)
+
+
+def _with_all_before(calls: Sequence[Call]) -> list[Call]:
+    """These and all that they wait for, each behind those; what was written down together stays together."""
+    found: set[Call] = set()
+    left = list(calls)
+    while left:
+        call = left.pop()
+        if call not in found:
+            found.add(call)
+            left += (before for _, before in call.edges)
+    return sorted(found, key=lambda call: (call.depth, call.order))
+
+
+def _edges(call: Call) -> tuple[Edge, ...]:
+    return tuple(sorted((when, before.number) for when, before in call.edges))
+
+
+def refuse_old_workers(store: Store) -> None:
+    """Raise ConfigError if a live worker would end steps without telling those that wait for them.
+
+    Of whatever queues it is: its maintenance ends tasks in all.
+    """
+    for worker in until_back(store.workers, RESTART):
+        if ROOT not in worker.handlers and not _is_behind_server(worker):
+            raise ConfigError(
+                f"worker {worker.id} runs taskmq {worker.version}, which cannot advance workflows: upgrade it first"
+            )
+
+
+def _is_behind_server(worker: WorkerInfo) -> bool:
+    """Return whether a row stands for a server's push deliveries, or for a worker that connects with a token.
+
+    The server ends the steps of both, and advances their workflows.
+    """
+    return (worker.pool == "server" and not worker.handlers) or _TOKEN_PREFIX.match(worker.id) is not None

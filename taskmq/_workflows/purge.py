@@ -1,0 +1,140 @@
+"""Keep workflows consistent when an operator purges or deletes a queue.
+
+A purge must not start a step: cancelling ``charge`` would satisfy ``failed(charge)``. Deleting records must not remove
+a result that a workflow still needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from taskmq._diagnostics.blockers import WorkflowView, waiting_tasks
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._workflows.runtime import PAGE, cancel_steps, cancel_tasks
+from taskmq.policy.workflow import triggered_by
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect, Unblocking, Workflows
+
+Selector = Callable[[TaskInfo], bool]
+
+
+def may_have_workflows(store: Inspect) -> bool:
+    """Return False if the store certainly has no workflow, so that nothing needs to be searched."""
+    return store.has_workflows() if isinstance(store, Unblocking) else isinstance(store, Workflows)
+
+
+def purge(store: Inspect, selects: Selector, cancel_selected: Callable[[], int]) -> int:
+    """Cancel the selected tasks without starting any step, and return how many were cancelled.
+
+    ``cancel_selected`` is the purge itself, and ``selects`` says whether it applies to an unfinished task. The steps
+    that it would start are cancelled first, in whatever queue they are. A selected root cancels its whole workflow.
+    """
+    if not may_have_workflows(store):
+        return cancel_selected()
+    workflows: set[str] = set()
+    parents: list[str] = []  # selected tasks that wait for the steps that they have returned
+    for task in _all_waiting(store):
+        if is_step(task.id):
+            workflows.add(workflow_of(task.id))
+        if task.epoch and selects(task):
+            parents.append(task.id)
+    cancelled = sum(_disarm(store, workflow, selects) for workflow in sorted(workflows)) + cancel_selected()
+    for start in range(0, len(parents), PAGE):
+        found = store.get(parents[start : start + PAGE])
+        cancel_steps(store, [task.id for task in found if task is not None and task.state is TaskState.CANCELLED])
+    return cancelled
+
+
+def purge_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | None]:
+    """Cancel one batch of a purge, after the steps that this would start; return each task's state."""
+    numbers: dict[str, list[int]] = {}
+    for task_id in task_ids:
+        if is_step(task_id) and number_of(task_id):
+            numbers.setdefault(workflow_of(task_id), []).append(number_of(task_id))
+    for workflow, purged in numbers.items():
+        _cancel(store, workflow, _triggered(WorkflowView(store, workflow), purged))
+    return cancel_tasks(store, task_ids)
+
+
+def _all_waiting(store: Inspect) -> Iterator[TaskInfo]:
+    for queue in store.stats():
+        if queue.scheduled or queue.retrying or queue.lagging:
+            for page in waiting_tasks(store, queue.name):
+                yield from page
+
+
+def _disarm(store: Inspect, workflow: str, selects: Selector) -> int:
+    """Cancel a workflow's selected steps together with the steps that this would start; count the selected ones."""
+    view = WorkflowView(store, workflow)
+    (root,) = store.get([step_id(workflow, 0)])
+    selected = {0} if root is not None and _is_purged(root, selects) else set()
+    if not selected and all(when == "ok" for stage in view.stages for when, _ in stage.opens):
+        return 0
+    failing = set()
+    for number, task in view.read(range(1, view.step_count + 1)):
+        if task is not None and _is_purged(task, selects):
+            selected.add(number)
+        elif task is not None and _has_purged_steps(store, task, selects):
+            failing.add(number)
+    _cancel(store, workflow, [0] if 0 in selected else selected | _triggered(view, selected | failing))
+    return len(selected)
+
+
+def _is_purged(task: TaskInfo, selects: Selector) -> bool:
+    return not task.state.terminal and selects(task)
+
+
+def _has_purged_steps(store: Inspect, task: TaskInfo, selects: Selector) -> bool:
+    """Return whether the purge cancels any of the steps that a task has returned, at any depth."""
+    left = [task]
+    while left:
+        parent = left.pop()
+        if parent.returned is not None and not parent.state.terminal:
+            view = WorkflowView(store, parent.returned.workflow)
+            for _, step in view.read(range(1, view.step_count + 1)):
+                if step is not None and _is_purged(step, selects):
+                    return True
+                if step is not None and step.returned is not None:
+                    left.append(step)
+    return False
+
+
+def _triggered(view: WorkflowView, numbers: Iterable[int]) -> set[int]:
+    firsts = {view.stage_of(number).first for number in numbers} if view.stages else set()
+    return {number for stage in triggered_by(view.stages, firsts) for number in stage.numbers}
+
+
+def _cancel(store: Inspect, workflow: str, numbers: Iterable[int]) -> None:
+    cancel_tasks(store, [step_id(workflow, number) for number in numbers])
+
+
+class ResultGuard:
+    """Decides which finished steps must keep their records. It reads each workflow once."""
+
+    def __init__(self, store: Inspect, deleted_queue: str | None = None) -> None:
+        """A failed workflow can be retried and keeps its results, unless its root is in ``deleted_queue``."""
+        self._store = store
+        self._deleted_queue = deleted_queue
+        self._users: dict[str, TaskInfo | None] = {}
+
+    def user_of(self, task: TaskInfo) -> TaskInfo | None:
+        """Return the unfinished or retryable task that needs this step's record, or None."""
+        path: list[str] = []
+        user = None
+        while isinstance(self._store, Workflows) and is_step(task.id) and number_of(task.id):
+            workflow = workflow_of(task.id)
+            if workflow in self._users:
+                user = self._users[workflow]
+                break
+            path.append(workflow)
+            stages = self._store.stages(workflow)
+            root = self._store.get([stages[0].root or ""])[0] if stages else None
+            if root is None or root.returned is None or root.returned.workflow != workflow:
+                break
+            if not root.state.terminal or (root.state is TaskState.FAILED and root.queue != self._deleted_queue):
+                user = root
+            if user is not None or root.state is not TaskState.SUCCEEDED:
+                break
+            task = root  # its result is made of these steps, and an outer workflow may need that result
+        self._users.update(dict.fromkeys(path, user))
+        return user

@@ -1,0 +1,349 @@
+"""Workflows that are in the store: their steps, the values that steps make, and what a step waits for."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from taskmq._diagnostics.blockers import (
+    Blocker,
+    WorkflowView,
+    deadlock_victim,
+    describe_deadlock,
+    find_deadlock,
+    in_ordered_partition,
+)
+from taskmq._utils.envelope import Place, Returned
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._utils.text import counted
+from taskmq.errors import ConfigError, TaskNotFound
+from taskmq.policy.workflow import Stage, recheck_delay
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect, Store, Unblocking, Workflows
+
+log = logging.getLogger("taskmq")
+
+ROOT = "taskmq.workflow"
+"""The handler of a root, which workers have built in; so their rows say that they can advance workflows."""
+PAGE = 1000
+ID_LENGTH = 32
+STEPS, START, DEADLOCK = "steps", "start", "deadlock"
+"""The reasons for which a task that waits for steps fails: a step, an interrupted start, or a deadlock."""
+IN_DEADLOCK = "it is in a deadlock"
+STALLED_AFTER = 30_000_000
+"""Microseconds without an active or newly stored step after which an unfinished workflow counts as stalled."""
+
+
+def workflows_in(store: Inspect) -> Workflows:
+    """The store as one that has workflows; raises ConfigError if it was written before there were any."""
+    if not isinstance(store, Workflows):
+        name = getattr(store, "name", type(store).__name__)
+        why = getattr(store, "limitations", {}).get("workflows", "it was written for an earlier taskmq, upgrade it")
+        raise ConfigError(f"the store {name} knows no workflows: {why}")
+    return store
+
+
+# ── values ──
+
+
+def filled(store: Inspect, task: TaskInfo) -> TaskInfo:
+    """The task, with the value that its steps make if it ended with one; raises TaskNotFound if a step is gone."""
+    if task.returned is None or task.state is not TaskState.SUCCEEDED:
+        return task
+    return msgspec.structs.replace(task, result=value_of(store, task.returned))
+
+
+def value_of(store: Inspect, returned: Returned) -> Any:
+    """A value with the results of its steps."""
+    return fill(msgspec.json.decode(returned.value), returned.places, store, returned.workflow, returned.optional)
+
+
+def fill(value: Any, places: Sequence[Place], store: Inspect, workflow: str, optional: Collection[int] = ()) -> Any:
+    """Put the results of a workflow's steps into a value, including the steps that those steps have returned.
+
+    Raises TaskNotFound if the record of a step is missing, unless its position in ``places`` is in ``optional``.
+    """
+    top = [value]
+    left: list[tuple[Any, int | str, Sequence[Place], str, Collection[int]]] = [(top, 0, places, workflow, optional)]
+    while left:
+        container, key, places, workflow, optional = left.pop()
+        wanted = sorted({number for place in places for number in place.numbers()})
+        results = {
+            number: (task.result, task.returned if task.state is TaskState.SUCCEEDED else None)
+            for number, task in WorkflowView(store, workflow, ()).read(wanted)
+            if task is not None
+        }
+        optional = set(optional)
+        for position, place in enumerate(places):
+            for at, index, number in _slots(container, key, place):
+                if number not in results and position not in optional:
+                    raise _missing(workflow, number)
+                at[index], returned = results.get(number, (None, None))
+                if returned is not None:
+                    at[index] = msgspec.json.decode(returned.value)
+                    left.append((at, index, returned.places, returned.workflow, returned.optional))
+    return top[0]
+
+
+def _slots(container: Any, key: int | str, place: Place) -> Iterator[tuple[Any, int | str, int]]:
+    """Yield container, key and step number for each result that belongs at a place in ``container[key]``."""
+    for part in place.path:
+        container, key = container[key], part
+    if isinstance(place.steps, int):
+        yield container, key, place.steps
+    else:
+        numbers = place.numbers()
+        container[key] = group = [None] * len(numbers)
+        yield from ((group, index, number) for index, number in enumerate(numbers))
+
+
+def _missing(workflow: str, number: int) -> TaskNotFound:
+    return TaskNotFound(f"step {number} of workflow {workflow} is gone: its record was deleted, or never stored")
+
+
+def tasks_of(store: Inspect, workflow: str, numbers: Sequence[int]) -> Iterator[TaskInfo]:
+    """These steps, in order; raises TaskNotFound if one is gone."""
+    for start in range(0, len(numbers), PAGE):
+        page = numbers[start : start + PAGE]
+        for number, task in zip(page, store.get([step_id(workflow, number) for number in page]), strict=True):
+            if task is None:
+                raise _missing(workflow, number)
+            yield task
+
+
+# ── the whole ──
+
+
+def root_of(store: Inspect, task: TaskInfo) -> TaskInfo:
+    """The task that ends with the steps of which this is one; itself, if it waits for steps, or is none.
+
+    Raises TaskNotFound if it is gone.
+    """
+    if task.returned is not None or not is_step(task.id):
+        return task
+    stages = workflows_in(store).stages(workflow_of(task.id))
+    root = store.get([stages[0].root or ""])[0] if stages else None
+    if root is None:
+        raise TaskNotFound(f"the workflow of step {task.id} is gone")
+    return root
+
+
+def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
+    """The steps that a task has returned or is the root of, in order."""
+    if task.returned is not None:
+        workflow = task.returned.workflow
+        stages = workflows_in(store).stages(workflow)
+        for step in tasks_of(store, workflow, range(1, max((stage.last for stage in stages), default=0) + 1)):
+            yield filled(store, step)
+
+
+def cancel_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | None]:
+    """Cancel tasks and all steps that they wait for; return the state of each task, None if it does not exist.
+
+    Later steps are cancelled before earlier ones, so that none of the given tasks starts because of another.
+    """
+    ordered = sorted(set(task_ids), key=_cancel_order)
+    states: dict[str, TaskState | None] = {}
+    for start in range(0, len(ordered), PAGE):
+        page = ordered[start : start + PAGE]
+        states.update(zip(page, store.cancel(page), strict=True))
+        cancel_steps(store, page)
+    return [states[task_id] for task_id in task_ids]
+
+
+def _cancel_order(task_id: str) -> tuple[str, bool, int]:
+    """Sort outer workflows first, and within a workflow the root first, then the steps from last to first."""
+    if len(task_id) != ID_LENGTH or not is_step(task_id):
+        return task_id, False, 0
+    return workflow_of(task_id), number_of(task_id) > 0, -number_of(task_id)
+
+
+def cancel_steps(store: Inspect, task_ids: Sequence[str]) -> None:
+    """Cancel all steps for which these tasks wait: those of a root, and those that a handler has returned."""
+    if isinstance(store, Workflows):
+        for workflow in _awaited(store, task_ids):
+            cancel(store, workflow, store.stages(workflow))
+
+
+def _awaited(store: Inspect, task_ids: Sequence[str]) -> list[str]:
+    """Return the workflows of these tasks that may still have unfinished steps."""
+    tasks = [task for task in store.get(task_ids) if task is not None and task.state is not TaskState.SUCCEEDED]
+    return [task.returned.workflow for task in tasks if task.returned is not None]
+
+
+def cancel(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
+    """Cancel the steps of these stages, then the steps that those have returned.
+
+    The last steps are cancelled first, so that no step starts because an earlier one has ended.
+    """
+    left: list[tuple[str, Iterable[Stage] | None]] = [(workflow, stages)]
+    while left:
+        workflow, some = left.pop()
+        some = workflows_in(store).stages(workflow) if some is None else some
+        numbers = [number for stage in some if stage.first for number in stage.numbers]
+        for end in range(len(numbers), 0, -PAGE):
+            page = [step_id(workflow, number) for number in reversed(numbers[max(0, end - PAGE) : end])]
+            store.cancel(page)
+            left += ((nested, None) for nested in _awaited(store, page))
+
+
+def cancel_waiting(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
+    """Cancel the steps whose turn will never come."""
+    cancel(store, workflow, [stage for stage in stages if stage.waits and stage.size])
+
+
+def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
+    """Delete what was stored of a workflow before a queue was full."""
+    workflows = workflows_in(store)
+    stages = workflows.stages(workflow)
+    if stages:
+        if with_root:
+            store.cancel([step_id(workflow, 0)])
+            store.purge([step_id(workflow, 0)])
+        cancel(store, workflow, stages)
+        _delete(store, workflows, workflow, stages[-1].last)
+
+
+# ── what somebody has left ──
+
+
+def look_after(store: Inspect) -> None:
+    """Finish what was broken off in workflows; for whoever does maintenance, every now and then."""
+    if isinstance(store, Workflows):
+        for workflow in store.stale_workflows(PAGE):
+            _finish(store, store, workflow)
+
+
+def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
+    while workflows.open_steps(workflow):
+        pass
+    stages = workflows.stages(workflow)
+    if not stages:
+        workflows.forget_workflow(workflow)  # on a cluster, a start may have stored nothing but the time of this check
+        return
+    root = store.get([stages[0].root or ""])[0]
+    if root is None or _is_nobodys(root, workflow):
+        cancel(store, workflow, stages)
+        _delete(store, workflows, workflow, stages[-1].last)
+    elif root.state.terminal and root.state is not TaskState.FAILED:
+        if stages[0].waits:
+            cancel(store, workflow, stages)
+        else:
+            cancel_waiting(store, workflow, stages)
+    elif root.returned is not None and isinstance(store, Unblocking):
+        _help(store, store, root, WorkflowView(store, workflow, stages))
+
+
+def _help(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: WorkflowView) -> None:
+    """Start the steps behind blocked ones, and wake the root if its workflow is deadlocked or stalled."""
+    if root.state is TaskState.FAILED and root.reason in (STEPS, START):  # it has concluded, and waits for a retry
+        return
+    ready, recheck = view.review()
+    if ready:
+        unblocking.unblock_stages(view.workflow, ready)
+    elif root.state is TaskState.WAITING and view.live_count:
+        if cycle := find_deadlock(store, root):
+            if deadlock_victim(cycle).id == root.id:
+                log.warning("deadlock: %s; task %s will fail to resolve it", describe_deadlock(cycle), root.id)
+                unblocking.wake_root(view.workflow)
+        elif is_stalled(store, root, view):
+            log.warning("workflow %s is stalled: it is unfinished, but none of its steps can run", root.id)
+            unblocking.wake_root(view.workflow)
+    if recheck or (in_ordered_partition(root) and not root.state.terminal):
+        unblocking.check_workflow_in(view.workflow, recheck_delay(view.workflow, store.now(), view.step_count))
+
+
+def is_stalled(store: Inspect, root: TaskInfo, view: WorkflowView) -> bool:
+    """Return whether a root waits although no step has been active or stored for a while.
+
+    That happens if the start was interrupted, or if the end of a step was never counted.
+    """
+    limit = store.now() - STALLED_AFTER
+    if root.created_at > limit:
+        return False
+    since = view.idle_since()
+    return since is not None and since <= limit
+
+
+def _is_nobodys(root: TaskInfo, workflow: str) -> bool:
+    """Whether a worker died after it had stored the steps of a task, and before that began to wait for them."""
+    if root.id == step_id(workflow, 0) or (root.returned is not None and root.returned.workflow == workflow):
+        return False
+    return root.state.terminal or root.returned is not None
+
+
+def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> None:
+    """Delete the records of all steps; what still runs is asked to stop, and deleted the next time."""
+    left = False
+    for start in range(1, last + 1, PAGE):
+        ids = [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))]
+        nested = [task.returned.workflow for task in store.get(ids) if task is not None and task.returned is not None]
+        store.purge(ids)
+        if isinstance(store, Unblocking):
+            for returned in nested:
+                store.check_workflow_in(returned, 0)
+        left = left or any(store.get(ids))
+    if not left:
+        workflows.forget_workflow(workflow)
+
+
+# ── why ──
+
+
+def culprit(view: WorkflowView, task: TaskInfo) -> Blocker:
+    """Return the step to blame for a step that has not succeeded: the step itself, or the one that blocks it."""
+    number = number_of(task.id)
+    return (view.origin(number) if task.state is TaskState.WAITING else None) or Blocker(number, task)
+
+
+def interrupted_start(root: TaskInfo) -> str:
+    """Return the commands that repair a workflow whose start was interrupted."""
+    again = f"start it once more with its key {root.key}, or " if root.key else ""
+    return f"{again}taskmq workflow cancel {root.id}"
+
+
+def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) -> str:
+    """Describe what a WAITING task waits for. Pass the ``view`` of its workflow when describing many of its steps."""
+    workflows_in(store)
+    if task.returned is not None:
+        return _waits_for_steps(store, task, WorkflowView(store, task.returned.workflow))
+    view, number = view or WorkflowView(store, workflow_of(task.id)), number_of(task.id)
+    if not view.stages:
+        return "its workflow is gone, so it never runs: cancel it"
+    root, stage = view.stages[0].root, view.stage_of(number)
+    before = view.blocker(number) if stage.waits else None
+    if before is None and (number <= view.stages[0].size or not view.is_started()):
+        return f"it waits until task {root} has stored all its steps: ask why of that one"
+    if before is None:
+        return "the steps that it waited for have ended: it is its turn"
+    if before.task is None or before.task.state.terminal:
+        return f"it waits for {_finished(before, root)}"
+    others = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""
+    text = f"it waits for step {before.number}, {before.task.handler}{others}; that one is {before.task.state}"
+    origin = view.origin(number)
+    if origin is not None and (origin.task is None or origin.task.state.terminal):
+        return f"{text}, behind {_finished(origin, root)}"
+    return text
+
+
+def _finished(step: Blocker, root: str | None) -> str:
+    """Name a finished step that blocks another one, and what an operator can do about it."""
+    if step.task is None:
+        return f"step {step.number}, whose record is missing: taskmq workflow show {root}"
+    name = f"step {step.number}, {step.task.handler}, which"
+    if step.task.state is TaskState.SUCCEEDED:
+        return f"{name} succeeded, so it is not needed"
+    if step.task.state is TaskState.FAILED:
+        return f"{name} failed: taskmq workflow retry {root}"
+    return f"{name} is {step.task.state} and cannot be retried: taskmq workflow cancel {root}"
+
+
+def _waits_for_steps(store: Inspect, task: TaskInfo, view: WorkflowView) -> str:
+    if cycle := find_deadlock(store, task):
+        return f"{IN_DEADLOCK}: {describe_deadlock(cycle)}"
+    if task.handler == ROOT and next(view.active_steps(), None) is None and not view.is_started():
+        return f"its start has not stored all steps; if the start was interrupted, {interrupted_start(task)}"
+    return f"it ends with its workflow, of which {counted(view.live_count, 'step runs', 'steps run')} or may run"

@@ -1,0 +1,194 @@
+"""``taskmq admin application|namespace|environment|queue``: who pays, and what belongs to whom."""
+
+from __future__ import annotations
+
+import click
+
+from taskmq.cli.admin_limits import limits
+from taskmq.cli.credentials import a_name
+from taskmq.cli.database import CONFLICT, MISSING, check_migrated, database_option, opened
+from taskmq.cli.errors import CliError
+from taskmq.cli.output import echo_json, echo_table, iso, json_option
+from taskmq.cli.terminal import echo
+
+
+def _listing(database: str | None, as_json: bool, table: str, columns: tuple[str, ...]) -> None:
+    with opened(database) as db:
+        from sqlalchemy import select
+
+        from taskmq.server.database import tables
+
+        source = getattr(tables, table)
+        with db.read() as connection:
+            rows = [dict(row) for row in connection.execute(select(source).order_by(source.c.created_at)).mappings()]
+    for row in rows:
+        row["created_at"] = iso(row["created_at"])
+    if as_json:
+        for row in rows:
+            echo_json({name: row[name] for name in columns})
+    else:
+        echo_table(columns, [[str(row[name] or "") for name in columns] for row in rows])
+
+
+@click.group()
+def application() -> None:
+    """Who pays."""
+
+
+@application.command("list")
+@database_option
+@json_option
+def list_applications(database: str | None, as_json: bool) -> None:
+    """List applications."""
+    _listing(database, as_json, "applications", ("application_id", "name", "created_at"))
+
+
+@application.command("create")
+@database_option
+@click.argument("name", callback=a_name)
+def create_application(database: str | None, name: str) -> None:
+    """Make an application."""
+    with opened(database) as db:
+        from taskmq.server.database import tenants
+
+        check_migrated(db.url)
+        with db.write() as connection:
+            if tenants.find_application(connection, name) is not None:
+                raise CliError(f"there is an application {name} already", CONFLICT)
+            application_id = tenants.make_application(connection, name)
+            tenants.note(connection, None, "cli", "application.create", application_id, {"name": name})
+    echo(f"application={name} application_id={application_id}")
+
+
+application.add_command(limits)
+
+
+@click.group()
+def namespace() -> None:
+    """Namespaces of applications."""
+
+
+@namespace.command("list")
+@database_option
+@json_option
+def list_namespaces(database: str | None, as_json: bool) -> None:
+    """List namespaces."""
+    _listing(database, as_json, "namespaces", ("namespace_id", "application_id", "name", "created_at"))
+
+
+@namespace.command("create")
+@database_option
+@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name)
+@click.argument("name", callback=a_name)
+def create_namespace(database: str | None, owner: str, name: str) -> None:
+    """Make a namespace of an application."""
+    with opened(database) as db:
+        from taskmq.server.database import tenants
+
+        check_migrated(db.url)
+        with db.write() as connection:
+            application_id = tenants.find_application(connection, owner)
+            if application_id is None:
+                raise CliError(f"there is no application {owner}", MISSING)
+            if tenants.find_namespace(connection, name) is not None:
+                raise CliError(f"there is a namespace {name} already", CONFLICT)
+            namespace_id = tenants.make_namespace(connection, name, application_id)
+            detail = {"name": name, "application": owner}
+            tenants.note(connection, None, "cli", "namespace.create", namespace_id, detail)
+    echo(f"namespace={name} namespace_id={namespace_id} application={owner}")
+
+
+@namespace.command("delete")
+@database_option
+@click.argument("name", callback=a_name)
+def delete_namespace(database: str | None, name: str) -> None:
+    """Delete a namespace without environments, and free its name."""
+    with opened(database) as db:
+        from taskmq.server.database import tenants
+
+        check_migrated(db.url)
+        with db.write() as connection:
+            namespace_id = tenants.find_namespace(connection, name)
+            if namespace_id is None:
+                raise CliError(f"there is no namespace {name}", MISSING)
+            if not tenants.delete_namespace(connection, namespace_id):
+                raise CliError(f"the namespace {name} has environments: delete them first", CONFLICT)
+            tenants.note(connection, None, "cli", "namespace.delete", namespace_id, {"name": name})
+    echo(f"deleted={name} namespace_id={namespace_id}")
+
+
+@click.group()
+def environment() -> None:
+    """Environments of namespaces."""
+
+
+@environment.command("list")
+@database_option
+@json_option
+def list_environments(database: str | None, as_json: bool) -> None:
+    """List environments."""
+    _listing(database, as_json, "environments", ("environment_id", "namespace_id", "name", "created_at"))
+
+
+@environment.command("create")
+@database_option
+@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name)
+@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name)
+@click.argument("name", callback=a_name)
+def create_environment(database: str | None, owner: str, within: str, name: str) -> None:
+    """Make an environment, and its namespace if that is missing."""
+    with opened(database) as db:
+        from taskmq.server.database import tenants
+
+        check_migrated(db.url)
+        with db.write() as connection:
+            if tenants.find_application(connection, owner) is None:
+                raise CliError(f"there is no application {owner}", MISSING)
+            if tenants.find_scope(connection, owner, within, name) is not None:
+                raise CliError(f"there is an environment {owner}/{within}/{name} already", CONFLICT)
+            made = tenants.make_scope(connection, owner, within, name).environment_id
+            detail = {"namespace": within, "environment": name}
+            tenants.note(connection, made, "cli", "environment.create", made, detail)
+    echo(f"environment={name} environment_id={made} namespace={within} application={owner}")
+
+
+@environment.command("delete")
+@database_option
+@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name)
+@click.argument("name", callback=a_name)
+def delete_environment(database: str | None, within: str, name: str) -> None:
+    """Delete an environment with its queues, tokens and schedules; refused while a task in it is unfinished."""
+    with opened(database) as db:
+        from taskmq.server import environments
+        from taskmq.server.database import tenants
+        from taskmq.server.stores import Stores
+
+        check_migrated(db.url)
+        detail = {"namespace": within, "environment": name}
+        with db.read() as connection:
+            found = tenants.find_environment(connection, within, name)
+        stores = Stores(db.url)
+        try:
+            gone = found is not None and environments.delete(
+                db, stores, found, lambda c: tenants.note(c, None, "cli", "environment.delete", found, detail)
+            )
+        except environments.NotEmpty as error:
+            raise CliError(str(error), CONFLICT) from None
+        finally:
+            stores.close()
+        if not gone:
+            raise CliError(f"there is no environment {name} in a namespace {within}", MISSING)
+    echo(f"deleted={name} environment_id={found} namespace={within}")
+
+
+@click.group()
+def queue() -> None:
+    """Queues of all environments."""
+
+
+@queue.command("list")
+@database_option
+@json_option
+def list_queues(database: str | None, as_json: bool) -> None:
+    """List queues."""
+    _listing(database, as_json, "queues", ("queue_id", "environment_id", "name", "revision", "created_at"))

@@ -1,0 +1,52 @@
+"""Where the server is and who we are: arguments, environment, credentials file; and what of it is unsafe."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from typing import Any
+from urllib.parse import urlsplit
+
+from taskmq._protocol.credentials import Credentials
+from taskmq._utils.urls import check_url, is_loopback, without_secrets
+from taskmq.errors import ConfigError
+
+
+def resolve(url: str | None, credentials: Credentials | str | None, *, insecure: bool) -> tuple[str, Credentials]:
+    """The server's URL without a slash at its end, and the credentials; raises ConfigError."""
+    if credentials is None:
+        credentials = os.environ.get("TASKMQ_CREDENTIALS_FILE") or None
+    if credentials is None:
+        raise ConfigError("whose credentials? Give credentials=, or set TASKMQ_CREDENTIALS_FILE")
+    if not isinstance(credentials, Credentials):
+        credentials = Credentials.read(os.fspath(credentials))
+    found = url or os.environ.get("TASKMQ_URL") or credentials.url
+    if not found:
+        raise ConfigError("where is the server? Give url=, set TASKMQ_URL, or write it into the credentials file")
+    check_url(found)
+    parts = urlsplit(found)
+    if parts.scheme not in ("http", "https") or not parts.hostname:
+        raise ConfigError(f"{without_secrets(found)!r} is no server's URL: it must start with http:// or https://")
+    if parts.username is not None or parts.query or parts.fragment:
+        raise ConfigError(f"{without_secrets(found)!r} has more than scheme, host, port and path")
+    if parts.scheme == "http" and not insecure and not is_loopback(parts.hostname):
+        raise ConfigError(
+            f"{without_secrets(found)!r} would send the token unencrypted to another machine: use https://, "
+            "or say insecure=True"
+        )
+    return found.rstrip("/"), credentials
+
+
+def trust(verify: Any) -> Any:
+    """``verify`` as an SSL context, for calls and workers alike; True: as the system does it. Raises ConfigError."""
+    if verify is False:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return context
+    if not isinstance(verify, (str, os.PathLike)):
+        return verify
+    try:
+        folder = os.path.isdir(verify)
+        return ssl.create_default_context(cafile=None if folder else verify, capath=verify if folder else None)
+    except OSError as error:
+        raise ConfigError(f"verify={os.fspath(verify)!r} has no certificates that can be read: {error}") from None

@@ -1,0 +1,228 @@
+"""What the client returns. Unknown fields are ignored, so a newer server is understood."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from taskmq._protocol.credentials import Credentials
+
+
+class TaskFailure(msgspec.Struct, frozen=True, kw_only=True):
+    """What a handler reported."""
+
+    type: str = ""
+    message: str = ""
+    traceback: str | None = None
+    truncated: bool = False
+
+
+class Attempt(msgspec.Struct, frozen=True, kw_only=True):
+    """One execution that ended without success."""
+
+    epoch: int
+    attempt: int
+    outcome: str
+    ended_at: datetime
+    worker_id: str | None = None
+    started_at: datetime | None = None
+    error: TaskFailure | None = None
+
+
+class Task(msgspec.Struct, kw_only=True):
+    """A task. ``duplicate``: its key was known, it is the first one's."""
+
+    task_id: str
+    queue_id: str = ""
+    queue: str = ""
+    handler: str = ""
+    handler_version: str = "v1"
+    payload_version: str = "v1"
+    state: str = ""
+    attempt: int = 0
+    epoch: int = 0
+    max_attempts: int = 3
+    created_at: datetime | None = None
+    available_at: datetime | None = None
+    priority: int = 0
+    dispatch_at: datetime | None = None
+    payload: Any = None
+    expires_at: datetime | None = None
+    deadline: datetime | None = None
+    timeout_ms: int | None = None
+    partition: str | None = None
+    partition_weight: int = 1
+    resource_key: str | None = None
+    resource_max_running: int | None = None
+    resource_rate: dict[str, int] | None = None
+    retention_ms: int | None = None
+    reserved_by: str | None = None
+    started_at: datetime | None = None
+    lease_until: datetime | None = None
+    worker_id: str | None = None
+    cancel_requested_at: datetime | None = None
+    finished_at: datetime | None = None
+    result: Any = None
+    error: TaskFailure | None = None
+    reason: str | None = None
+    replay_count: int = 0
+    schedule_id: str | None = None
+    schedule_version: int | None = None
+    nominal_at: datetime | None = None
+    traceparent: str | None = None
+    attempts_history: list[Attempt] = []
+    duplicate: bool = False
+
+    @property
+    def terminal(self) -> bool:
+        """Whether it has ended."""
+        return self.state in ("SUCCEEDED", "FAILED", "CANCELLED", "EXPIRED")
+
+
+class Queue(msgspec.Struct, kw_only=True):
+    """A queue."""
+
+    queue_id: str
+    name: str
+    order: str = "aging"
+    aging_step_ms: int = 30_000
+    weight: int = 1
+    paused: bool = False
+    max_running: int | None = None
+    max_queued: int | None = None
+    start_rate: dict[str, int | bool] | None = None
+    on_dead: str = "continue"
+    lease_ms: int = 30_000
+    created_at: datetime | None = None
+    revision: int = 1
+    counts: dict[str, int] = {}
+    by_priority: dict[str, int] = {}
+    oldest_ready_ms: int | None = None
+
+
+class Hold(msgspec.Struct, frozen=True, kw_only=True):
+    """One rule that holds a task back."""
+
+    rule: str
+    text: str
+    until: datetime | None = None
+
+
+class Partition(msgspec.Struct, frozen=True, kw_only=True):
+    """A live partition."""
+
+    partition: str
+    ordered: bool
+    weight: int = 1
+    waiting: int = 0
+    holder: str | None = None
+    blocked_until: datetime | None = None
+    paused: bool = False
+    held: bool = False
+
+
+class Schedule(msgspec.Struct, frozen=True, kw_only=True):
+    """A schedule: ``waiting`` for its next tick, ``paused``, ``resting`` or ``over``; ``why`` says it in words.
+
+    ``definition`` is as the API has it, and may be sent again.
+    """
+
+    schedule_id: str
+    name: str
+    paused: bool = False
+    status: str = ""
+    why: str = ""
+    declared: bool = False
+    revision: int = 1
+    version: int = 1
+    definition: dict[str, Any] = {}
+    next_at: datetime | None = None
+
+
+class ScheduleVersion(msgspec.Struct, frozen=True, kw_only=True):
+    """A version of a schedule, which never changes."""
+
+    schedule_id: str
+    version: int
+    created_at: datetime
+    definition: dict[str, Any] = {}
+
+
+class Firing(msgspec.Struct, frozen=True, kw_only=True):
+    """What became of a tick, or of all from ``nominal_at`` to ``last_nominal_at``."""
+
+    nominal_at: datetime
+    fired_at: datetime
+    version: int
+    outcome: str
+    manual: bool = False
+    task_id: str | None = None
+    last_nominal_at: datetime | None = None
+    error: str | None = None
+
+
+class Scope(msgspec.Struct, frozen=True):
+    """What a token may do: in all queues, or in those of these ids."""
+
+    scope: str
+    queues: str | list[str] = "*"
+
+
+class Token(msgspec.Struct, frozen=True, kw_only=True):
+    """A token without its secret."""
+
+    token_id: str
+    environment_id: str
+    name: str
+    scopes: list[Scope]
+    created_at: datetime
+    expires_at: datetime | None = None
+    revoked_at: datetime | None = None
+
+
+class MadeToken(Token, frozen=True, kw_only=True):
+    """A new token. ``credentials`` open the server, and nobody tells them again; ``repr`` hides the secret."""
+
+    credentials: Credentials
+
+
+class Identity(msgspec.Struct, frozen=True, kw_only=True):
+    """Whom a token stands for."""
+
+    token_id: str
+    application: str
+    namespace: str
+    environment: str
+    environment_id: str
+    scopes: list[Scope]
+    expires_at: datetime | None = None
+
+
+class Quotas(msgspec.Struct, frozen=True, kw_only=True):
+    """What an application may have and do, in all its environments together; None: as much as it likes."""
+
+    max_queued: int | None = None
+    max_running: int | None = None
+    connections: int | None = None
+    submit_rate: dict[str, int] | None = None
+    start_rate: dict[str, int | bool] | None = None
+    revision: int = 0
+
+
+class Usage(msgspec.Struct, frozen=True, kw_only=True):
+    """What an application has; ``submits`` and ``starts``: how much of a rate's burst is taken, None without a rate."""
+
+    queued: int
+    running: int
+    connections: int
+    submits: int | None = None
+    starts: int | None = None
+
+
+class Limits(msgspec.Struct, frozen=True, kw_only=True):
+    """The quotas of this client's application, and what of them is used."""
+
+    application: Quotas
+    usage: Usage

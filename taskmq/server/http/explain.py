@@ -1,0 +1,84 @@
+"""Why a task does not start now, as rules that programs can read. An empty list: it is eligible.
+
+The rules are those of ``taskmq.why``. Here they have words without names, since a queue's name in the store is its id,
+and the server knows its workers itself.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from taskmq._diagnostics.explain import reasons
+from taskmq._protocol.times import format_time
+from taskmq._utils.text import counted
+from taskmq._utils.validation import covers
+from taskmq._workflows.runtime import waits_for
+from taskmq.server.authorization import Authorizer
+from taskmq.server.database.sessions import active
+from taskmq.server.http.serializers import reserved
+from taskmq.server.permissions import Identity
+from taskmq.server.resources import Resources
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.server_store import ServingStore
+
+Holds = list[dict[str, Any]]
+WORDS = {
+    "not_due": ("not_due", "it is not due yet"),
+    "paused": ("paused", "its queue is paused"),
+    "max_running": ("max_running", "its queue runs {}, as many as it may"),
+    "start_rate": ("start_rate", "its queue has started as many tasks as its rate allows"),
+    "partition_paused": ("partition_held", "its partition is paused"),
+    "partition_held": ("partition_held", "its partition is held by a dead task"),
+    "partition_busy": ("partition_held", "a worker holds its ordered partition"),
+    "partition_full": ("partition_held", "its partition runs {}, as many as it may"),
+    "partition_blocked": ("partition_blocked", "a retry or defer blocks its partition"),
+    "behind": ("behind", "others of its ordered partition are before it"),
+    "resource_key": ("resource_key", "its resource key runs {}"),
+    "resource_rate": ("resource_rate", "its resource key has no start left by its rate"),
+    "application_max_running": ("application_max_running", "its application runs {}, as many as it may"),
+    "application_start_rate": ("application_start_rate", "its application has no start left by its rate"),
+}
+"""Of each rule its name here and what is said of it, in the order of the answer."""
+
+
+def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
+    """Every rule that holds it back. Blocking."""
+    store = resources.stores.of(identity.environment_id)
+    if info.state is TaskState.RUNNING:
+        return [_hold("reserved", "a worker has it and has not started it", info.lease_until)] if reserved(info) else []
+    if info.state is TaskState.WAITING:
+        readable = Authorizer(identity, store).may_read_workflow(info)
+        return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
+    found = {reason.rule: reason for reason in reasons(store, info)}
+    told = [
+        _hold(name, words.format(counted(found[rule].running, "task")), found[rule].until)
+        for rule, (name, words) in WORDS.items()
+        if rule in found
+    ]
+    return told + _of_workers(resources, store, identity, info)
+
+
+def _of_workers(resources: Resources, store: ServingStore, identity: Identity, info: TaskInfo) -> Holds:
+    """Whether a worker that is there knows the handler: one with a session, the library's, or a push target."""
+    others = [
+        worker
+        for worker in store.workers()
+        if covers(worker.queues, info.queue) and (worker.pool != "server" or not worker.handlers)
+    ]
+    if any(not worker.handlers or info.handler in worker.handlers for worker in others):
+        return []
+    with resources.database.read() as connection:
+        since = time.time_ns() // 1000 - 60_000_000
+        sessions = active(connection, identity.environment_id, since)
+    if not sessions and not others:
+        return [_hold("no_worker", "no worker is connected")]
+    pair = [info.handler, info.version or "v1"]
+    if not any(pair in session.info.get("capabilities", ()) for session in sessions):
+        return [_hold("handler_unknown", "no connected worker has its handler and version")]
+    return []
+
+
+def _hold(rule: str, text: str, until: int | None = None) -> dict[str, Any]:
+    shown = {"rule": rule, "text": text}
+    return shown if until is None else {**shown, "until": format_time(until)}

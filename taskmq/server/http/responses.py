@@ -1,0 +1,451 @@
+"""What routes answer, as types: for the OpenAPI document. Clients ignore fields that they do not know."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from taskmq._protocol.codes import CODES
+from taskmq.server.database.queue_settings import QueueRate, StartRate
+from taskmq.server.database.quotas import Quotas, Usage
+from taskmq.server.http.requests import Id, RetryPolicy, ScheduleDefinition, TokenScope
+from taskmq.state import TaskState
+
+_DIGITS = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{6}Z$"
+Time = Annotated[str, Meta(pattern=_DIGITS, extra_json_schema={"format": "date-time"})]
+Code = Annotated[str, Meta(extra_json_schema={"enum": list(CODES)})]
+Rule = Literal[
+    "reserved", "steps", "not_due", "behind", "resource_key", "resource_rate", "paused", "max_running", "start_rate",
+    "partition_held", "partition_blocked", "application_max_running", "application_start_rate", "no_worker",
+    "handler_unknown",
+]  # fmt: skip
+
+
+class ErrorContent(msgspec.Struct, kw_only=True):
+    """Why something was refused. ``retryable``: the same may succeed later."""
+
+    code: Code
+    message: str
+    retryable: bool
+    field: str | UnsetType = UNSET
+    details: dict[str, Any] | UnsetType = UNSET
+
+
+class RequestError(ErrorContent, kw_only=True):
+    """Why a request was refused."""
+
+    request_id: str
+
+
+class ErrorEnvelope(msgspec.Struct):
+    """Every answer that is no success."""
+
+    error: RequestError
+
+
+class TaskError(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """What a handler reported."""
+
+    type: str
+    message: str
+    traceback: str | None = None
+    truncated: bool = False
+
+
+class AttemptObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """One execution that ended without success."""
+
+    epoch: int
+    attempt: int
+    worker_id: str | None = None
+    started_at: Time | None = None
+    ended_at: Time
+    outcome: Literal["retry", "defer", "dead", "lease_expired"]
+    error: TaskError | None = None
+
+
+class TaskObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """A task."""
+
+    task_id: Id
+    queue_id: Id
+    queue: str
+    handler: str
+    handler_version: str
+    payload_version: str
+    state: TaskState
+    attempt: int
+    epoch: int
+    max_attempts: int
+    created_at: Time
+    available_at: Time | None = None
+    step: str | None = None
+    priority: int | None = None
+    dispatch_at: Time | None = None
+    payload: Any = None
+    expires_at: Time | None = None
+    deadline: Time | None = None
+    timeout_ms: int | None = None
+    retry: RetryPolicy | None = None
+    partition: str | None = None
+    partition_weight: int | None = None
+    resource_key: str | None = None
+    resource_max_running: int | None = None
+    resource_rate: StartRate | None = None
+    retention_ms: int | None = None
+    reserved_by: str | None = None
+    started_at: Time | None = None
+    lease_until: Time | None = None
+    worker_id: str | None = None
+    cancel_requested_at: Time | None = None
+    finished_at: Time | None = None
+    result: Any = None
+    error: TaskError | None = None
+    reason: str | None = None
+    replay_count: int | None = None
+    schedule_id: Id | None = None
+    schedule_version: int | None = None
+    nominal_at: Time | None = None
+    traceparent: str | None = None
+    attempts_history: list[AttemptObject] = []
+
+
+class TaskPage(msgspec.Struct, omit_defaults=True):
+    """Some tasks; without ``next_cursor`` the last ones."""
+
+    items: list[TaskObject]
+    next_cursor: str | None = None
+
+
+class StepObject(TaskObject, kw_only=True, omit_defaults=True):
+    """A step of a workflow."""
+
+    number: int
+
+
+class StepPage(msgspec.Struct, omit_defaults=True):
+    """Some steps, in their order."""
+
+    items: list[StepObject]
+    next_cursor: str | None = None
+
+
+class BatchAnswerItem(msgspec.Struct, omit_defaults=True):
+    """What became of one item."""
+
+    status: int
+    data: TaskObject | None = None
+    error: RequestError | None = None
+
+
+class BatchAnswer(msgspec.Struct):
+    """In the order of the items."""
+
+    items: list[BatchAnswerItem]
+
+
+class Hold(msgspec.Struct, omit_defaults=True):
+    """One rule that holds a task back."""
+
+    rule: Rule
+    text: str
+    until: str | None = None
+
+
+class Why(msgspec.Struct):
+    """No holds: the task is eligible."""
+
+    state: TaskState
+    holds: list[Hold]
+
+
+class Replayed(msgspec.Struct):
+    """How many were queued again, and how many are left."""
+
+    replayed: int
+    remaining: int
+
+
+class Counts(msgspec.Struct):
+    """Unfinished tasks."""
+
+    scheduled: int
+    queued: int
+    running: int
+    retrying: int
+
+
+class QueueObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """A queue."""
+
+    queue_id: Id
+    name: str
+    order: Literal["aging", "strict"]
+    aging_step_ms: int
+    weight: int
+    paused: bool
+    max_running: int | None
+    max_queued: int | None
+    start_rate: QueueRate | None
+    on_dead: Literal["continue", "hold"]
+    lease_ms: int
+    created_at: Time
+    revision: int
+    counts: Counts | None = None
+    by_priority: dict[str, int] | None = None
+    oldest_ready_ms: int | None = None
+
+
+class QueuePage(msgspec.Struct, omit_defaults=True):
+    """Some queues."""
+
+    items: list[QueueObject]
+    next_cursor: str | None = None
+
+
+class Deleted(msgspec.Struct):
+    """It is gone."""
+
+    queue_id: Id
+    deleted: bool
+
+
+class Purged(msgspec.Struct):
+    """How many were cancelled."""
+
+    cancelled: int
+
+
+class PartitionObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """A partition with something in line, running or blocked."""
+
+    partition: str
+    ordered: bool
+    weight: int
+    waiting: int
+    holder: str | None
+    blocked_until: Time | None
+    paused: bool
+    held: bool
+
+
+class PartitionPage(msgspec.Struct, omit_defaults=True):
+    """Some partitions."""
+
+    items: list[PartitionObject]
+    next_cursor: str | None = None
+
+
+class ScheduleObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """A schedule. ``status``: ``waiting`` for its next tick, ``paused``, ``resting`` (undeclared) or ``over``."""
+
+    schedule_id: Id
+    name: str
+    paused: bool
+    status: Literal["waiting", "paused", "resting", "over"]
+    why: str
+    declared: bool
+    revision: int
+    version: int
+    definition: ScheduleDefinition
+    next_at: Time | None = None
+
+
+class SchedulePage(msgspec.Struct, omit_defaults=True):
+    """Some schedules."""
+
+    items: list[ScheduleObject]
+    next_cursor: str | None = None
+
+
+class VersionObject(msgspec.Struct, kw_only=True):
+    """A version of a schedule, which never changes."""
+
+    schedule_id: Id
+    version: int
+    created_at: Time
+    definition: ScheduleDefinition
+
+
+class VersionList(msgspec.Struct):
+    """The versions that are kept."""
+
+    items: list[VersionObject]
+
+
+class ScheduleDeleted(msgspec.Struct):
+    """It is gone."""
+
+    schedule_id: Id
+    deleted: bool
+
+
+class Times(msgspec.Struct, omit_defaults=True):
+    """When tasks may start."""
+
+    times: list[Time]
+    paused: bool | None = None
+
+
+class Firing(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """What became of a tick, or of all up to ``last_nominal_at``."""
+
+    nominal_at: Time
+    fired_at: Time
+    version: int
+    manual: bool
+    outcome: Literal["fired", "skipped_overlap", "skipped_misfire", "refused"]
+    task_id: Id | None = None
+    last_nominal_at: Time | None = None
+    error: str | None = None
+
+
+class FiringList(msgspec.Struct):
+    """What became of the last ticks."""
+
+    items: list[Firing]
+
+
+TokenId = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}$")]
+
+
+class TokenObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """A token without its secret."""
+
+    token_id: TokenId
+    environment_id: Id
+    name: str
+    scopes: list[TokenScope]
+    created_at: Time
+    expires_at: Time | None = None
+    revoked_at: Time | None = None
+
+
+class MadeToken(TokenObject, kw_only=True, omit_defaults=True):
+    """``token`` is shown this once."""
+
+    token: str
+
+
+class TokenPage(msgspec.Struct, omit_defaults=True):
+    """Some tokens."""
+
+    items: list[TokenObject]
+    next_cursor: str | None = None
+
+
+class TokenSelf(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """Who the caller is."""
+
+    token_id: TokenId
+    application: str
+    namespace: str
+    environment: str
+    environment_id: Id
+    scopes: list[TokenScope]
+    expires_at: Time | None = None
+
+
+class TokenRevoked(msgspec.Struct):
+    """It opens nothing any more."""
+
+    token_id: TokenId
+    revoked: bool
+
+
+class EnvironmentObject(msgspec.Struct, kw_only=True):
+    """An environment of the caller's application."""
+
+    environment_id: Id
+    namespace: str
+    environment: str
+    created_at: Time
+
+
+class EnvironmentPage(msgspec.Struct, omit_defaults=True):
+    """Some environments."""
+
+    items: list[EnvironmentObject]
+    next_cursor: str | None = None
+
+
+class EnvironmentDeleted(msgspec.Struct):
+    """It is gone."""
+
+    environment_id: Id
+    deleted: bool
+
+
+class NamespaceObject(msgspec.Struct, kw_only=True):
+    """A namespace of the caller's application."""
+
+    namespace_id: Id
+    namespace: str
+    created_at: Time
+
+
+class NamespacePage(msgspec.Struct, omit_defaults=True):
+    """Some namespaces."""
+
+    items: list[NamespaceObject]
+    next_cursor: str | None = None
+
+
+class NamespaceDeleted(msgspec.Struct):
+    """It is gone."""
+
+    namespace_id: Id
+    deleted: bool
+
+
+class ApplicationLimits(Quotas, frozen=True, kw_only=True):
+    """The application's quotas; revision 0: it never had any."""
+
+    revision: int
+
+
+class Limits(msgspec.Struct, kw_only=True):
+    """What the caller's application may have and do, and what it has, in all its environments."""
+
+    application: ApplicationLimits
+    usage: Usage
+
+
+class AuditLine(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """Who has changed what. ``actor``: the id of a token, or ``cli``."""
+
+    audit_id: Id
+    at: Time
+    actor: str
+    action: str
+    subject: str
+    detail: dict[str, Any] | None = None
+
+
+class AuditPage(msgspec.Struct, omit_defaults=True):
+    """Some changes, newest first."""
+
+    items: list[AuditLine]
+    next_cursor: str | None = None
+
+
+class Health(msgspec.Struct):
+    """It answers."""
+
+    status: str
+
+
+class Ready(msgspec.Struct):
+    """Check → whether it passes."""
+
+    checks: dict[str, bool]
+
+
+class PartitionDone(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """What was done."""
+
+    partition: str
+    action: str
+    cancelled: int | None = None

@@ -1,0 +1,186 @@
+"""Definitions of schedules: from the body of a request to what stores keep, and back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, TypeVar
+
+from msgspec import UNSET, UnsetType
+
+from taskmq._protocol import strict_json
+from taskmq._protocol.times import format_time, parse_time
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import Moment
+from taskmq.message import Message
+from taskmq.policy.cron import check_cron, check_zone
+from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Once, Version
+from taskmq.schedules import ScheduleInfo
+from taskmq.server.database.queues import QueueRecord
+from taskmq.server.errors import ApiError, invalid
+from taskmq.server.http import requests
+from taskmq.server.http.digest import DEFAULTS
+from taskmq.server.http.serializers import read_extras
+from taskmq.server.http.submissions import extra_headers, make_message
+
+T = TypeVar("T")
+_OUTCOMES = {"fired": "fired", "overlap": "skipped_overlap", "missed": "skipped_misfire"}
+
+
+def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: int, max_payload: int) -> Definition:
+    """What stores keep; raises ApiError. ``now``: the store's clock."""
+    task = body.task
+    if body.overlap == "queue" and task.partition is not UNSET:
+        raise invalid("a schedule's task takes no partition: overlap queue gives it one", "task.partition")
+    headers = extra_headers(task, expires_ms=task.expires_ms, deadline_ms=task.deadline_ms)
+    expires, deadline = _later(task.expires_ms), _later(task.deadline_ms)
+    try:
+        message = make_message(task, queue, max_payload, headers, id="", expires=expires, deadline=deadline)
+    except ApiError as error:
+        raise error.at("task") from None
+    return Definition(
+        task=message,
+        trigger=read_trigger(body.trigger, now),
+        misfire=body.misfire.policy,
+        most=body.misfire.max,
+        grace=body.misfire.grace_ms * 1000,
+        overlap=body.overlap,
+        jitter=body.jitter_ms * 1000,
+        start_at=read_time("start_at", body.start_at, now),
+        end_at=read_time("end_at", body.end_at, now),
+    )
+
+
+def read_trigger(body: requests.Trigger, now: int) -> Cron | Interval | Once:
+    """What makes it fire; raises ApiError."""
+    if isinstance(body, requests.CronTrigger):
+        return Cron(
+            _checked("trigger.expression", check_cron, body.expression),
+            _checked("trigger.timezone", check_zone, body.timezone),
+        )
+    if isinstance(body, requests.IntervalTrigger):
+        return Interval(body.every_ms * 1000, read_time("trigger.anchor_at", body.anchor_at, now) or 0)
+    return Once(_checked("trigger.at", partial(_soon, now), body.at))
+
+
+def read_time(field: str, value: str | UnsetType, now: int) -> int | None:
+    """A time, at most ten years ahead; raises ApiError."""
+    return None if value is UNSET else _checked(field, partial(_soon, now), value)
+
+
+def _soon(now: int, text: str) -> int:
+    moment = parse_time(text)
+    if moment - now > requests.TEN_YEARS_MS * 1000:
+        raise ValueError("more than ten years from now")
+    return moment
+
+
+def _checked(field: str, read: Callable[[str], T], value: str) -> T:
+    try:
+        return read(value)
+    except ValueError as error:
+        raise invalid(str(error), field) from None
+
+
+def _later(duration: int | UnsetType) -> Moment | None:
+    return None if duration is UNSET else Moment(duration * 1000, relative=True)
+
+
+# ── as the API shows them ──
+
+
+def schedule_object(info: ScheduleInfo, schedule_id: str, queues: Mapping[str, str]) -> dict[str, Any]:
+    """A schedule. ``queues``: names by id."""
+    shown: dict[str, Any] = {
+        "schedule_id": schedule_id,
+        "name": info.name,
+        "paused": info.status == "paused",
+        "status": info.status,
+        "why": info.why,
+        "declared": info.declared,
+        "revision": info.revision,
+        "version": info.version.number,
+        "definition": definition_object(info.version.definition, queues),
+    }
+    return shown if info.next_at is None else {**shown, "next_at": format_time(info.next_at)}
+
+
+def version_object(version: Version, schedule_id: str, queues: Mapping[str, str]) -> dict[str, Any]:
+    """A version of a schedule."""
+    return {
+        "schedule_id": schedule_id,
+        "version": version.number,
+        "created_at": format_time(version.made_at),
+        "definition": definition_object(version.definition, queues),
+    }
+
+
+def firing_object(decision: Decision) -> dict[str, Any]:
+    """What became of a tick, or of all from ``nominal_at`` to ``last_nominal_at``."""
+    shown = {
+        "nominal_at": format_time(decision.tick),
+        "fired_at": format_time(decision.decided_at),
+        "version": decision.version,
+        "manual": decision.by_hand,
+        "outcome": _OUTCOMES[decision.outcome],
+    }
+    if decision.last not in (None, decision.tick):
+        shown["last_nominal_at"] = format_time(decision.last)
+    return shown if decision.task is None else {**shown, "task_id": decision.task}
+
+
+def refusal_object(tick: int, refused_at: int, version: int) -> dict[str, Any]:
+    """A tick that is tried each second since then."""
+    shown = firing_object(Decision("fired", tick, refused_at, version))
+    return {**shown, "outcome": "refused", "error": "its queue is full, or deleted"}
+
+
+def definition_object(definition: Definition, queues: Mapping[str, str]) -> dict[str, Any]:
+    """A definition as it may be sent again."""
+    shown: dict[str, Any] = {
+        "task": _task_object(definition.task, queues),
+        "trigger": trigger_object(definition.trigger),
+        "misfire": {"policy": definition.misfire, "max": definition.most, "grace_ms": definition.grace // 1000},
+        "overlap": definition.overlap,
+        "jitter_ms": definition.jitter // 1000,
+    }
+    bounds = {"start_at": definition.start_at, "end_at": definition.end_at}
+    return shown | {name: format_time(moment) for name, moment in bounds.items() if moment is not None}
+
+
+def trigger_object(trigger: Cron | Interval | Once) -> dict[str, Any]:
+    """A trigger."""
+    if isinstance(trigger, Cron):
+        return {"type": "cron", "expression": trigger.expression, "timezone": trigger.zone}
+    if isinstance(trigger, Once):
+        return {"type": "once", "at": format_time(trigger.at)}
+    anchor = {"anchor_at": format_time(trigger.anchor)} if trigger.anchor else {}
+    return {"type": "interval", "every_ms": trigger.every // 1000, **anchor}
+
+
+def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
+    """What is not at its default. A library's task may say more: those arguments and options are its own."""
+    envelope = codec.decode(task.body)
+    extras = read_extras(envelope.headers, None)
+    args = strict_json.loads(bytes(envelope.args))
+    fields = {
+        "handler_version": task.version or "v1",
+        "payload_version": extras.get("payload_version"),
+        "payload": args[0] if args else None,
+        "priority": task.priority,
+        "expires_ms": task.expires and task.expires.us // 1000,
+        "deadline_ms": task.deadline and task.deadline.us // 1000,
+        "timeout_ms": envelope.timeout and envelope.timeout // 1000,
+        "max_attempts": task.max_attempts,
+        "retry": extras.get("retry"),
+        "partition": task.partition and task.partition.code,
+        "partition_weight": task.partition and task.partition.weight,
+        "resource_key": task.limit and task.limit.key,
+        "resource_max_running": extras.get("resource_max_running"),
+        "resource_rate": extras.get("resource_rate"),
+        "retention_ms": task.retention and task.retention // 1000,
+        "traceparent": extras.get("traceparent"),
+    }
+    known = {name: value for name, value in fields.items() if value is not None and value != DEFAULTS.get(name)}
+    where = {"queue": queues[task.queue]} if task.queue in queues else {"queue_id": task.queue}
+    return {**where, "handler": task.handler, **known}

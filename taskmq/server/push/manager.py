@@ -1,0 +1,180 @@
+"""Which targets this node delivers to. Essay: one node for an environment.
+
+A target's limit of requests holds if one node alone delivers to it. So a node takes a named lease of an environment's
+store, for a few seconds at a time, and has a ``Pusher`` for each target of that environment. When it dies, another
+node gets the lease, and what was under way comes back as from any worker that has died. When it is frozen and wakes up,
+there are two for a moment, and the store lets only one of them settle a task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+
+from taskmq.errors import TaskMQError
+from taskmq.server.claims.listener import Listener
+from taskmq.server.database import push_targets
+from taskmq.server.database.push_targets import Owned, Target
+from taskmq.server.push.allowlist import Hosts
+from taskmq.server.push.connections import Lines
+from taskmq.server.push.pusher import Pusher, Share
+from taskmq.server.workers.hub import Hub
+
+log = logging.getLogger("taskmq.server")
+
+LOOK = 1.0
+"""Seconds between two looks at what targets there are."""
+LOCK = "push"
+LEASE = 6_000_000
+"""Microseconds for which a node has an environment's targets, unless it asks again."""
+RENEW = 2.0
+FORGOTTEN = 60_000_000
+"""Microseconds after which the target of a deleted queue goes, too: a deletion may be taken back."""
+
+Targets = dict[str, tuple[Target, Share]]
+"""Queue → its target, and the share of its application."""
+
+
+class Pushes:
+    """The push targets of a node. Everything runs on the loop's thread."""
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub = hub
+        self._node = hub.node
+        self._hosts = Hosts(hub.node.settings.push_hosts)
+        self._places: dict[str, _Place] = {}
+        self._shares: dict[str, Share] = {}
+        self._looking: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Begin to look for targets."""
+        self._looking = asyncio.create_task(self._look())
+
+    async def stop(self, grace: float) -> None:
+        """Claim no more, let requests end, and let other nodes go on."""
+        if self._looking is not None:
+            self._looking.cancel()
+            await asyncio.gather(self._looking, *(place.stop(grace) for place in self._places.values()),
+                                 return_exceptions=True)  # fmt: skip
+
+    async def _look(self) -> None:
+        told = False
+        while True:
+            try:
+                found: dict[str, Targets] = {}
+                for target, application_id, _ in await self._node.on("http", self._read):
+                    share = self._shares.setdefault(application_id, Share(application_id))
+                    found.setdefault(target.environment_id, {})[target.queue_id] = target, share
+                for environment_id in found.keys() - self._places.keys():
+                    self._places[environment_id] = _Place(self._hub, self._hosts, environment_id)
+                for environment_id, place in self._places.items():
+                    place.targets = found.get(environment_id, {})
+                told = False
+            except (TaskMQError, TimeoutError) as error:
+                if self._node.settings.push_hosts and not told:
+                    log.warning("push targets cannot be read; taskmq migrate up makes their table: %s", error)
+                told = True
+            await asyncio.sleep(LOOK)
+
+    def _read(self) -> list[Owned]:
+        with self._node.database.read() as connection:
+            found = push_targets.everywhere(connection)
+        for target, _, deleted_at in found:
+            if deleted_at is not None and deleted_at < time.time_ns() // 1000 - FORGOTTEN:
+                with self._node.database.write() as connection:
+                    push_targets.remove(connection, target.queue_id)
+        return [owned for owned in found if owned.deleted_at is None]
+
+
+class _Place:
+    """The targets of an environment, which this node delivers to or not."""
+
+    def __init__(self, hub: Hub, hosts: Hosts, environment_id: str) -> None:
+        self.targets: Targets = {}
+        self._hub = hub
+        self._node = hub.node
+        self._hosts = hosts
+        self._environment_id = environment_id
+        self._pushers: dict[str, Pusher] = {}
+        self._stopping: set[asyncio.Task[None]] = set()
+        self._asked = float("-inf")
+        self._mine = False
+        self._listener: Listener | None = None
+        self._running = asyncio.create_task(self._run())
+
+    async def stop(self, grace: float) -> None:
+        """Let others have it when the last request has ended."""
+        self._running.cancel()
+        if self._listener is not None:
+            self._listener.stop()
+        await asyncio.gather(*(pusher.stop(grace) for pusher in self._pushers.values()), *self._stopping)
+        if self._mine:
+            with contextlib.suppress(TaskMQError, TimeoutError, RuntimeError):
+                await self._node.on_behalf(self._environment_id, "vital", self._unlock)
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                await self._ask()
+            except (TaskMQError, TimeoutError, RuntimeError) as error:
+                log.warning("push targets of %s: %s", self._environment_id, error)
+            self._agree()
+            await asyncio.sleep(LOOK)
+
+    async def _ask(self) -> None:
+        """Whether this node is to deliver."""
+        if (self.targets or self._mine) and time.monotonic() - self._asked > RENEW:
+            call = self._lock if self.targets else self._unlock
+            self._mine = await self._node.on_behalf(self._environment_id, "vital", call)
+            self._asked = time.monotonic()
+
+    def _lock(self) -> bool:
+        return self._node.stores.of(self._environment_id).lock(LOCK, self._owner, LEASE)
+
+    def _unlock(self) -> bool:
+        self._node.stores.of(self._environment_id).unlock(LOCK, self._owner)
+        return False
+
+    @property
+    def _owner(self) -> str:
+        return f"server {self._node.settings.node}"
+
+    def _agree(self) -> None:
+        """Run one pusher for each target that is not paused, and stop all others."""
+        wanted = {queue_id: entry for queue_id, entry in self.targets.items() if self._mine and not entry[0].paused}
+        for queue_id in self._pushers.keys() - wanted.keys():
+            stopping = asyncio.create_task(self._pushers.pop(queue_id).stop(self._node.settings.grace))
+            self._stopping.add(stopping)
+            stopping.add_done_callback(self._stopping.discard)
+        for queue_id, (target, share) in wanted.items():
+            known = self._pushers.get(queue_id)
+            if known is None:
+                lines = Lines(self._hosts, target.settings.url)
+                self._pushers[queue_id] = Pusher(self._hub, lines, target, share, self._listen)
+            elif (known.target.settings, known.target.secrets) != (target.settings, target.secrets):
+                known.change(target)
+
+    # ── news ──
+
+    def _idle(self) -> dict[str, Pusher]:
+        return {queue_id: pusher for queue_id, pusher in self._pushers.items() if pusher.idle}
+
+    def _listen(self) -> None:
+        if self._listener is None:
+            loop = asyncio.get_running_loop()
+
+            def heard(_: float) -> None:
+                with contextlib.suppress(RuntimeError):  # the loop has ended
+                    loop.call_soon_threadsafe(self._heard)
+
+            self._listener = Listener(lambda: self._node.stores.of(self._environment_id), heard)
+        self._listener.listen(self._idle().keys())
+
+    def _heard(self) -> None:
+        """Something may be there for one of those that wait."""
+        idle = self._idle()
+        self._node.claims.wake(self._environment_id, *idle)
+        for pusher in idle.values():
+            pusher.news.set()

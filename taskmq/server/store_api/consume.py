@@ -1,0 +1,232 @@
+"""Claims, ends and renewals of the library's workers.
+
+A claim takes its turn in the claim pool and is answered at once, also if there is nothing: the worker's outcomes came
+with it, and wait for the answer. So it waits for work by another request, ``wait``, which asks for nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import time
+from collections.abc import Sequence
+from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
+
+from taskmq._protocol import store_api, strict_json
+from taskmq._utils.ids import is_step
+from taskmq.errors import TaskMQError
+from taskmq.outcome import Ack, Dead, Leave, Outcome, Retry
+from taskmq.server.authorization import CONSUME
+from taskmq.server.claims.driver import AllBut, Claim, ClaimRefused, Draining
+from taskmq.server.errors import ApiError
+from taskmq.server.http.endpoint import SLOW_REQUEST, Call, Reply
+from taskmq.server.http.serializers import cut, cut_front
+from taskmq.server.store_api import deliveries
+from taskmq.server.store_api.deliveries import Held
+from taskmq.server.store_api.names import as_stored, owner, queues_of
+from taskmq.server.store_api.responses import answer
+from taskmq.server.store_api.validation import check_left_body
+from taskmq.server.task_waiters import wait_for
+from taskmq.server.workers.messages import MAX_CLAIM
+from taskmq.transport.base import Extend, Renewal, Renewed, Reserve, Reserved, Settle, Settlement, Wait
+
+LONGEST_WAIT = 20.0
+MAX_ERROR_BYTES = 16_384
+"""Of an error or a traceback; more than the library's workers send."""
+MAX_REASON_BYTES = 256
+ENCODE_ON_LOOP = 1_048_576
+"""Bytes of claimed tasks up to which the response is encoded on the event loop."""
+LOOK = 1.0
+"""Seconds between two looks of who waits, for what nobody tells of: a queue that somebody makes."""
+
+_lines: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+"""One claim of a worker at a time: another thread of it, or one that asks again after a lost answer, waits."""
+
+
+# ── ends and claims ──
+
+
+async def exchange(call: Call) -> Reply:
+    """End deliveries, then claim."""
+    body: store_api.Exchange = call.body
+    settled = await _settle(call, body.ended) if body.ended else []
+    try:
+        reserved = None if body.claim is None else await _claim(call, body.claim)
+    except (ApiError, TaskMQError, TimeoutError):
+        if not settled:
+            raise
+        reserved = Reserved(deliveries=[], more=True)  # the worker must learn what was settled; it claims again
+    size = 0 if reserved is None else sum(len(delivery.body) for delivery in reserved.deliveries)
+    if size > ENCODE_ON_LOOP:
+        return await call.on_thread(answer, store_api.Exchanged(settled, reserved))
+    return answer(store_api.Exchanged(settled, reserved))
+
+
+async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
+    held, items = await call.by_size(_settlements, call, ended)
+    for index, (one, told) in enumerate(zip(held, ended, strict=True)):
+        if one is not None and isinstance(told.outcome, Leave):
+            await call.on_thread(_check_left, call, one, told.outcome, f"ended[{index}].outcome.body")
+    node, environment = call.node, call.identity.environment_id
+    store = node.store_of(call.identity)
+    async with node.precedence.turn(call.identity.application_id, "steps", len(items)):
+        done = await node.on_behalf(environment, "steps", store.settle, Settle(items=items)) if items else []
+    node.changes.tell(item.delivery.id for item in items)
+    node.claims.freed(environment, {item.delivery.queue for item in items})
+    if any(is_step(item.delivery.id) for item in items):
+        node.conclude(environment)
+    for item, accepted in zip(items, done, strict=True):
+        if accepted:
+            node.metrics.finished.labels(type(item.outcome).__name__.lower()).inc()
+    results = iter(done)
+    return [one is not None and next(results) for one in held]
+
+
+def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Held | None], list[Settlement]]:
+    """Return the delivery of each token, and the settlements of those that the caller may settle."""
+    held = _all_held(call, [item.token for item in ended])
+    pairs = [(one, item) for one, item in zip(held, ended, strict=True) if one is not None]
+    return held, [Settlement(one.delivery(), _checked(call, told.outcome), told.started_ago) for one, told in pairs]
+
+
+def _all_held(call: Call, tokens: Sequence[str]) -> list[Held | None]:
+    return [_held(call, token) for token in tokens]
+
+
+def _held(call: Call, token: str) -> Held | None:
+    """The delivery of a token; None where it is none of this environment, or in a queue that the caller lost."""
+    found = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
+    return found if found is not None and call.access.allows(CONSUME, found.queue_id) else None
+
+
+def _checked(call: Call, outcome: Outcome) -> Outcome:
+    """Turn a success whose result the server does not accept into a failure, and shorten long error texts."""
+    if isinstance(outcome, Ack) and outcome.result is not None:
+        size, most = len(outcome.result), call.node.settings.max_payload
+        if size > most:
+            return Dead("result", f"PayloadTooLarge: the result is {size:,} bytes; the server takes {most:,}")
+        try:
+            strict_json.loads(outcome.result)
+        except strict_json.NotStrict as error:
+            return Dead("result", f"InvalidArgument: the server does not take the result: {error}")
+    if isinstance(outcome, (Retry, Dead)):
+        message = outcome.error and cut(outcome.error, MAX_ERROR_BYTES)
+        traceback = outcome.traceback and cut_front(outcome.traceback, MAX_ERROR_BYTES)
+        outcome = replace(outcome, error=message, traceback=traceback)
+    return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
+
+
+def _check_left(call: Call, held: Held, outcome: Leave, field: str) -> None:
+    """Raise ApiError if a worker changes a task that it leaves to other workers. Blocking."""
+    (info,) = call.node.store_of(call.identity).get([held.task_id])
+    if info is not None:
+        check_left_body(outcome.body, info, field)
+
+
+async def _claim(call: Call, wish: Reserve) -> Reserved:
+    worker = owner(call, wish.worker)
+    queues = await queues_of(call, wish.queues, CONSUME)
+    able = AllBut(wish.without) if wish.handlers is None else frozenset(wish.handlers).difference(wish.without)
+    if not queues or wish.limit < 1 or (wish.handlers is not None and not able):
+        return Reserved(deliveries=[])
+    limit = min(wish.limit, MAX_CLAIM)
+    claim = Claim(
+        session=worker,
+        application=call.identity.application_id,
+        environment=call.identity.environment_id,
+        queues=tuple(sorted(queues)),
+        capabilities=able,
+        keys=wish.keys,
+        room=lambda: limit,
+        waits=False,
+        runs=wish.runs,
+        lease=wish.lease,
+    )
+    began = time.monotonic()
+    async with _lines.setdefault(worker, asyncio.Lock()):
+        try:
+            found = await call.node.claims.claim(claim)
+        except (Draining, ClaimRefused) as refusal:
+            if isinstance(refusal, ClaimRefused) and str(refusal) != "SHUTTING_DOWN":
+                raise ApiError("RATE_LIMITED", f"the node takes no more claims now ({refusal})") from None
+            raise ApiError("UNAVAILABLE", "the server is shutting down", details={"outcome": "not_applied"}) from None
+    if found and time.monotonic() - began > SLOW_REQUEST:
+        try:
+            await call.reauthenticate()
+            for delivery in found:
+                call.access.check_queue(CONSUME, delivery.queue)
+        except ApiError:
+            call.node.claims.hand_back(claim, found)
+            raise
+    call.node.metrics.dispatched.inc(len(found))
+    key, environment = call.node.cursor_key, call.identity.environment_id
+    named = [
+        replace(delivery, queue=queues[delivery.queue].name, token=deliveries.sign(key, environment, delivery))
+        for delivery in found
+    ]
+    whole = claim.found or Reserved(deliveries=[])
+    return replace(whole, deliveries=named, more=whole.more or len(found) == limit < wish.limit)
+
+
+async def extend(call: Call) -> Reply:
+    """Renew leases, and mark what is started."""
+    items: Sequence[store_api.Renewal] = call.body.items
+    held = await call.by_size(_all_held, call, [item.token for item in items])
+    wishes = [
+        Renewal(one.delivery(), item.started, item.progress)
+        for one, item in zip(held, items, strict=True)
+        if one is not None
+    ]
+    node, environment = call.node, call.identity.environment_id
+    extending = Extend(items=wishes)
+    renewed = iter(await node.on_behalf(environment, "vital", node.store_of(call.identity).extend, extending))
+    return answer([Renewed(None) if one is None else next(renewed) for one in held])
+
+
+# ── waiting, and being there ──
+
+
+async def wait(call: Call) -> Reply:
+    """Answer when there may be work, or the time is over."""
+    body: store_api.Wait = call.body
+    store, clock = call.node.store_of(call.identity), asyncio.get_running_loop().time
+    end = clock() + min(max(0.0, body.timeout), LONGEST_WAIT)
+    while True:
+        await call.reauthenticate()
+        queues = list(await queues_of(call, body.queues, CONSUME))
+        with call.node.claims.hoping(call.identity.environment_id, queues) as news:  # before the look
+            look = Wait(queues=queues, timeout=0.0, without=body.without)
+            found = bool(queues) and await call.on_thread(store.wait, look)
+            left = end - clock()
+            if found or left <= 0 or call.node.closing:
+                return answer(found)
+            await wait_for(news, min(left, LOOK))
+
+
+async def heartbeat(call: Call) -> Reply:
+    """Write a worker's row."""
+    worker, access = call.body.worker, call.access
+    records = await call.node.queues(call.identity.environment_id)
+
+    def work() -> None:
+        foreign = {record.queue_id for record in records if not access.allows(CONSUME, record.queue_id)}
+        queues = [queue for queue in as_stored(worker.queues, records) if queue not in foreign]
+        # Declared schedules decide which version of a schedule fires, and cannot be declared through a server.
+        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={})
+        call.node.store_of(call.identity).heartbeat(row, call.body.ttl)
+
+    await call.on_thread(work)
+    return answer(None)
+
+
+async def forget(call: Call) -> Reply:
+    """Remove workers' rows."""
+    store = call.node.store_of(call.identity)
+    for name in call.body.names:
+        await call.on_thread(store.forget, owner(call, name))
+    return answer(None)
+
+
+__all__ = ["exchange", "extend", "forget", "heartbeat", "wait"]

@@ -1,0 +1,225 @@
+"""What programs of the library see of an environment, and what they do to tasks."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections import Counter
+from collections.abc import Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._protocol import store_api, strict_json
+from taskmq._utils.ids import is_step
+from taskmq._workflows.runtime import cancel_steps
+from taskmq.server.authorization import CANCEL, READ, REPLAY
+from taskmq.server.errors import ApiError, denied, invalid
+from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.pagination import Cursors
+from taskmq.server.http.params import ID
+from taskmq.server.http.routes.queues import ANY
+from taskmq.server.http.routes.tasks import note_cancel
+from taskmq.server.store_api.names import as_named, queue_of, queues_of, visible_queues
+from taskmq.server.store_api.responses import answer
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Line, WorkerInfo
+from taskmq.transport.server_store import Search
+
+
+def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
+    """Encode tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
+    access = call.access
+    lookup = call.node.lookup(call.identity.environment_id, [info for info in infos if info is not None])
+
+    def shown(info: TaskInfo) -> TaskInfo:
+        queue = lookup.queues.get(info.queue)
+        attempts = [replace(one, worker=lookup.workers.get(one.worker or "")) for one in info.attempts]
+        name, worker = info.queue if queue is None else queue.name, lookup.workers.get(info.worker or "")
+        return replace(info, queue=name, worker=worker, attempts=attempts)
+
+    # One at a time, because the encoder holds the GIL.
+    return [None if info is None else msgspec.Raw(strict_json.pack(shown(access.redacted(info)))) for info in infos]
+
+
+async def get(call: Call) -> Reply:
+    """Tasks by id."""
+    return await call.on_thread(lambda: answer(_named(call, call.access.get(READ, call.body.ids))))
+
+
+async def find(call: Call) -> Reply:
+    """A page of tasks."""
+    wanted = call.body.find
+    names = [] if wanted.queue is None else [wanted.queue]
+    queues: list[str] | None = list(await queues_of(call, names, READ)) if names else None
+    if queues is None:
+        queues = call.access.queues(READ)
+    if queues == []:
+        return answer({"tasks": []})
+    search = Search(
+        queues=queues,
+        states=wanted.states,
+        handler=wanted.handler,
+        partition=wanted.partition,
+        tag=wanted.tag,
+        after=_position(call, wanted.after),
+        limit=wanted.limit,
+        look=wanted.look,
+    )
+
+    def work() -> Reply:
+        found = call.node.store_of(call.identity).search(search)
+        cursor = found.cursor
+        if cursor is not None and not (found.tasks and found.tasks[-1].id == cursor):  # it may be a foreign task's id
+            cursor = Cursors(call.node.cursor_key).make(cursor, call.identity.environment_id, {}, time.time())
+        return answer({"tasks": _named(call, found.tasks), "cursor": cursor})
+
+    return await call.on_thread(work)
+
+
+def _position(call: Call, cursor: str | None) -> str | None:
+    """Return the id behind which a search continues; raise ApiError."""
+    if cursor is None or ID.match(cursor):
+        return cursor
+    try:
+        return Cursors(call.node.cursor_key).read(cursor, call.identity.environment_id, {}, time.time())
+    except ApiError as error:
+        raise invalid(error.message, "find.after") from None
+
+
+async def line(call: Call) -> Reply:
+    """A page of a queue's tasks in one state."""
+    wanted: Line = call.body.line
+    queues = await queues_of(call, [wanted.queue], READ)
+    if not queues:
+        return answer({"tasks": []})
+
+    def work() -> Reply:
+        store = call.node.store_of(call.identity)
+        found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
+        return answer({"tasks": _named(call, found.tasks), "cursor": found.cursor})
+
+    return await call.on_thread(work)
+
+
+async def cancel(call: Call) -> Reply:
+    """Cancel what waits, ask what runs to stop."""
+    store, ids = call.node.store_of(call.identity), call.body.ids
+
+    def work() -> tuple[list[TaskInfo | None], list[TaskState | None]]:
+        infos = call.access.get(CANCEL, ids)
+        states = store.cancel(ids)
+        steps = [info.id for info in infos if info is not None and (info.returned is not None or is_step(info.id))]
+        if steps:
+            cancel_steps(store, steps)
+        for task_id, state in zip(ids, states, strict=True):
+            if state is TaskState.RUNNING:
+                note_cancel(call, task_id, None)
+        return infos, states
+
+    infos, states = await call.on_thread(work)
+    for info, state in zip(infos, states, strict=True):
+        if info is not None and state is TaskState.RUNNING:
+            call.workers.cancel(info.worker, info.id, info.epoch, "user")
+    _changed(call, infos)
+    return answer(states)
+
+
+async def replay(call: Call) -> Reply:
+    """Queue dead letters again."""
+    body, store = call.body, call.node.store_of(call.identity)
+    infos = await call.on_thread(call.access.get, REPLAY, body.ids)
+    if not any(info is not None and info.state is TaskState.FAILED for info in infos):
+        return answer([False] * len(infos))
+    queue = None if body.queue is None else (await queue_of(call, body.queue, REPLAY)).queue_id
+    done = await call.on_thread(store.replay, body.ids, queue)
+    _changed(call, infos)
+    if queue is not None:
+        call.node.claims.wake(call.identity.environment_id, queue)
+    replayed = Counter(info.queue for info, again in zip(infos, done, strict=True) if info is not None and again)
+    for queue_id, number in replayed.items():
+        await call.note_done("queue.replay", queue_id, {"replayed": number})
+    return answer(done)
+
+
+def _changed(call: Call, infos: Sequence[TaskInfo | None]) -> None:
+    """Tell those who wait for these tasks, or for room that they leave."""
+    there = [info for info in infos if info is not None]
+    call.node.changes.tell(info.id for info in there)
+    call.node.claims.wake(call.identity.environment_id, *{info.queue for info in there})
+    if any(info.returned is not None or is_step(info.id) for info in there):
+        call.node.conclude(call.identity.environment_id)
+
+
+# ── queues, partitions, limits, workers ──
+
+
+async def stats(call: Call) -> Reply:
+    """Queues as they stand."""
+    queues = await visible_queues(call, call.body.names, ANY)
+
+    def work() -> Reply:
+        found = call.node.store_of(call.identity).stats(list(queues)) if queues else []
+        shown = [dataclasses.replace(one, name=queues[one.name].name) for one in found]
+        return answer(sorted(shown, key=lambda one: one.name.encode()))
+
+    return await call.on_thread(work)
+
+
+async def partitions(call: Call) -> Reply:
+    """Live partitions of a queue."""
+    body: store_api.Partitions = call.body
+    queues = await queues_of(call, [body.queue], READ)
+
+    def work() -> Reply:
+        found = []
+        for queue_id in queues:
+            found += call.node.store_of(call.identity).partitions(
+                queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
+            )
+        workers = call.node.worker_names([info.worker for info in found if info.worker])
+        return answer(
+            [dataclasses.replace(one, queue=body.queue, worker=workers.get(one.worker or "")) for one in found]
+        )
+
+    return await call.on_thread(work)
+
+
+async def limits(call: Call) -> Reply:
+    """Limits by key. They are of the whole environment: to see which there are takes the right to read all of it."""
+    if not call.body.names and not call.access.allows_all(READ):
+        raise denied("the token's scope does not cover every queue, and limits belong to all of them: name their keys")
+    return await call.on_thread(lambda: answer(call.node.store_of(call.identity).limits(call.body.names)))
+
+
+async def workers(call: Call) -> Reply:
+    """Live workers of queues that the caller may read."""
+    records = await call.node.queues(call.identity.environment_id)
+    names = {record.queue_id: record.name for record in records}
+    access = call.access
+    sees_all = access.allows_all(READ)
+
+    def shown(worker: WorkerInfo) -> WorkerInfo | None:
+        queues = [queue for queue in worker.queues if access.allows(READ, queue)]
+        if not queues and not sees_all:
+            return None
+        own = call.node.worker_names([worker.id]).get(worker.id, worker.id)
+        seen = as_named(queues, names)
+        totals = {queue: count for queue, count in worker.totals.items() if sees_all or queue in seen}
+        if len(queues) < len(worker.queues):  # these errors can quote the arguments of tasks in its other queues
+            worker = dataclasses.replace(worker, misfits={})
+        return dataclasses.replace(worker, id=own, queues=seen, totals=totals)
+
+    def work() -> Reply:
+        found = [shown(worker) for worker in call.node.store_of(call.identity).workers()]
+        return answer(sorted((one for one in found if one is not None), key=lambda one: one.id))
+
+    return await call.on_thread(work)
+
+
+async def now(call: Call) -> Reply:
+    """The store's clock."""
+    return answer(await call.on_thread(call.node.store_of(call.identity).now))
+
+
+__all__ = ["cancel", "find", "get", "limits", "line", "now", "partitions", "replay", "stats", "workers"]

@@ -1,0 +1,74 @@
+"""Names of queues and workers: programs of the library know no ids."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from taskmq._utils.validation import covers
+from taskmq.server.authorization import Scopes
+from taskmq.server.database.queues import QueueRecord
+from taskmq.server.errors import ApiError
+from taskmq.server.http.endpoint import Call
+from taskmq.server.resources import SEPARATOR
+
+MAX_SINGLE_LOOKUPS = 64
+"""With more names than this, one query finds out which of the queues exist."""
+
+
+async def queue_of(call: Call, name: str, scopes: Scopes) -> QueueRecord:
+    """The queue of this name, if the caller may touch it; raises NOT_FOUND, PERMISSION_DENIED."""
+    try:
+        record = await call.node.queue(call.identity.environment_id, name=name)
+    except ApiError as error:
+        error.details["queue"] = name
+        raise
+    call.access.check_queue(scopes, record.queue_id, f"the queue {name}")
+    return record
+
+
+async def queues_of(call: Call, names: Iterable[str], scopes: Scopes) -> dict[str, QueueRecord]:
+    """Those of these queues that are there, by id; raises PERMISSION_DENIED."""
+    found = {}
+    names = list(dict.fromkeys(names))
+    if len(names) > MAX_SINGLE_LOOKUPS:
+        existing = {record.name for record in await call.on_thread(call.node.read_queues, call.identity.environment_id)}
+        names = [name for name in names if name in existing]
+    for name in names:
+        try:
+            record = await queue_of(call, name, scopes)
+        except ApiError as error:
+            if error.code != "NOT_FOUND":
+                raise
+        else:
+            found[record.queue_id] = record
+    return found
+
+
+async def visible_queues(call: Call, names: Sequence[str], scopes: Scopes) -> dict[str, QueueRecord]:
+    """The queues of these names, or all that the caller may see, by id."""
+    if names:
+        return await queues_of(call, names, scopes)
+    access = call.access
+    records = await call.node.queues(call.identity.environment_id)
+    return {record.queue_id: record for record in records if access.allows(scopes, record.queue_id)}
+
+
+def owner(call: Call, worker: str) -> str:
+    """What the store calls a worker: so none can pass for one that has another token."""
+    return f"{call.identity.token_id}{SEPARATOR}{worker}"
+
+
+def as_stored(queues: Sequence[str], records: Iterable[QueueRecord]) -> list[str]:
+    """A worker's queues by id. Patterns stay, beside what they cover; so does what is not there yet."""
+    ids = {record.name: record.queue_id for record in records}
+    patterns = [name for name in queues if "*" in name]
+    named = set(queues)
+    covered = [queue_id for name, queue_id in ids.items() if name not in named and covers(patterns, name)]
+    return [*(ids.get(name, name) for name in queues), *covered]
+
+
+def as_named(queues: Sequence[str], names: Mapping[str, str]) -> list[str]:
+    """The other way round: a worker's queues as it has named them."""
+    found = [names.get(queue, queue) for queue in queues]
+    patterns = [name for name in found if "*" in name]
+    return [name for name in found if name in patterns or not covers(patterns, name)]

@@ -1,0 +1,98 @@
+"""Publishing for programs of the library, whose messages the store would take as they are."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from taskmq.errors import IdempotencyConflict, QueueFull
+from taskmq.message import Message
+from taskmq.server.authorization import SUBMIT
+from taskmq.server.database.queues import QueueRecord
+from taskmq.server.errors import ApiError, as_api_error
+from taskmq.server.http.endpoint import Call, Reply
+from taskmq.server.http.routes.submit import handlers_of
+from taskmq.server.store_api.names import queue_of
+from taskmq.server.store_api.responses import answer
+from taskmq.transport import idempotency
+from taskmq.transport.base import Publish, Receipt
+from taskmq.transport.server_store import QuotaReached, ServingStore
+
+
+async def publish(call: Call) -> Reply:
+    """Store messages, all or none."""
+    messages: Sequence[Message] = call.body.messages
+    queues = {name: await queue_of(call, name, SUBMIT) for name in {message.queue for message in messages}}
+    return await call.submit(len(messages), _publish, call, messages, queues)
+
+
+def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRecord]) -> Reply:
+    node, store = call.node, call.node.store_of(call.identity)
+    stored = [replace(message, queue=queues[message.queue].queue_id) for message in messages]
+    names = {record.queue_id: name for name, record in queues.items()}
+    try:
+        receipts = _store(call, store, stored)
+    except QuotaReached:  # the application's, and of no queue
+        raise
+    except QueueFull as full:
+        if not full.max_queued:  # one was deleted a moment ago; its name may be another's by now
+            for record in queues.values():
+                node.forget(record)
+        refusal = as_api_error(full)
+        raise _named(refusal, full, names, {"queue": names.get(full.queue, full.queue)}) from None
+    except IdempotencyConflict as conflict:
+        details = {"holders": dict(conflict.holders), "differs": list(conflict.differs)}
+        raise _named(as_api_error(conflict), conflict, names, details) from None
+    _tell(call, stored, receipts)
+    return answer(receipts)
+
+
+def _store(call: Call, store: ServingStore, messages: Sequence[Message]) -> list[Receipt]:
+    """Store messages, including those whose id belongs to a task that the caller has no access to.
+
+    Ids are unique in the whole database, so the store calls such a message a duplicate and drops it. It is stored under
+    another id instead, which is derived from the first so that sending the request again stays safe.
+    """
+
+    def send(batch: Sequence[Message]) -> list[Receipt]:
+        return idempotency.publish(store, batch, lambda some: store.publish(Publish(messages=some)))
+
+    receipts = send(messages)
+    same_id = [at for at, receipt in enumerate(receipts) if receipt.duplicate and receipt.id == messages[at].id]
+    holders = store.get([messages[at].id for at in same_id]) if same_id else []
+    foreign = [
+        at
+        for at, task in zip(same_id, holders, strict=True)
+        if task is None or not call.access.allows(SUBMIT, task.queue)
+    ]
+    if foreign:
+        again = send([replace(messages[at], id=_derived_id(call, messages[at])) for at in foreign])
+        for at, receipt in zip(foreign, again, strict=True):
+            receipts[at] = receipt
+    return receipts
+
+
+def _derived_id(call: Call, message: Message) -> str:
+    """Keep the time and version of a message's id, and replace its random part."""
+    name = f"task-id:{call.identity.environment_id}:{message.queue}:{message.id}"
+    return message.id[:17] + hmac.new(call.node.cursor_key, name.encode(), "sha256").hexdigest()[:15]
+
+
+def _tell(call: Call, stored: Sequence[Message], receipts: Iterable[Receipt]) -> None:
+    fresh = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
+    for queue_id in {message.queue for message in fresh}:
+        handlers = handlers_of(message for message in fresh if message.queue == queue_id)
+        call.node.claims.arrived(call.identity.environment_id, queue_id, handlers)
+    call.node.metrics.submitted.inc(len(fresh))
+
+
+def _named(refusal: ApiError, error: Exception, names: dict[str, str], details: dict[str, Any]) -> ApiError:
+    """The store's refusal in the library's words, with the names of queues, which have ids there."""
+    refusal.message = str(error)
+    for queue_id, name in names.items():
+        refusal.message = refusal.message.replace(queue_id, name)
+    refusal.details |= details
+    return refusal

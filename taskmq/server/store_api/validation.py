@@ -1,0 +1,377 @@
+"""Validate the requests below ``/v1/store/``, which are as untrusted as those of the public routes.
+
+Their types are the library's own and carry no limits. Each route needs an entry in ``VALIDATORS``, or the server does
+not start. A validator gets the body and the payload limit, and raises an ApiError that names the field.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from taskmq._protocol import store_api, strict_json
+from taskmq._utils import envelope as codec
+from taskmq._utils.durations import TEN_YEARS
+from taskmq._utils.ids import is_step
+from taskmq._utils.validation import (
+    check_code,
+    check_id,
+    check_int,
+    check_key,
+    check_name,
+    check_priority,
+    check_queues,
+    short,
+)
+from taskmq.errors import InvalidArgument, PayloadTooLarge
+from taskmq.message import Message
+from taskmq.options import MAX_TAGS, YEAR, check_labels, check_timeout
+from taskmq.outcome import Await, Defer, Leave, Retry
+from taskmq.policy.retry import MAX_ATTEMPTS
+from taskmq.server.errors import ApiError, invalid, too_large
+from taskmq.server.http.params import ID
+from taskmq.server.http.submissions import EXTRAS
+from taskmq.server.workers.session import policy_of
+from taskmq.state import UNKNOWN, Progress, TaskInfo, TaskState
+from taskmq.transport import listing
+from taskmq.transport.base import WAITS, Reserve
+
+MAX_INTEGER = 2**53
+MAX_DURATION = round(TEN_YEARS * 1e6)
+MAX_LEASE = 86_400_000_000
+MAX_LOOK = 1_000_000
+"""Records that one search may examine."""
+MAX_NAMES = 10_000
+"""Queues, handlers or keys in one request."""
+MAX_VERSION = 64
+MAX_WORKER_NAME = 111
+"""Characters; the id of the worker's token is stored in front of the name."""
+MAX_ENVELOPE_OVERHEAD = 64 * 1024
+"""Bytes of a task's body other than its arguments: options, and headers and tags however they are escaped."""
+MAX_DIGESTS = 16
+MAX_CURSOR = 2048
+MAX_NOTE = 256
+
+_SERVER_FIELDS = ("tick", "places", "returned", "misfit", "optional", "guards")
+"""The fields of an envelope that only schedules, workflows and workers write."""
+_EMPTY = codec.Envelope()
+_VERSION = re.compile(rf"[A-Za-z0-9_.:/{{}}!,-]{{0,{MAX_VERSION}}}\Z")
+"""A version, including those that workers give to tasks whose arguments do not fit."""
+
+
+# ── helpers ──
+
+
+def _at(field: str, check: Callable[..., Any], *args: Any) -> Any:
+    """Call a check of the library, and turn its error into one that names the field."""
+    try:
+        return check(*args)
+    except PayloadTooLarge as error:
+        raise too_large("headers and tags", error.limit, field) from None
+    except (InvalidArgument, strict_json.NotStrict) as error:
+        raise invalid(str(error)[:300], field) from None
+
+
+def _integer(field: str, value: int | None, low: int, high: int) -> None:
+    if value is not None:
+        _at(field, check_int, field.rpartition(".")[2], value, low, high)
+
+
+def _optional(field: str, check: Callable[[str], Any], value: str | None) -> None:
+    if value is not None:
+        _at(field, check, value)
+
+
+def _count(field: str, values: Collection[Any], low: int, high: int) -> None:
+    if not low <= len(values) <= high:
+        raise invalid(f"{len(values):,} items are not within {low} to {high:,}", field)
+
+
+def _each(field: str, check: Callable[[Any], Any], values: Collection[Any], most: int = MAX_NAMES) -> None:
+    _count(field, values, 0, most)
+    for index, value in enumerate(values):
+        _at(f"{field}[{index}]", check, value)
+
+
+def _items(field: str, check: Callable[..., None], values: Iterable[Any], *args: Any) -> None:
+    for index, value in enumerate(values):
+        try:
+            check(value, *args)
+        except ApiError as error:
+            raise error.at(f"{field}[{index}]") from None
+
+
+def _name(value: str) -> None:
+    check_name("name", value)
+
+
+def _key(value: str) -> None:
+    check_key("key", value)
+
+
+def _worker_name(value: str) -> None:
+    if len(check_name("worker name", value)) > MAX_WORKER_NAME:
+        raise InvalidArgument(f"the worker name {value!r} is longer than {MAX_WORKER_NAME} characters")
+
+
+def _version(value: str) -> None:
+    if not _VERSION.match(value):
+        raise InvalidArgument(f"version {short(value)} is not up to {MAX_VERSION} characters of A-Za-z0-9_.:/{{}}-")
+
+
+def _handler_and_version(pair: tuple[str, str]) -> None:
+    for part in pair:
+        _text(part, 128)
+
+
+def _text(value: str, most: int = 255) -> None:
+    if len(value) > most or "\0" in value:
+        raise InvalidArgument(f"{short(value)} is longer than {most} characters or contains NUL")
+
+
+def _cursor(value: str) -> None:
+    _text(value, MAX_CURSOR)
+
+
+def _position(value: str, kind: type[msgspec.Struct], tie: type[Any] = int) -> None:
+    """Check the cursor of a listing, whose values become SQL parameters. ``tie`` is the type of ``Moment.tie``."""
+    _cursor(value)
+    left: list[Any] = [listing.place_of(value, kind)]
+    while left:
+        part = left.pop()
+        if isinstance(part, listing.Moment) and not isinstance(part.tie, tie):
+            raise InvalidArgument(f"{short(value)} is not a valid cursor for this listing; start without a cursor")
+        if isinstance(part, listing.Place) and part.plain is not None:
+            check_int("a priority in the cursor", part.plain[1], 0, 9)
+        if isinstance(part, (msgspec.Struct, tuple)):
+            left += part if isinstance(part, tuple) else msgspec.structs.astuple(part)
+        elif isinstance(part, str):
+            _text(part)
+        elif part is not None:
+            check_int("a number in the cursor", part, -(2**63), 2**63 - 1)
+
+
+def _lookup_id(value: str) -> None:
+    """Accept any short text: as in every store, an id of the wrong form is simply not found."""
+    _text(value, 128)
+
+
+# ── producers ──
+
+
+def _publish(body: store_api.Publish, max_payload: int) -> None:
+    _count("messages", body.messages, 1, store_api.MOST)
+    _items("messages", _message, body.messages, max_payload)
+
+
+def _message(message: Message, max_payload: int) -> None:
+    if is_step(_at("id", check_id, message.id)):
+        raise invalid("the id is that of a workflow step: start workflows with POST /v1/workflows", "id")
+    for name in ("content", "bare_content", "origin"):
+        if getattr(message, name) is not None:
+            raise invalid(f"only a server sets {name}: leave it out", name)
+    _at("queue", check_name, "queue", message.queue)
+    _at("handler", check_name, "handler", message.handler)
+    if message.version:
+        _at("version", check_name, "version", message.version)
+        _at("version", _version, message.version)
+    _at("priority", check_priority, message.priority)
+    _integer("max_attempts", message.max_attempts, 1, MAX_ATTEMPTS)
+    _optional("key", _key, message.key)
+    if message.key_until not in ("retention", "finished"):
+        raise invalid(f"key_until {short(message.key_until)} is neither retention nor finished", "key_until")
+    for name in ("key_ttl", "retention"):
+        _integer(name, getattr(message, name), 0, round(YEAR * 1e6))
+    for name in ("run_after", "expires", "deadline"):
+        moment = getattr(message, name)
+        if moment is not None:
+            _integer(name, moment.us, 0, MAX_DURATION if moment.relative else UNKNOWN - 1)
+    _each("same", _lookup_id, message.same, MAX_DIGESTS)
+    _each("tags", _key, message.tags, MAX_TAGS)
+    envelope = _envelope(message.body, max_payload, "body")
+    if any(getattr(envelope, name) != getattr(_EMPTY, name) for name in _SERVER_FIELDS) or EXTRAS in envelope.headers:
+        raise invalid(f"only a server writes {', '.join(_SERVER_FIELDS)} and the header {EXTRAS} of a task", "body")
+    if tuple(envelope.tags) != message.tags:
+        raise invalid("the tags differ from those in the task's body", "tags")
+    _at("body.headers", check_labels, msgspec.structs.asdict(envelope))
+
+
+def _envelope(body: bytes, max_payload: int, field: str) -> codec.Envelope:
+    """Check the size and form of a task's body, and return it decoded."""
+    if len(body) > max_payload + MAX_ENVELOPE_OVERHEAD:
+        raise too_large("payload", max_payload, field)
+    sent = _at(field, strict_json.loads, body)
+    envelope: codec.Envelope = _at(field, codec.decode, body)
+    for name in sent.keys() - codec.Envelope.__struct_fields__:
+        raise invalid(f"a task has no field {short(name)}: remove it, or upgrade the server", field)
+    if not isinstance(sent.get("args", []), list) or not isinstance(sent.get("kwargs", {}), dict):
+        raise invalid("args must be an array and kwargs an object", field)
+    if len(envelope.args) + len(envelope.kwargs) > max_payload:
+        raise too_large("payload", max_payload, field)
+    if envelope.timeout is not None:
+        _integer(f"{field}.timeout", envelope.timeout, 0, MAX_INTEGER)
+        _at(f"{field}.timeout", check_timeout, envelope.timeout / 1e6)
+    _at(f"{field}.retry", policy_of, envelope.retry)
+    return envelope
+
+
+# ── workers ──
+
+
+def _exchange(body: store_api.Exchange, max_payload: int) -> None:
+    _count("ended", body.ended, 0, store_api.MOST)
+    _items("ended", _ended, body.ended, max_payload)
+    if body.claim is not None:
+        _claim(body.claim)
+
+
+def _ended(ended: store_api.Ended, max_payload: int) -> None:
+    outcome = ended.outcome
+    _integer("started_ago", ended.started_ago, 0, MAX_DURATION)
+    if isinstance(outcome, Await):
+        raise invalid("a server takes no steps from handlers", "outcome")
+    if isinstance(outcome, (Retry, Defer)):
+        _integer("outcome.delay", outcome.delay, 0, MAX_DURATION)
+    if isinstance(outcome, Leave):
+        _at("outcome.version", _version, outcome.version)
+        misfit = _envelope(outcome.body, max_payload, "outcome.body").misfit
+        if misfit is not None:
+            _integer("outcome.body.misfit.until", misfit.until, 0, UNKNOWN - 1)
+            _integer("outcome.body.misfit.epoch", misfit.epoch, 0, 2**31 - 1)
+
+
+def check_left_body(body: bytes, task: TaskInfo, field: str) -> None:
+    """Raise ApiError if a worker changes the arguments or options of a task that it leaves to others.
+
+    A forged ``returned`` would make the server fill the task with the results of another workflow's steps.
+    """
+    envelope = codec.decode(body)
+    sent = {"args": codec.decode_value(envelope.args), "kwargs": codec.decode_value(envelope.kwargs)}
+    sent |= {name: getattr(envelope, name) for name in ("tags", "timeout", "tick", "places", "returned")}
+    changed = [name for name, value in sent.items() if value != getattr(task, name)]
+    if envelope.headers.get(EXTRAS) != task.headers.get(EXTRAS):
+        changed.append(f"the header {EXTRAS}")
+    if envelope.guards and not (is_step(task.id) and all(map(ID.match, envelope.guards))):
+        changed.append("guards")
+    if changed:
+        raise invalid(f"a task that is left to others keeps its arguments and options: {changed[0]} differs", field)
+
+
+def _claim(claim: Reserve) -> None:
+    _at("claim.worker", _worker_name, claim.worker)
+    _integer("claim.lease", claim.lease, 1, MAX_LEASE)
+    _each("claim.queues", _name, claim.queues)
+    _each("claim.handlers", _handler_and_version, claim.handlers or ())
+    _each("claim.without", _handler_and_version, claim.without)
+
+
+def _extend(body: store_api.Extend, _: int) -> None:
+    _count("items", body.items, 1, store_api.MOST)
+    for index, item in enumerate(body.items):
+        if item.progress is not None:
+            _at(f"items[{index}].progress", _progress, item.progress)
+
+
+def _progress(progress: Progress) -> None:
+    if not all(math.isfinite(number) for number in (progress.done, progress.total or 0)):
+        raise InvalidArgument("done and total must be finite numbers")
+    if len(progress.note or "") > MAX_NOTE:
+        raise InvalidArgument(f"the note is longer than {MAX_NOTE} characters")
+
+
+def _wait(body: store_api.Wait, _: int) -> None:
+    _each("queues", _name, body.queues)
+    _each("without", _handler_and_version, body.without)
+
+
+def _heartbeat(body: store_api.Heartbeat, _: int) -> None:
+    worker = body.worker
+    _integer("ttl", body.ttl, 1, MAX_LEASE)
+    _at("worker.id", _worker_name, worker.id)
+    for name in ("host", "pool", "version"):
+        _at(f"worker.{name}", _text, getattr(worker, name))
+    for name in ("pid", "concurrency", "started_at", "running", "held", "clock", "seen_at"):
+        _integer(f"worker.{name}", getattr(worker, name), 0, MAX_INTEGER)
+    _each("worker.queues", check_queues, worker.queues)
+    _each("worker.handlers", _name, worker.handlers)
+    _each("worker.misfits", _name, worker.misfits)
+    _each("worker.totals", _text, worker.totals)
+    for totals in worker.totals.values():
+        for priority, counts in totals.waits.items():
+            _at("worker.totals", check_priority, priority)
+            _count("worker.totals", counts, 0, len(WAITS) + 1)
+        for count in (totals.succeeded, totals.failed, totals.dead, *(n for row in totals.waits.values() for n in row)):
+            _integer("worker.totals", count, 0, MAX_INTEGER)
+
+
+# ── inspection ──
+
+
+def _tasks(body: store_api.Tasks, _: int) -> None:
+    _each("ids", _lookup_id, body.ids, store_api.MOST)
+    _optional("queue", _name, body.queue)
+
+
+def _find(body: store_api.Search, _: int) -> None:
+    wanted = body.find
+    _integer("find.limit", wanted.limit, 1, store_api.MOST)
+    _integer("find.look", wanted.look, 1, MAX_LOOK)
+    _count("find.states", wanted.states, 0, 2 * len(TaskState))
+    _optional("find.queue", _name, wanted.queue)
+    _optional("find.after", _cursor, wanted.after)
+    for name in ("handler", "partition", "tag"):
+        _optional(f"find.{name}", _filter, getattr(wanted, name))
+
+
+def _filter(value: str) -> None:
+    _text(value, 512)
+
+
+def _line(body: store_api.Listing, _: int) -> None:
+    wanted = body.line
+    _at("line.queue", _name, wanted.queue)
+    if wanted.after is not None:
+        kind = listing.Place if wanted.state is TaskState.QUEUED else listing.Moment
+        _at("line.after", _position, wanted.after, kind, str if wanted.state is TaskState.FAILED else int)
+    for name in ("handler", "partition"):
+        _optional(f"line.{name}", _filter, getattr(wanted, name))
+
+
+def _partitions(body: store_api.Partitions, _: int) -> None:
+    _at("queue", _name, body.queue)
+    _each("codes", check_code, body.codes)
+    _optional("after", (lambda value: _position(value, listing.Turn)) if body.by == "turn" else _cursor, body.after)
+    _at("limit", listing.check_page, (), False, None, body.limit, "code")
+    _at("by", listing.check_page, body.codes, body.stopped, body.after, None, body.by)
+
+
+def _names(check: Callable[[str], Any], most: int = MAX_NAMES) -> Callable[[store_api.Names, int], None]:
+    return lambda body, _: _each("names", check, body.names, most)
+
+
+def _nothing(*_: object) -> None:
+    """Accept a body without fields."""
+
+
+VALIDATORS: Mapping[str, Callable[[Any, int], None]] = {
+    "publish": _publish,
+    "exchange": _exchange,
+    "extend": _extend,
+    "wait": _wait,
+    "heartbeat": _heartbeat,
+    "forget": _names(_worker_name, store_api.MOST),
+    "get": _tasks,
+    "find": _find,
+    "line": _line,
+    "cancel": _tasks,
+    "replay": _tasks,
+    "stats": _names(_name),
+    "partitions": _partitions,
+    "limits": _names(_key),
+    "workers": _nothing,
+    "now": _nothing,
+}

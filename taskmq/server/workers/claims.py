@@ -1,0 +1,255 @@
+"""A worker's claim: checked, sent through the pool, answered once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from taskmq._protocol import strict_json
+from taskmq._protocol.codes import MAX_MESSAGE
+from taskmq._protocol.times import format_time, parse_time
+from taskmq._utils import envelope as codec
+from taskmq._utils.validation import covers
+from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.message import Delivery
+from taskmq.server.authorization import CONSUME
+from taskmq.server.claims.driver import Claim, ClaimRefused, Draining
+from taskmq.server.database.queues import QueueRecord
+from taskmq.server.errors import ApiError
+from taskmq.server.http.params import ID
+from taskmq.server.http.serializers import read_extras, tick_fields
+from taskmq.server.workers import messages
+from taskmq.server.workers.session import HeldTask, Session, Token, held_for
+
+if TYPE_CHECKING:
+    from taskmq.server.workers.connection import Connection
+
+NO_QUEUE_MS = 1000
+"""How long a worker waits before it asks again whose patterns cover no queue yet."""
+ROOM_WAIT = 1.0
+"""Seconds that a claim waits for room, as long as one that is parked."""
+PATTERN_COMPILE_COST = 100
+"""Compiling a pattern takes about as long as matching this many names."""
+_decode_args = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+async def claim_tasks(connection: Connection, session: Session, message: messages.Claim) -> None:
+    """Answer a claim: ``dispatch``, ``empty`` or ``error``."""
+    node, ref = connection.node, message.ref
+    try:
+        queues = await _queues(connection, session, message.queues)
+        claimed = {queue.queue_id for queue in queues}
+        if not claimed <= session.queues:
+            session.queues |= claimed
+            connection.hub.shown.pop(session.environment_id, None)
+        if session.draining or node.closing:
+            raise Draining
+        if not queues:
+            connection.answer("empty", ref, {"reason": "no_task", "retry_after_ms": NO_QUEUE_MS})
+            return
+        await connection.outbound.room.wait()
+        if not await _has_room(session):
+            connection.answer("empty", ref, {"reason": "no_capacity", "retry_after_ms": 0})
+            return
+        claim = Claim(
+            session=session.session_id,
+            application=session.identity.application_id,
+            environment=session.environment_id,
+            queues=tuple(sorted(claimed)),
+            capabilities=session.capabilities,
+            keys=session.keys,
+            room=lambda: min(message.n, session.room()),
+        )
+        deliveries = await node.claims.claim(claim)
+        held, packed = await _prepare(connection, session, claim, deliveries, queues)
+    except (Draining, asyncio.CancelledError) as stop:
+        if isinstance(stop, asyncio.CancelledError) and not session.draining:
+            raise
+        connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
+    except ClaimRefused as refusal:
+        connection.answer("error", ref, {"error": _refused(str(refusal), node.settings.max_claims)})
+    except (ApiError, TaskMQError, TimeoutError, RuntimeError) as error:
+        connection.fail(ref, error)
+    else:
+        if session.draining or session.connection is not connection:
+            node.claims.hand_back(claim, deliveries)
+            connection.answer("empty", ref, {"reason": "draining", "retry_after_ms": 0})
+        elif deliveries:
+            _send(connection, session, ref, held, packed)
+        else:
+            await _answer_empty(connection, session, message)
+
+
+async def _answer_empty(connection: Connection, session: Session, message: messages.Claim) -> None:
+    """Say that there was nothing, or that a queue is gone meanwhile, or the right to consume it."""
+    try:
+        paused = all(queue.settings.paused for queue in await _queues(connection, session, message.queues))
+    except (ApiError, TaskMQError, TimeoutError, RuntimeError) as error:
+        connection.fail(message.ref, error)
+        return
+    reason = "paused" if paused else "no_task"
+    connection.answer("empty", message.ref, {"reason": reason, "retry_after_ms": 0})
+
+
+async def _queues(connection: Connection, session: Session, names: list[str]) -> list[QueueRecord]:
+    """The queues of these ids and names, and those that a pattern covers and the session may consume."""
+    patterns = [name for name in names if "*" in name]
+    found = [await _queue(connection, session, name) for name in names if name not in patterns]
+    if patterns:
+        access, records = connection.node.access(session.identity), await connection.node.queues(session.environment_id)
+
+        def matching() -> list[QueueRecord]:
+            return [one for one in records if covers(patterns, one.name) and access.allows(CONSUME, one.queue_id)]
+
+        cost = sum(map(len, patterns)) * (len(records) + PATTERN_COMPILE_COST)
+        found += await connection.node.by_size(session.environment_id, cost, matching)
+    return found
+
+
+async def _queue(connection: Connection, session: Session, name: str) -> QueueRecord:
+    """A queue by id or name that the session may consume."""
+    node, environment = connection.node, session.environment_id
+    try:
+        queue = await node.queue(environment, **({"queue_id": name} if ID.match(name) else {"name": name}))
+    except ApiError:
+        if not ID.match(name):
+            raise
+        queue = await node.queue(environment, name=name)
+    node.access(session.identity).check_queue(CONSUME, queue.queue_id)
+    return queue
+
+
+async def _has_room(session: Session) -> bool:
+    """Whether the worker can take anything, now or within a second."""
+    end = asyncio.get_running_loop().time() + ROOM_WAIT
+    while session.room() <= 0:
+        session.freed.clear()
+        left = end - asyncio.get_running_loop().time()
+        try:
+            await asyncio.wait_for(session.freed.wait(), max(0.0, left))
+        except TimeoutError:
+            return session.room() > 0
+    return True
+
+
+def _refused(code: str, most: int) -> ApiError:
+    if code == "CLAIM_PENDING":
+        return ApiError("FAILED_PRECONDITION", "a claim of this session is pending", details={"state": "claim_pending"})
+    details = {"limit": "node.claims", "max": most}
+    return ApiError("RATE_LIMITED", "the node has as many claims as it takes", details=details, retry_after=1.0)
+
+
+async def _prepare(
+    connection: Connection, session: Session, claim: Claim, deliveries: list[Delivery], queues: list[QueueRecord]
+) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
+    """Encode claimed tasks. Hand them back and raise if that fails, or if the token has lost access during the wait."""
+    if not deliveries:
+        return {}, []
+    node, size = connection.node, sum(len(delivery.body) for delivery in deliveries)
+    try:
+        encoded = await node.by_size(
+            session.environment_id, size, _encode, deliveries, queues, node.settings.reserve_ms
+        )
+        if connection.token:  # push deliveries have none
+            access = node.access(await node.tokens.identify(connection.token))
+            for queue_id in {delivery.queue for delivery in deliveries}:
+                access.check_queue(CONSUME, queue_id)
+    except BaseException:
+        node.claims.hand_back(claim, deliveries)
+        raise
+    return encoded
+
+
+def _encode(
+    deliveries: list[Delivery], queues: list[QueueRecord], reserve_ms: int
+) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
+    """Return the session's records of these deliveries, and the encoded tasks of each dispatch message."""
+    by_id, runs = {queue.queue_id: queue for queue in queues}, _runs(deliveries)
+    held = {}
+    packed: list[list[bytes]] = [[]]
+    size = 0
+    for delivery in deliveries:
+        queue = by_id[delivery.queue]
+        held[delivery.id, delivery.epoch] = held_for(delivery, queue.settings.lease_ms * 1000, reserve_ms * 1000)
+        data = dispatched(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)))
+        if packed[-1] and size + len(data) > MAX_MESSAGE - 1024:
+            packed.append([])
+            size = 0
+        packed[-1].append(data)
+        size += len(data) + 1
+    return held, packed
+
+
+def _send(
+    connection: Connection, session: Session, ref: int, held: dict[Token, HeldTask], packed: list[list[bytes]]
+) -> None:
+    """Dispatch tasks in as many messages as they need."""
+    session.held.update(held)
+    for tasks in packed[:-1]:
+        connection.outbound.put(b'{"type":"dispatch","ref":%d,"more":true,"tasks":[%b]}' % (ref, b",".join(tasks)))
+    connection.answered()
+    connection.outbound.put(b'{"type":"dispatch","ref":%d,"tasks":[%b]}' % (ref, b",".join(packed[-1])))
+    connection.node.metrics.dispatched.inc(len(held))
+
+
+def _runs(deliveries: list[Delivery]) -> dict[tuple[str, int], dict[str, Any]]:
+    """Consecutive tasks of one ordered partition: which run, which place, of how many."""
+    flows = Counter((d.queue, d.partition) for d in deliveries if d.ordered)
+    heads: dict[tuple[str, str | None], str] = {}
+    places: Counter[tuple[str, str | None]] = Counter()
+    runs = {}
+    for delivery in deliveries:
+        flow = (delivery.queue, delivery.partition)
+        if flows[flow] > 1:
+            head = heads.setdefault(flow, delivery.id)
+            runs[delivery.id, delivery.epoch] = {"id": head, "pos": places[flow], "len": flows[flow]}
+            places[flow] += 1
+    return runs
+
+
+def dispatched(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dict[str, Any] | None) -> bytes:
+    """A task of a dispatch. The payload goes through as it is stored: every digit, every key in its place."""
+    payload, extras = b"null", {}
+    try:
+        envelope = codec.decode(delivery.body)
+        args = _decode_args(envelope.args)
+        payload = bytes(args[0]) if args else b"null"
+        extras = read_extras(envelope.headers, envelope.tick)
+        if envelope.tick is not None:
+            extras |= tick_fields(envelope.tick, queue.environment_id)
+    except (InvalidArgument, msgspec.DecodeError):
+        pass
+    head: dict[str, Any] = {
+        "task_id": delivery.id,
+        "epoch": delivery.epoch,
+        "reserve_ms": reserve_ms,
+        "queue_id": queue.queue_id,
+        "queue": queue.name,
+        "handler": delivery.handler,
+        "handler_version": delivery.version or "v1",
+        "payload_version": extras.get("payload_version", "v1"),
+    }
+    tail: dict[str, Any] = {
+        "attempt": delivery.attempt,
+        "max_attempts": delivery.max_attempts,
+        "available_at": format_time(delivery.available_at),
+    }
+    if delivery.priority:
+        tail["priority"] = delivery.priority
+    if "deadline" in extras:
+        now = delivery.lease_until - delivery.lease
+        tail["deadline"] = extras["deadline"]
+        tail["deadline_in_ms"] = max(0, (parse_time(extras["deadline"]) - now) // 1000)
+    if delivery.partition is not None:
+        tail["partition"] = delivery.partition
+    if run is not None:
+        tail["run"] = run
+    if delivery.limit_key is not None:
+        tail["resource_key"] = delivery.limit_key
+    for name in ("timeout_ms", "traceparent", "schedule_id", "nominal_at"):
+        if name in extras:
+            tail[name] = extras[name]
+    return b'%b,"payload":%b,%b' % (strict_json.pack(head)[:-1], payload, strict_json.pack(tail)[1:])

@@ -1,0 +1,138 @@
+"""Looking through a queue of the broker: dead letters, and what workers say of themselves.
+
+A broker finds no message by its id, so whoever looks for one takes them all, one by one, and gives back what it does
+not want, in the old order.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import Counter
+from collections.abc import Callable, Collection
+from functools import partial
+
+import pika
+from pika.channel import Channel
+from pika.exceptions import ChannelClosedByBroker
+
+from taskmq.state import TaskState
+from taskmq.transport.amqp.broker_clock import last_death
+from taskmq.transport.amqp.connection import Link, Parcel, has_alarm
+from taskmq.transport.amqp.records import EVICTED, StoredTask, decode
+from taskmq.transport.amqp.rpc import Steps, getting, publishing
+from taskmq.transport.amqp.topology import MAX_RETURNS
+
+MOST = 10_000
+"""Most messages of a queue that are looked at."""
+PATIENCE = 60.0
+_COUNTS = ("x-delivery-count", "x-acquired-count")
+_POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
+
+Judge = Callable[[bytes, pika.BasicProperties], bool | Parcel]
+"""Returns False to keep a message, True to delete it, or the message that replaces it."""
+
+
+def sift(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> int:
+    """Show the messages of a queue to ``judge``, oldest first. Return the highest delivery count among those kept."""
+
+    def work(channel: Channel) -> Steps[int]:
+        get, publish = getting(channel), publishing(channel)
+        yield publish()
+        kept: dict[int, int] = {}
+        while not enough() and len(kept) < MOST and (found := (yield get(queue))) is not None:
+            method, properties, body = found
+            verdict = judge(body, properties)
+            if verdict is False:
+                kept[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
+                continue
+            if isinstance(verdict, Parcel):
+                yield publish((verdict.exchange, verdict.key, verdict.body, verdict.properties, True))  # mandatory
+            channel.basic_ack(method.delivery_tag)
+        for tag in kept:
+            channel.basic_nack(tag, requeue=True)
+        yield partial(channel.queue_declare, queue, passive=True)  # the answer comes after all that was sent before
+        return max(kept.values(), default=0)
+
+    try:
+        return link.ask(work, PATIENCE)
+    except ChannelClosedByBroker as error:
+        if error.reply_code != 404:  # there have never been any
+            raise
+        return 0
+
+
+def _sift_and_renew(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> None:
+    """Sift a queue, then replace its messages by copies if reading them has raised their delivery counts too far."""
+    if sift(link, queue, judge, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
+        link.ask(partial(_renew, queue), PATIENCE)
+
+
+def _renew(queue: str, channel: Channel) -> Steps[None]:
+    """Copy the messages that were returned before. They are at the head of the queue."""
+    get, publish = getting(channel), publishing(channel)
+    yield publish()
+    taken = []
+    while (found := (yield get(queue))) is not None:
+        taken.append(found)
+        if not found[0].redelivered:
+            break
+    if taken:
+        yield publish(*(("", queue, body, copy_of(properties), True) for _, properties, body in taken))
+        channel.basic_ack(taken[-1][0].delivery_tag, multiple=True)
+        yield partial(channel.queue_declare, queue, passive=True)
+
+
+def copy_of(properties: pika.BasicProperties) -> pika.BasicProperties:
+    """Return the properties for a copy of a delivered message, without its delivery count."""
+    copied = copy.copy(properties)
+    headers = {name: value for name, value in (properties.headers or {}).items() if name not in _COUNTS}
+    copied.headers = headers or None
+    return copied
+
+
+def _dead_letter(body: bytes, properties: pika.BasicProperties) -> StoredTask:
+    """Decode a dead letter. One that has not ended was moved here by the broker, and gets its reason now."""
+    task = decode(body)
+    if task.ended_at is None and (death := last_death(properties)) is not None:
+        policy = _POLICY_KEYS.get(death[0], death[0])
+        task.reason, task.ended_at = EVICTED, death[1] * 1_000_000
+        task.error = f"RabbitMQ removed the task from its queue because of a policy with {policy}"
+    return task
+
+
+def browse(link: Link, queue: str, now: int) -> list[StoredTask]:
+    """The dead letters in this queue; those whose retention is over are deleted."""
+    found: list[StoredTask] = []
+
+    def see(body: bytes, properties: pika.BasicProperties) -> bool:
+        task = _dead_letter(body, properties)
+        over = (task.ended_at or now) + task.kept(TaskState.FAILED) <= now
+        if not over:
+            found.append(task)
+        return over
+
+    _sift_and_renew(link, queue, see)
+    return found
+
+
+def deaths(link: Link, queue: str, now: int) -> Counter[tuple[str, int]]:
+    """How many notices of death there are in this queue, by a task's id and its replays."""
+    return Counter((task.id, task.replays) for task in browse(link, queue, now))
+
+
+def replay(link: Link, queue: str, wanted: Collection[str], again: Callable[[StoredTask], Parcel] | None) -> set[str]:
+    """Send these dead letters again, or to nobody, and forget them here; the ids of those that were found."""
+    done: set[str] = set()
+
+    def see(body: bytes, _properties: object) -> bool | Parcel:
+        task = decode(body)
+        if task.id not in wanted or task.id in done:
+            return False
+        done.add(task.id)
+        return True if again is None else again(task)
+
+    _sift_and_renew(link, queue, see, lambda: len(done) == len(wanted))
+    return done
+
+
+__all__ = ["browse", "copy_of", "deaths", "replay", "sift"]

@@ -1,0 +1,554 @@
+"""One connection to the broker, on a thread of its own. Essay: who touches what.
+
+pika is not thread-safe, so only the connection's own thread, the *I/O thread*, touches it. All others put work into a
+deque and wake that thread, once for many. It reads and writes, answers heartbeats whatever handlers do, and connects
+again when the connection is lost.
+
+Two kinds of work. ``publish`` sends a batch at full speed and waits on a *ticket*, which the confirm of its last
+message ends; so a batch costs one round trip, and batches of several threads travel together. ``ask`` is for all else,
+and runs a generator that asks the broker one thing after another, see ``rpc.py``.
+
+When the connection is lost, whoever waits learns that the outcome is unknown; nothing is sent again by itself.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+import pika
+from pika.adapters.select_connection import IOLoop, SelectConnection
+from pika.channel import Channel
+from pika.exceptions import (
+    AMQPConnectionError,
+    AMQPError,
+    ChannelClosedByBroker,
+    ConnectionClosedByBroker,
+)
+
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.transport.amqp.acks import Hands
+from taskmq.transport.amqp.channels import ConsumerChannel, ConsumerChannels
+from taskmq.transport.amqp.frames import QuickConnection
+from taskmq.transport.amqp.rpc import FULL, Errand, Steps
+from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.reconnect import ServerAway
+
+T = TypeVar("T")
+
+log = logging.getLogger("taskmq.amqp")
+
+PATIENCE = 10.0
+"""Seconds for an answer or a confirm."""
+FIRST_PAUSE, LONGEST_PAUSE = 0.05, 1.0
+"""Seconds between two tries to connect."""
+BLOCKED_LOOK = 0.02
+LAST_WORDS = 0.5
+"""Seconds that the broker has to take what was sent over a connection that is given up."""
+
+_REPLY = re.compile(r"\((\d+)\) (['\"])(.*)\2")
+"""pika reports a rejected login only as the text of the broker's reply."""
+_LOGIN_REJECTED = ("403", "530")
+"""Reply codes for wrong credentials and for a virtual host that is missing or forbidden."""
+
+logging.getLogger("pika").setLevel(logging.CRITICAL)  # it logs each lost connection, with a traceback; we say it once
+
+
+class Parcel(NamedTuple):
+    """A message to be published. What is returned as undeliverable is known by its ``message_id``."""
+
+    exchange: str
+    key: str
+    properties: pika.BasicProperties
+    body: bytes
+
+
+def message(queue: str, body: bytes, message_id: str, exchange: str = "", **properties: Any) -> Parcel:
+    """One for this queue, or by this exchange, that survives the broker."""
+    return Parcel(exchange, queue, pika.BasicProperties(delivery_mode=2, message_id=message_id, **properties), body)
+
+
+class _Ticket:
+    """A batch of messages on its way."""
+
+    __slots__ = ("done", "error", "first_tag", "left", "parcels", "rejected", "returned")
+
+    def __init__(self, parcels: Sequence[Parcel]) -> None:
+        self.parcels = parcels
+        self.left = len(parcels)
+        self.first_tag = 0
+        self.rejected: list[Parcel] = []
+        self.returned: set[str] = set()
+        self.done = threading.Event()
+        self.error: TaskMQError | None = None
+
+    def end(self, error: TaskMQError | None = None) -> None:
+        self.error = self.error or error
+        self.done.set()
+
+
+class Link:
+    """A connection to one of the broker's nodes, made at its first use and again whenever it was lost.
+
+    ``on_open``, ``on_lost`` and ``on_cancel`` (the broker cancelled a consumer) are called on the I/O thread.
+    ``generation`` counts connections.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        purpose: str,
+        on_open: Callable[[], None] = lambda: None,
+        on_lost: Callable[[], None] = lambda: None,
+        on_cancel: Callable[[Any], None] = lambda frame: None,
+    ) -> None:
+        self.settings = settings
+        self.connection: SelectConnection | None = None
+        self.channel: Channel | None = None
+        self.hands: Hands
+        """What has come over ``channel``."""
+        self.consumers: ConsumerChannels
+        self.loop: IOLoop
+        self.generation = 0
+        self.version = ""
+        self.release: tuple[int, ...] = ()
+        """The version as numbers."""
+        self.patience = PATIENCE
+        """Seconds that a publish, or another answer, may take."""
+        self.node: pika.ConnectionParameters | None = None
+        self._purpose = purpose
+        self._on_open, self._on_lost, self._on_cancel = on_open, on_lost, on_cancel
+        self._inherited: list[object] = []
+        self._connections: dict[SelectConnection, Callable[[SelectConnection, Any], None]] = {}
+        renew_in_forks(self, Link._begin)
+
+    def _begin(self) -> None:
+        """As new. A forked process has the connection of its parent, and leaves it alone."""
+        self._inherited.append((self._connections, getattr(self, "loop", None)))
+        self._connections = {}
+        """Everything on our thread, this connection and those of shards, and who is told of its end."""
+        self._dismissed: set[SelectConnection] = set()
+        """Those of them that end when the broker has taken what was sent."""
+        self._ending: set[SelectConnection] = set()
+        """Those whose sockets are dropped just now."""
+        self.connection = self.channel = None
+        self.generation += 1
+        self._starting = threading.Lock()
+        self._thread: threading.Thread | None = None
+        self._turn = threading.Condition()
+        """Told when one of the next three changes."""
+        self.is_up = False
+        self.answered = 0.0
+        """When (monotonic) we asked what the broker has last answered."""
+        self._tried = False
+        """Whether a connection has succeeded, or every node has been tried once."""
+        self._closing = False
+        self.why: BaseException | None = None
+        """Why the last connection ended."""
+        self._tries = 0
+        self._failures = 0
+        """Consecutive connections that failed or were lost."""
+        self._pause = FIRST_PAUSE
+        self._blocked = False
+        self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._woken = False
+        self._tickets: dict[int, _Ticket] = {}
+        self._errands: set[Errand[Any]] = set()
+        self._tag = 0
+        self._lowest = 1
+
+    # ── life, on the I/O thread ──
+
+    def _run(self) -> None:
+        self._connect()
+        while True:
+            try:
+                self.loop.start()
+                break
+            except Exception as error:  # of a callback: who knows what it has left undone
+                log.exception("the connection to RabbitMQ is given up")
+                self.why = error
+                for connection, ended in list(self._connections.items()):
+                    if connection.is_closed:  # and nobody was told, because of this
+                        ended(connection, error)
+                    else:
+                        self._drop(connection)
+        self.loop.close()
+
+    def _connect(self) -> None:
+        if self._closing:
+            return
+        nodes = self.settings.nodes
+        self.node = nodes[self._tries % len(nodes)]
+        self._tries += 1
+        self.connection = self.join(self._opened, self._over)
+
+    def join(
+        self, opened: Callable[[SelectConnection], object], over: Callable[[SelectConnection, Any], object]
+    ) -> SelectConnection:
+        """Begin another connection to the same node, on this thread; ``over`` is told when that fails, or it ends."""
+
+        def ended(connection: SelectConnection, why: Any) -> None:
+            self._connections.pop(connection, None)
+            self._dismissed.discard(connection)
+            self._ending.discard(connection)
+            over(connection, why)
+            if self._closing and not self._connections:
+                self.loop.stop()
+
+        connection = QuickConnection(
+            self.node,
+            on_open_callback=opened,  # type: ignore[arg-type]
+            on_open_error_callback=ended,  # type: ignore[arg-type]
+            on_close_callback=ended,  # type: ignore[arg-type]
+            custom_ioloop=self.loop,
+        )
+        self._connections[connection] = ended
+        return connection
+
+    def _opened(self, connection: SelectConnection) -> None:
+        properties = connection.server_properties or {}
+        self.version = str(properties.get("version", ""))
+        self.release = tuple(int(part) for part in self.version.split(".")[:2] if part.isdigit())
+        connection.add_on_connection_blocked_callback(lambda *_: self._block(True))
+        connection.add_on_connection_unblocked_callback(lambda *_: self._block(False))
+        connection.channel(on_open_callback=self._channel_opened)
+
+    def _block(self, blocked: bool) -> None:
+        self._blocked = blocked
+
+    def _channel_opened(self, channel: Channel) -> None:
+        self.channel, self.hands = channel, Hands(channel)
+        self._tag, self._lowest, self._blocked = 0, 1, False
+        self.consumers = ConsumerChannels(
+            partial(ConsumerChannel, channel.connection, partial(self._channel_closed, channel), self._on_cancel)
+        )
+        channel.add_on_close_callback(self._channel_closed)
+        channel.add_on_return_callback(self._returned)
+        channel.confirm_delivery(self._confirmed, callback=self._ready)
+
+    def _ready(self, _: object) -> None:
+        self.generation += 1
+        self._pause, self._failures = FIRST_PAUSE, 0
+        self.answered = time.monotonic()
+        self._ask_for_life(self.generation)
+        self._on_open()
+        self._become(up=True)
+
+    def _ask_for_life(self, generation: int) -> None:
+        """See that the broker answers, again and again."""
+        if generation != self.generation or self.channel is None or not self.channel.is_open:
+            return
+        asked = time.monotonic()
+
+        def alive(_: object) -> None:
+            self.answered = asked
+            self.loop.call_later(self.settings.heartbeat / 8, partial(self._ask_for_life, generation))
+
+        self.channel.basic_qos(prefetch_count=1, callback=alive)
+
+    def make_sure(self) -> None:
+        """Find out whether a connection that says it is up still is, if we may have slept too long to know.
+
+        A process that was frozen goes on as if nothing had happened, while the broker has given away what it holds.
+        """
+        if self.is_up and time.monotonic() - self.answered > self.settings.heartbeat / 2:
+            with suppress(TransportError):
+                self.ask(_look, own_channel=False)
+
+    def _become(self, *, up: bool) -> None:
+        with self._turn:
+            self.is_up = up
+            self._tried = self._tried or up or self._failures >= len(self.settings.nodes) or self._login_rejected()
+            self._turn.notify_all()
+
+    def _channel_closed(self, channel: Channel, why: BaseException) -> None:
+        if channel is self.channel:
+            self.why = why
+            self._lost()
+            if self.connection is not None and self.connection.is_open:
+                self.connection.close()
+
+    def _over(self, connection: SelectConnection, why: BaseException | str) -> None:
+        if connection is not self.connection:
+            return
+        self.why = why if isinstance(why, BaseException) else AMQPConnectionError(why)
+        self.connection = None
+        self._failures += 1
+        self._lost()
+        if self._failures % len(self.settings.nodes):
+            self.loop.call_later(0, self._connect)  # back off only after every node has failed
+        else:
+            self.loop.call_later(self._pause, self._connect)
+            self._pause = min(2 * self._pause, LONGEST_PAUSE)
+
+    def _lost(self) -> None:
+        was_up = self.is_up
+        self._become(up=False)
+        self.channel = None
+        tickets, self._tickets = set(self._tickets.values()), {}
+        for ticket in tickets:
+            ticket.end(OutcomeUnknown(f"RabbitMQ went away before it confirmed: {self._reason()}"))
+        errands, self._errands = self._errands, set()
+        for errand in errands:
+            errand.fail(OutcomeUnknown(f"RabbitMQ went away before it answered: {self._reason()}"))
+        if was_up:
+            self._on_lost()
+
+    # ── others' threads ──
+
+    def do(self, work: Callable[..., object], *words: Any) -> None:
+        """Call it on the I/O thread, soon; ``channel`` is None while there is no connection."""
+        if self._thread is None:
+            return  # nothing was ever connected
+        self._work.append((work, words))
+        if not self._woken:
+            self._woken = True
+            self.loop.add_callback_threadsafe(self._drain)
+
+    def _drain(self) -> None:
+        self._woken = False
+        while self._work:
+            work, words = self._work.popleft()
+            try:
+                work(*words)
+            except AMQPError:  # the connection is on its way out, and so is what was meant for it
+                log.debug("the connection ends", exc_info=True)
+
+    def connect(self, patience: float = 0.0) -> None:
+        """Wait for a connection: until every node has been tried once, then for ``patience`` more seconds.
+
+        Raises ConfigError if the broker rejects the login, TransportUnavailable when it cannot be reached.
+        """
+        if self.is_up:
+            return
+        with self._starting:
+            if self._thread is None and not self._closing:
+                self.loop = IOLoop()
+                self._thread = threading.Thread(target=self._run, name=f"taskmq-amqp-{self._purpose}", daemon=True)
+                self._thread.start()
+        with self._turn:
+            self._turn.wait_for(lambda: self._tried or self._closing, PATIENCE * len(self.settings.nodes))
+            if not self.is_up and self._login_rejected():
+                raise ConfigError(f"RabbitMQ at {self._where()} refuses this user: {self._reason()}")
+            self._turn.wait_for(lambda: self.is_up or self._closing, patience)
+            if self._closing:
+                raise TransportError("this store is closed")
+            if not self.is_up:
+                raise ServerAway(f"RabbitMQ at {self._where()} cannot be reached ({self._reason()}); nothing was sent")
+
+    def _login_rejected(self) -> bool:
+        """Return whether the broker itself rejected the login.
+
+        pika also suspects the login when a socket merely closes during the handshake, as it does behind a TCP proxy
+        whose broker is down. Only an explicit reply counts here.
+        """
+        reply = _REPLY.search(str(_innermost(self.why)))
+        return reply is not None and reply[1] in _LOGIN_REJECTED and not isinstance(self.why, ChannelClosedByBroker)
+
+    def _where(self) -> str:
+        return ", ".join(f"{node.host}:{node.port}" for node in self.settings.nodes)
+
+    def _reason(self) -> str:
+        why = _innermost(self.why)
+        if isinstance(why, ConnectionClosedByBroker | ChannelClosedByBroker):
+            return f"{why.reply_code} {why.reply_text}"
+        quoted = _REPLY.search(str(why))
+        return quoted[3] if quoted else str(why or "no connection yet")
+
+    def publish(self, parcels: Sequence[Parcel], rejected: list[Parcel] | None = None) -> set[str]:
+        """Publish messages, wait for their confirms, and return the ids of those that had no queue.
+
+        Messages that the broker rejects are appended to ``rejected``. Without that list they raise an error.
+        """
+        if not parcels:
+            return set()
+        patience = self.patience
+        end = time.monotonic() + patience
+        self.connect(patience)
+        while self._blocked:
+            if time.monotonic() > end:
+                raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent")
+            time.sleep(BLOCKED_LOOK)
+        ticket = _Ticket(parcels)
+        self.do(self._publish, ticket, parcels)
+        if not ticket.done.wait(max(0.0, end - time.monotonic())):
+            why = " (memory or disk alarm)" if self._blocked else ""
+            raise OutcomeUnknown(f"RabbitMQ did not confirm within {patience:g} s{why}")
+        if ticket.error is not None:
+            raise ticket.error
+        if rejected is not None:
+            rejected += ticket.rejected
+        elif ticket.rejected:
+            raise _rejection(ticket)
+        return ticket.returned
+
+    def post(self, parcels: Sequence[Parcel]) -> threading.Event:
+        """Publish these, and do not wait: the event tells when it is known what has become of them."""
+        ticket = _Ticket(parcels)
+        self.do(self._publish, ticket, parcels)
+        return ticket.done
+
+    def ask(
+        self,
+        work: Callable[[Channel], Steps[T]],
+        patience: float | None = None,
+        *,
+        own_channel: bool = True,
+        late: Callable[[T], object] = lambda value: None,
+    ) -> T:
+        """Run this generator on the I/O thread, on a channel of its own, and return what it returns.
+
+        ``late`` is given what it returns when nobody waits for it any more.
+        """
+        patience = patience or self.patience
+        self.connect(patience)
+        given_up = False
+
+        def then(errand: Errand[T]) -> None:
+            if given_up and errand.error is None:
+                late(errand.value)  # type: ignore[arg-type]
+
+        errand = Errand(work, own_channel=own_channel, then=then)
+        self.do(self._begin_errand, errand)
+        if not errand.done.wait(patience):
+            given_up = True
+            raise OutcomeUnknown(f"RabbitMQ did not answer within {patience:g} s")
+        if errand.error is not None:
+            raise errand.error
+        return errand.value  # type: ignore[return-value]
+
+    def start(
+        self, work: Callable[[Channel], Steps[T]], then: Callable[[T | None, BaseException | None], None]
+    ) -> None:
+        """The same from the I/O thread, which does not wait: ``then`` is given the value, or the error."""
+        self._begin_errand(Errand(work, then=lambda errand: then(errand.value, errand.error)))
+
+    def close(self) -> None:
+        """End the connection, for good."""
+        with self._starting, self._turn:
+            self._closing = True
+            self._turn.notify_all()
+        if self._thread is None:
+            return
+        self.do(self._say_goodbye)
+        if self._thread is not threading.current_thread():
+            self._thread.join(PATIENCE / 2)
+
+    # ── on the I/O thread ──
+
+    def _say_goodbye(self) -> None:
+        if not self._connections:
+            self.loop.stop()
+        for connection in list(self._connections):
+            if connection is self.connection and connection.is_open and not self._blocked:
+                connection.close()
+            elif connection not in self._dismissed:
+                self._drop(connection)
+
+    def renew(self) -> None:
+        """Give up this connection, and make another."""
+        if self.connection is not None:
+            self._drop(self.connection)
+
+    def dismiss(self, connection: SelectConnection, channel: Channel | None) -> None:
+        """Drop the socket as soon as the broker has taken what was sent: acknowledgements may be among that."""
+        if channel is None or not channel.is_open:
+            self._drop(connection)
+            return
+        self._dismissed.add(connection)
+        channel.basic_qos(prefetch_count=0, callback=lambda _: self._drop(connection))
+        self.loop.call_later(LAST_WORDS, partial(self._drop, connection))
+
+    def _drop(self, connection: SelectConnection) -> None:
+        if connection in self._connections and connection not in self._ending:
+            self._ending.add(connection)
+            drop(connection)
+
+    def _begin_errand(self, errand: Errand[Any]) -> None:
+        if self.connection is None or self.channel is None:
+            errand.fail(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
+            return
+        self._errands = {one for one in self._errands if not one.done.is_set()} | {errand}
+        errand.begin(self.connection, self.channel)
+
+    def _publish(self, ticket: _Ticket, parcels: Sequence[Parcel]) -> None:
+        channel = self.channel
+        if channel is None:
+            ticket.end(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
+            return
+        publish, tickets, tag = channel.basic_publish, self._tickets, self._tag
+        ticket.first_tag = tag + 1
+        for exchange, key, properties, body in parcels:
+            tag += 1
+            tickets[tag] = ticket
+            publish(exchange, key, body, properties, mandatory=True)
+        self._tag = tag
+
+    def _returned(self, _channel: Channel, _method: object, properties: pika.BasicProperties, _body: bytes) -> None:
+        # Its confirm follows. Whose it was, the sender knows by the id.
+        for ticket in set(self._tickets.values()):
+            ticket.returned.add(str(properties.message_id))
+
+    def _confirmed(self, frame: Any) -> None:
+        last, refused = frame.method.delivery_tag, frame.method.NAME == "Basic.Nack"
+        for tag in range(self._lowest, last + 1) if frame.method.multiple else (last,):
+            ticket = self._tickets.pop(tag, None)
+            if ticket is None:
+                continue
+            ticket.left -= 1
+            if refused:
+                ticket.rejected.append(ticket.parcels[tag - ticket.first_tag])
+            if not ticket.left:
+                ticket.end()
+        while self._lowest <= last and self._lowest not in self._tickets:
+            self._lowest += 1
+
+
+def has_alarm(settings: Settings, nowhere: str) -> bool:
+    """Whether the broker takes no publishes; it tells only who tries, and then reads nothing more of him.
+
+    ``nowhere``: the name of no queue.
+    """
+    with closing(Link(settings, "checkup")) as link:
+        link.connect()
+        end = time.monotonic() + PATIENCE
+        for _ in range(2):  # the first may pass
+            confirmed = link.post([message(nowhere, b"?", "")])
+            while not link._blocked and time.monotonic() < end and not confirmed.wait(BLOCKED_LOOK):
+                pass
+        return link._blocked
+
+
+def _look(channel: Channel) -> Steps[None]:
+    yield partial(channel.basic_qos, prefetch_count=1)
+
+
+def _innermost(why: BaseException | None) -> BaseException | None:
+    """The driver wraps what the system says several times."""
+    inner = [*getattr(why, "exceptions", ()), getattr(why, "exception", None), *(why.args if why else ())]
+    found = [one for one in inner if isinstance(one, BaseException)]
+    return _innermost(found[-1]) if found else why
+
+
+def _rejection(ticket: _Ticket) -> TaskMQError:
+    rejected, total = len(ticket.rejected), len(ticket.parcels)
+    if rejected == total:
+        return StoreFull(f"RabbitMQ refuses the tasks (basic.nack): {FULL}; nothing was stored")
+    return OutcomeUnknown(f"RabbitMQ refuses {rejected} of {total} messages (basic.nack): {FULL}")
+
+
+def drop(connection: Any) -> None:
+    """Drop the socket, without a word to the broker; pika has no public way to do that."""
+    connection._terminate_stream(ConnectionAbortedError("given up"))
+
+
+__all__ = ["PATIENCE", "Link", "Parcel", "drop", "has_alarm", "message"]

@@ -1,0 +1,108 @@
+"""Delays. Essay: a ladder of queues.
+
+A quorum queue lets go what has outlived the queue's time to live, and hands it on. One queue for each delay would be
+thousands; one queue with a time for each message would let a long one block a short one behind it. So there is a queue
+for each power of two, in units of 100 ms, and a delay is the sum of its bits: a task climbs down, staying on the steps
+that its headers name, and past the others through the exchange of each. The last step keeps everything for one unit and
+sends it to its line, by the routing key that it has had from the beginning.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+from pika.channel import Channel
+
+from taskmq.transport.amqp.broker_clock import BrokerClock
+from taskmq.transport.amqp.connection import Parcel
+from taskmq.transport.amqp.queue_registry import Contents, Directory
+from taskmq.transport.amqp.records import StoredTask, parcel
+from taskmq.transport.amqp.rpc import Steps
+from taskmq.transport.amqp.topology import QUORUM, Names
+
+UNIT = 100_000
+"""Microseconds."""
+TOP = 26
+"""The highest step, of 38 days: the broker takes no longer time to live. What is due later climbs down again."""
+LONGEST = 2**TOP * UNIT
+CHECKED = 5_000_000
+"""Microseconds. Longer delays are checked against the broker's clock when the task arrives."""
+SECOND = 1_000_000
+STEP = {**QUORUM, "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+
+
+class Ladder:
+    """The steps of a namespace, made when they are first needed."""
+
+    def __init__(self, names: Names, directory: Directory, clock: BrokerClock) -> None:
+        self._clock = clock
+        self._directory = directory
+        self._names = names
+        self._made = 0
+
+    def forget(self) -> None:
+        """Somebody may have deleted the steps."""
+        self._made = 0
+
+    def parcel(self, task: StoredTask, line: str, delay: int) -> Parcel:
+        """The task as a message that reaches this line after so many microseconds, never before."""
+        if delay > LONGEST:
+            task, delay = msgspec.structs.replace(task, later=delay - LONGEST), LONGEST
+        if not task.released_early:
+            due = int(self._clock.now() + delay / SECOND) if delay > CHECKED else None
+            task = msgspec.structs.replace(task, broker_due=due)
+        units = -(-delay // UNIT) - 1
+        top = units.bit_length()
+        self._create(top)
+        bits = {f"b{step + 1}": True for step in range(top) if units >> step & 1}
+        return parcel(task, line, self._names.later(top), headers=bits)
+
+    def detour(self, message: Parcel) -> Parcel:
+        """Return a message routed through the shortest delay queue, which holds it until its full target has room."""
+        self._create(0)
+        return message._replace(exchange=self._names.later(0))
+
+    def _create(self, top: int) -> None:
+        if top >= self._made:
+            steps = [self._names.later(step) for step in range(self._made, top + 1)]
+            self._directory.make(steps, partial(self._declare, top), partial(_write_steps, top + 1))
+            self._made = top + 1
+
+    def _declare(self, top: int, channel: Channel) -> Steps[None]:
+        for step in range(self._made, top + 1):
+            name, below = self._names.later(step), self._names.later(step - 1) if step else ""
+            stay = 2 ** max(0, step - 1) * UNIT // 1000
+            yield partial(
+                channel.exchange_declare,
+                name,
+                "headers" if step else "fanout",
+                durable=True,
+                arguments={"alternate-exchange": below} if step else None,
+            )
+            arguments = {**STEP, "x-message-ttl": stay, "x-dead-letter-exchange": below}
+            yield partial(channel.queue_declare, name, durable=True, arguments=arguments)
+            match = {"x-match": "all", f"b{step}": True} if step else None
+            yield partial(channel.queue_bind, name, name, "", arguments=match)
+
+
+def remaining_delay(task: StoredTask, arrived_at: int | None) -> int:
+    """Return the microseconds by which a policy's ``message-ttl`` cut a task's delay short, or 0.
+
+    ``arrived_at`` is when the task left the delay queues, in seconds by the broker's clock. ``broker_due`` is up to two
+    seconds too early, so a shortfall is certain only beyond it. After the first one, the margin is added instead.
+    """
+    if task.broker_due is None or arrived_at is None:
+        return 0
+    safe = task.broker_due + 2
+    early = arrived_at < (safe if task.released_early else task.broker_due - 1)
+    return (safe - arrived_at) * SECOND if early else 0
+
+
+def _write_steps(steps: int, contents: Contents) -> bool:
+    more = steps > contents.steps
+    contents.steps = max(steps, contents.steps)
+    return more
+
+
+__all__ = ["LONGEST", "Ladder", "remaining_delay"]

@@ -1,0 +1,457 @@
+"""The database beside the broker. Essay: what is remembered, and what follows from that.
+
+The broker alone has the tasks that wait; a database that had them, too, would better be the store itself. What a broker
+cannot do is remember. So there is a row for each task that has *ended*, written before the broker forgets the task; for
+each that *runs*, from its first heartbeat on; and for each whose twin must be recognised, those with a key and those of
+schedules, from before they are sent.
+
+These last ones are an outbox: a row that is not ``placed`` has not been confirmed by the broker, and housekeeping sends
+it again. That can make a second message of one task. A claim sees by the row that the task has ended, or that another
+message of it has been claimed, and drops the twin.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple, TypeVar, cast
+
+import msgspec
+from sqlalchemy import ColumnElement, Connection, and_, bindparam, delete, func, insert, or_, select, update
+from sqlalchemy.exc import IntegrityError, ProgrammingError
+
+from taskmq._utils import envelope
+from taskmq.errors import TransportError, TransportUnavailable
+from taskmq.message import Message
+from taskmq.state import Progress, TaskInfo, TaskState
+from taskmq.transport.amqp.records import StoredTask, decode, encode, info
+from taskmq.transport.amqp.tables import metadata, schedules, tasks
+from taskmq.transport.base import Find, Found
+from taskmq.transport.idempotency import refusal
+from taskmq.transport.registry import open_database
+from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
+
+T = TypeVar("T")
+
+GONE = "GONE"
+"""The state of a task that has ended and of which nothing is kept."""
+LINGER = 60_000_000
+"""Microseconds for which that is remembered all the same: somebody may wait for it."""
+GRACE = 5_000_000
+"""Microseconds after which somebody else sends what its publisher has not."""
+TRIES = 5
+BATCH = 500
+ENDED = [*(state.value for state in TaskState if state.terminal), GONE]
+
+
+class Accepted(NamedTuple):
+    """What became of a message: the task that it stands for, whether that is an earlier one, and what is to be sent."""
+
+    id: str
+    duplicate: bool
+    send: StoredTask | None
+
+
+class Ended(NamedTuple):
+    """A task that has ended, and how."""
+
+    task: StoredTask
+    state: TaskState
+    result: bytes | None
+    worker: str
+    started_at: int | None
+    known: bool
+    """Whether it has a row."""
+
+
+class Memory:
+    """The rows of one namespace."""
+
+    def __init__(self, url: str, namespace: str, now: Callable[[], int]) -> None:
+        self._database = open_database(url)
+        self._namespace = namespace
+        self._now = now
+        self._mine = tasks.c.namespace == namespace
+        self._closed = False
+
+    def open(self) -> None:
+        """Make the tables, if they are not there."""
+        with self._database.write() as connection:
+            try:
+                metadata.create_all(connection)
+                return
+            except (IntegrityError, ProgrammingError):  # somebody else makes them just now
+                pass
+        with self._database.write() as connection:
+            metadata.create_all(connection)
+
+    def close(self) -> None:
+        """Close every connection, for good."""
+        self._closed = True
+        self._database.close()
+
+    def _read(self) -> AbstractContextManager[Connection]:
+        if self._closed:
+            raise TransportError("this store is closed")
+        return cast(AbstractContextManager[Connection], self._database.read())
+
+    def _write(self, work: Callable[[Connection], T]) -> T:
+        """In a transaction; again if somebody else has written the same at the same time."""
+        for _ in range(TRIES):
+            try:
+                with self._database.write() as connection:
+                    return work(connection)
+            except IntegrityError:
+                continue
+        raise TransportUnavailable("others write the same rows at the same time; try again")
+
+    # ── publish ──
+
+    def accept(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Accepted]:
+        """Take the keys of these messages, or find who has them; raises IdempotencyConflict."""
+        return self._write(lambda connection: self._accept(connection, batch, now))
+
+    def _accept(self, connection: Connection, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Accepted]:
+        hashes = {message.id: _key_hash(message) for message, _ in batch}
+        gone = and_(tasks.c.key_until.is_(None), tasks.c.delete_at <= now)
+        wanted = tasks.c.key_hash.in_(set(hashes.values()))
+        free = update(tasks).where(self._mine, wanted, or_(tasks.c.key_until <= now, gone))
+        connection.execute(free.values(key_hash=None, key_until=None))
+        found = connection.execute(
+            select(tasks.c.id, tasks.c.key_hash, tasks.c.digest, tasks.c.placed, tasks.c.body).where(
+                self._mine, or_(tasks.c.key_hash.in_(set(hashes.values())), tasks.c.id.in_(list(hashes)))
+            )
+        ).all()
+        known = {row.id: row for row in found}
+        holders: dict[str, tuple[str, tuple[str, ...], StoredTask | None]] = {
+            row.key_hash: (row.id, (row.digest,), None if row.placed else _copy(row)) for row in found if row.key_hash
+        }
+        taken, accepted, new = [], [], []
+        for message, task in batch:
+            if message.id in known:
+                # Send it now if the first call failed. Left to maintenance, it would fall behind later tasks.
+                row = known[message.id]
+                accepted.append(Accepted(message.id, True, None if row.placed else _copy(row)))
+                continue
+            key = hashes[message.id]
+            if key in holders:
+                holder, digests, send = holders[key]
+                if not set(message.digests()).intersection(digests):
+                    taken.append((message, holder))
+                accepted.append(Accepted(holder, True, send))
+                continue
+            holders[key] = (message.id, message.digests(), None)
+            accepted.append(Accepted(message.id, False, task))
+            new.append(
+                self._row(task, TaskState.QUEUED)
+                | {
+                    "send_at": now + GRACE,
+                    "key_hash": key,
+                    "digest": message.digests()[0],
+                    "key_until": None if message.key_ttl is None else now + message.key_ttl,
+                    "key_finished": int(message.key_until == "finished"),
+                }
+            )
+        if taken:
+            raise refusal(taken)
+        if new:
+            connection.execute(insert(tasks), new)
+        return accepted
+
+    def _row(self, task: StoredTask, state: TaskState) -> dict[str, Any]:
+        return {
+            "namespace": self._namespace,
+            "id": task.id,
+            "queue": task.queue,
+            "handler": task.handler,
+            "state": state.value,
+            "placed": 0,
+            "copy": None,
+            "key_finished": 0,
+            "body": encode(task),
+        }
+
+    def placed(self, task_ids: Sequence[str]) -> None:
+        """The broker has these."""
+        if task_ids:
+            change = update(tasks).where(self._mine, tasks.c.id.in_(task_ids)).values(placed=1)
+            self._write(lambda connection: connection.execute(change))
+
+    def unplaced(self) -> list[StoredTask]:
+        """What nobody has sent who should have; who asks sends it."""
+        now = self._now()
+        late = select(tasks.c.id, tasks.c.body).where(self._mine, tasks.c.placed == 0, tasks.c.send_at <= now)
+        with self._read() as connection:
+            rows = connection.execute(late.limit(BATCH)).all()
+        return [_copy(row) for row in rows]
+
+    # ── what runs and ends ──
+
+    def twins(self, claimed: Mapping[str, int]) -> set[str]:
+        """Which of these tasks, given with the copy that was claimed, are not to be started."""
+        wanted = self._mine, tasks.c.id.in_(list(claimed))
+
+        def work(connection: Connection) -> set[str]:
+            seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*wanted).order_by(tasks.c.id)
+            rows = connection.execute(seen.with_for_update()).all()
+            over = {row.id for row in rows if row.state in ENDED or row.copy not in (None, claimed[row.id])}
+            new = [{"at": row.id, "which": claimed[row.id]} for row in rows if row.copy is None and row.id not in over]
+            if new:
+                change = update(tasks).where(self._mine, tasks.c.id == bindparam("at"))
+                connection.execute(change.values(copy=bindparam("which"), placed=1), new)
+            return over
+
+        return self._write(work)
+
+    def running(self, started: Sequence[tuple[StoredTask, str, Progress | None]], until: int) -> None:
+        """These run, and their worker is believed to have them until then."""
+        now = self._now()
+
+        def work(connection: Connection) -> None:
+            ids = [task.id for task, _, _ in started]
+            known = set(connection.scalars(select(tasks.c.id).where(self._mine, tasks.c.id.in_(ids))))
+            new = [
+                self._row(task, TaskState.RUNNING) | {"placed": 1, "copy": task.copy, "started_at": now}
+                for task, _, _ in started
+                if task.id not in known
+            ]
+            if new:
+                connection.execute(insert(tasks), new)
+            for task, worker, progress in started:
+                values: dict[str, Any] = {
+                    "state": "RUNNING",
+                    "worker": worker,
+                    "seen_until": until,
+                    "body": encode(task),
+                }
+                values["started_at"] = func.coalesce(tasks.c.started_at, now)
+                if progress is not None:
+                    values["progress"] = msgspec.json.encode(progress).decode()
+                connection.execute(update(tasks).where(self._mine, tasks.c.id == task.id).values(values))
+
+        self._write(work)
+
+    def end(self, ended: Sequence[Ended]) -> None:
+        """Write how these have ended; a repetition changes nothing."""
+        rows = [(one, self._end_row(one)) for one in ended]
+        new = [row for one, row in rows if not one.known]
+        old = [(one, row) for one, row in rows if one.known]
+        try:
+            with self._database.write() as connection:
+                if new:
+                    connection.execute(insert(tasks), new)
+                self._end_known(connection, old)
+        except IntegrityError:  # it was done, and the answer was lost
+            self._write(lambda connection: self._end_known(connection, rows))
+
+    def _end_row(self, one: Ended) -> dict[str, Any]:
+        task, kept = one.task, one.task.kept(one.state)
+        row = self._row(task, one.state) | {
+            "placed": 1,
+            "copy": task.copy,
+            "result": one.result if kept else None,
+            "worker": one.worker,
+            "started_at": one.started_at,
+            "delete_at": (task.ended_at or 0) + (kept or LINGER),
+        }
+        return row if kept else row | {"state": GONE}
+
+    def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> None:
+        for one, row in rows:
+            at = self._mine, tasks.c.id == one.task.id
+            values = {name: value for name, value in row.items() if name not in ("namespace", "id", "key_finished")}
+            if connection.execute(update(tasks).where(*at).values(values)).rowcount == 0:
+                connection.execute(insert(tasks), [row])
+            free = or_(tasks.c.key_finished == 1, and_(tasks.c.state == GONE, tasks.c.key_until.is_(None)))
+            connection.execute(update(tasks).where(*at, free).values(key_hash=None))
+
+    def again(self, task: StoredTask) -> None:
+        """A dead task has a new life."""
+        values = {
+            "queue": task.queue,
+            "state": "QUEUED",
+            "delete_at": None,
+            "copy": None,
+            "body": encode(task),
+            "progress": None,
+            "result": None,
+        }
+        change = update(tasks).where(self._mine, tasks.c.id == task.id).values(values)
+        self._write(lambda connection: connection.execute(change))
+
+    # ── operators ──
+
+    def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
+        """The tasks of these ids, as far as they are remembered."""
+        with self._read() as connection:
+            rows = connection.execute(select(tasks).where(*self._shown(), tasks.c.id.in_(list(task_ids)))).all()
+        found = {row.id: self._info(row) for row in rows}
+        return [found.get(task_id) for task_id in task_ids]
+
+    def _shown(self) -> list[ColumnElement[bool]]:
+        """Records whose retention is not over; a key may live longer."""
+        return [self._mine, tasks.c.state != GONE, or_(tasks.c.delete_at.is_(None), tasks.c.delete_at > self._now())]
+
+    def _info(self, row: Any) -> TaskInfo:
+        task, state = decode(row.body), TaskState(row.state)
+        lost = state is TaskState.RUNNING and (row.seen_until or 0) <= self._now()
+        if lost or state is TaskState.QUEUED:
+            state = TaskState.SCHEDULED if task.available_at > self._now() else TaskState.QUEUED
+        runs = state is TaskState.RUNNING
+        return info(
+            task,
+            state,
+            result=None if row.result is None else envelope.decode_value(row.result),
+            worker=row.worker if runs or state.terminal else None,
+            started_at=row.started_at if runs or state.terminal else None,
+            lease_until=row.seen_until if runs else None,
+            delete_at=row.delete_at,
+            progress=None if row.progress is None else msgspec.json.decode(row.progress, type=Progress),
+        )
+
+    def find(self, params: Find) -> Found:
+        """One page, newest first."""
+        wanted = self._shown()
+        if params.queue is not None:
+            wanted.append(tasks.c.queue == params.queue)
+        if params.handler is not None:
+            wanted.append(tasks.c.handler == params.handler)
+        if params.states:  # one that waits or runs may be called otherwise by now
+            waits_or_runs = [] if all(state.terminal for state in params.states) else ["QUEUED", "RUNNING"]
+            wanted.append(tasks.c.state.in_([*map(str, params.states), *waits_or_runs]))
+        found: list[TaskInfo] = []
+        after = params.after
+        while len(found) <= params.limit:
+            page = [*wanted, *([tasks.c.id < after] if after is not None else ())]
+            with self._read() as connection:
+                rows = connection.execute(select(tasks).where(*page).order_by(tasks.c.id.desc()).limit(BATCH)).all()
+            found += [task for task in map(self._info, rows) if _matches(task, params)]
+            if len(rows) < BATCH:
+                break
+            after = rows[-1].id
+        shown = found[: params.limit]
+        return Found(tasks=shown, cursor=shown[-1].id if len(found) > len(shown) else None)
+
+    def purge(self, task_ids: Sequence[str]) -> int:
+        """Forget ended tasks."""
+        over = delete(tasks).where(self._mine, tasks.c.id.in_(list(task_ids)), tasks.c.state.in_(ENDED))
+        return self._write(lambda connection: connection.execute(over).rowcount)
+
+    def ended(self, task_id: str) -> bool:
+        """Whether the task is known to have ended."""
+        with self._read() as connection:
+            state = connection.scalar(select(tasks.c.state).where(self._mine, tasks.c.id == task_id))
+        return state in ENDED
+
+    def lost_since(self, since: int) -> list[StoredTask]:
+        """Return the started, unfinished tasks whose lease has ended between that time and now."""
+        unfinished = self._mine, tasks.c.delete_at.is_(None), tasks.c.state == "RUNNING"
+        lost = select(tasks.c.body).where(*unfinished, tasks.c.seen_until > since, tasks.c.seen_until <= self._now())
+        with self._read() as connection:
+            return [decode(body) for body in connection.scalars(lost)]
+
+    def sweep(self, limit: int) -> int:
+        """Delete records whose retention is over, and keys with them; how many."""
+        now = self._now()
+        old = select(tasks.c.id).where(self._mine, tasks.c.delete_at <= now)
+        old = old.where(or_(tasks.c.key_until.is_(None), tasks.c.key_until <= now)).limit(limit)
+        with self._read() as connection:
+            ids = list(connection.scalars(old))
+        if ids:
+            self._write(lambda connection: connection.execute(delete(tasks).where(self._mine, tasks.c.id.in_(ids))))
+        return len(ids)
+
+    def forget_queue(self, queue: str) -> None:
+        """Delete what is remembered of a queue, keys included."""
+        self._write(lambda connection: connection.execute(delete(tasks).where(self._mine, tasks.c.queue == queue)))
+
+    def flush(self) -> None:
+        """Delete everything of this namespace."""
+
+        def work(connection: Connection) -> None:
+            connection.execute(delete(tasks).where(self._mine))
+            connection.execute(delete(schedules).where(schedules.c.namespace == self._namespace))
+
+        self._write(work)
+
+    # ── schedules ──
+
+    def write_schedules(self, writes: Sequence[WriteSchedule], batch: Mapping[str, StoredTask]) -> list[bool]:
+        """Do these writes; the tasks that follow from them, by id in ``batch``, are in the outbox then."""
+        return self._write(lambda connection: [self._write_schedule(connection, write, batch) for write in writes])
+
+    def _write_schedule(self, connection: Connection, write: WriteSchedule, batch: Mapping[str, StoredTask]) -> bool:
+        at = schedules.c.namespace == self._namespace, schedules.c.name == write.name
+        seen, row = (*at, schedules.c.revision == write.seen), write.row
+        if write.seen is None:
+            if row is None or connection.scalar(select(schedules.c.revision).where(*at)) is not None:
+                return False
+            connection.execute(insert(schedules), [{"namespace": self._namespace, **msgspec.structs.asdict(row)}])
+        elif row is None:
+            if not connection.execute(delete(schedules).where(*seen)).rowcount:
+                return False
+        else:
+            values = msgspec.structs.asdict(row)
+            if not row.versions:
+                del values["versions"]
+            if not connection.execute(update(schedules).where(*seen).values(values)).rowcount:
+                return False
+        new = [batch[message.id] for message in write.messages]
+        soon = self._now() + GRACE
+        rows = [
+            self._row(task, TaskState.QUEUED)
+            | {"send_at": task.available_at if is_held_back(task, soon - GRACE) else soon}
+            for task in new
+        ]
+        if rows:
+            connection.execute(insert(tasks), rows)
+        return True
+
+    def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
+        """These, or all, by name."""
+        wanted = select(schedules).where(schedules.c.namespace == self._namespace).order_by(schedules.c.name)
+        if names:
+            wanted = wanted.where(schedules.c.name.in_(list(names)))
+        with self._read() as connection:
+            return [_schedule(row) for row in connection.execute(wanted)]
+
+    def due_schedules(self, params: LookForDue) -> DueSchedules:
+        """What somebody must look at now."""
+        now, due = self._now(), schedules.c.due_at
+        mine = schedules.c.namespace == self._namespace
+        wanted = select(schedules).where(mine, or_(due <= now - params.late, due > now + params.horizon))
+        with self._read() as connection:
+            rows = connection.execute(wanted.order_by(due, schedules.c.name).limit(params.limit)).all()
+            next_at = connection.scalar(select(func.min(due)).where(mine, due > now))
+        return DueSchedules(now=now, rows=[_schedule(row) for row in rows], next_at=next_at)
+
+
+def is_held_back(task: StoredTask, now: int) -> bool:
+    """Whether it is sent when it is due: an ordered partition on the broker has no delays."""
+    return task.partition is not None and task.available_at > now
+
+
+def _schedule(row: Any) -> ScheduleRow:
+    return ScheduleRow(**{name: getattr(row, name) for name in ScheduleRow.__struct_fields__})
+
+
+def _copy(row: Any) -> StoredTask:
+    """Another message of a task, in case the first one was never sent."""
+    return msgspec.structs.replace(decode(row.body), copy=secrets.randbits(53))
+
+
+def _key_hash(message: Message) -> str:
+    return hashlib.blake2b(f"{message.queue}\0{message.key}".encode(), digest_size=16).hexdigest()
+
+
+def _matches(task: TaskInfo, wanted: Find) -> bool:
+    return (
+        (not wanted.states or task.state in wanted.states)
+        and wanted.partition in (None, task.partition)
+        and (wanted.tag is None or wanted.tag in task.tags)
+    )
+
+
+__all__ = ["Accepted", "Ended", "Memory", "is_held_back"]

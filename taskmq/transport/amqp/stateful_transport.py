@@ -1,0 +1,278 @@
+"""RabbitMQ with a database beside it, ``?state=``: what a broker alone cannot do because it forgets."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+
+import msgspec
+
+from taskmq._utils.clock import Clock
+from taskmq.errors import OutcomeUnknown, TransportError
+from taskmq.message import Message
+from taskmq.policy.lease import DIED
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.amqp import unsupported
+from taskmq.transport.amqp.claims import Held
+from taskmq.transport.amqp.limitations import REMEMBERING
+from taskmq.transport.amqp.queue_registry import counts
+from taskmq.transport.amqp.records import EVICTED, StoredTask, stored
+from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.amqp.settle import Ending
+from taskmq.transport.amqp.state_db import Ended, Memory, is_held_back
+from taskmq.transport.amqp.transport import AmqpTransport
+from taskmq.transport.base import (
+    Capabilities,
+    Extend,
+    Find,
+    Found,
+    Maintain,
+    Maintained,
+    Receipt,
+    Renewed,
+)
+from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
+
+log = logging.getLogger("taskmq.amqp")
+
+SWEEP = 500
+FIRST_PAUSE, LONGEST_PAUSE = 0.010, 0.250
+LOST_CHECK_INTERVAL = 5_000_000
+"""Microseconds between two checks for tasks that died with their worker."""
+CLOCK_TOLERANCE = 300_000_000
+"""Microseconds by which the clock that wrote the end of a lease may be behind."""
+
+
+class RememberingTransport(AmqpTransport):
+    """The same, with results, keys, listings of what runs and has ended, and schedules."""
+
+    limitations: Mapping[str, str] = REMEMBERING
+
+    def __init__(self, settings: Settings, url: str, namespace: str, clock: Clock | None) -> None:
+        super().__init__(settings, namespace, clock)
+        self.capabilities = Capabilities(durable=True, shared=True, waiting=False)
+        self._memory = Memory(url, namespace, self.now)
+        self._dead_letter_counts: dict[str, int] = {}
+        self._lost_checked_at = 0
+        self._lost_ids: set[str] = set()
+        """Ids of the lost tasks that the broker may still move to the dead letters."""
+        self._lost_counts: dict[str, int] = {}
+
+    def open(self) -> None:
+        super().open()
+        self._memory.open()
+
+    def close(self) -> None:
+        super().close()
+        self._memory.close()
+
+    # ── publish ──
+
+    def _publish(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Receipt]:
+        """First the keys are taken; who repeats a publish that broke off sends the task that has the key."""
+        keyed = [(message, msgspec.structs.replace(task, copy=0)) for message, task in batch if message.key is not None]
+        accepted = (
+            dict(zip((message.id for message, _ in keyed), self._memory.accept(keyed, now), strict=True))
+            if keyed
+            else {}
+        )
+        send = {one.send.id: one.send for one in accepted.values() if one.send is not None}
+        tasks = [task for message, task in batch if message.key is None or message.id in send]
+        others = [task for task_id, task in send.items() if task_id not in {task.id for task in tasks}]
+        tasks = [send.get(task.id, task) for task in (*tasks, *others)]
+        try:
+            self._send([(task, None) for task in tasks], now)
+        except TransportError as error:
+            if not send:
+                raise
+            raise OutcomeUnknown(f"{error}; what has a key is sent later, or when it is published again") from error
+        self._memory.placed(list(send))
+        return [
+            Receipt(accepted[message.id].id, accepted[message.id].duplicate)
+            if message.id in accepted
+            else Receipt(message.id, duplicate=False)
+            for message, _ in batch
+        ]
+
+    def _send_late(self, tasks: Sequence[StoredTask]) -> None:
+        """Send from the outbox; what cannot be sent now, housekeeping sends."""
+        if not tasks:
+            return
+        try:
+            self._send([(task, None) for task in tasks], self.now())
+            self._memory.placed([task.id for task in tasks])
+        except TransportError as error:
+            log.warning("%d tasks are sent later: %s", len(tasks), error)
+
+    # ── work ──
+
+    def _without_twins(self, held: list[Held]) -> list[Held]:
+        known: dict[str, int] = {}
+        for one in held:
+            if one.task.copy is not None:
+                known.setdefault(one.task.id, one.task.copy)
+        over = self._memory.twins(known) if known else set()
+        twins = [one for one in held if one.task.id in over or known.get(one.task.id, one.task.copy) != one.task.copy]
+        self._finish([Ending(one, one.task, TaskState.CANCELLED) for one in twins])
+        return [one for one in held if one not in twins]
+
+    def _remember(self, over: Sequence[Ending]) -> None:
+        for one in over:
+            if one.state is None and one.held.shown and one.task.copy is None:
+                one.task.copy = 0
+        ended = [
+            Ended(
+                one.task,
+                one.state,
+                one.result,
+                one.held.worker,
+                one.started_at,
+                one.held.shown or one.task.copy is not None,
+            )
+            for one in over
+            if one.state is not None
+        ]
+        if ended:
+            self._memory.end(ended)
+
+    def extend(self, params: Extend) -> list[Renewed]:
+        """Renew leases, and write down what runs."""
+        answers = super().extend(params)
+        shown = [
+            (one, answer.lease_until)
+            for one, answer in zip(params.items, answers, strict=True)
+            if answer.lease_until is not None and (one.started or one.progress is not None)
+        ]
+        if shown:
+            held: list[Held] = [one.delivery.token for one, _ in shown]
+            until = max(until for _, until in shown)
+            self._memory.running(
+                [(item.task, item.worker, one.progress) for item, (one, _) in zip(held, shown, strict=True)], until
+            )
+            for item in held:
+                item.shown = True
+        return answers
+
+    def maintain(self, params: Maintain) -> Maintained:
+        """Send what others have not, and delete what is old."""
+        super().maintain(params)
+        late = self._memory.unplaced()
+        self._send_late(late)
+        if abs(self.now() - self._lost_checked_at) >= LOST_CHECK_INTERVAL:
+            self._record_lost()
+        limit = params.limit or SWEEP
+        deleted = self._memory.sweep(limit)
+        return Maintained(deleted=deleted, more=deleted >= limit)
+
+    # ── schedules ──
+
+    def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
+        """Write what is still as it was seen, and publish what follows from it."""
+        now = self.now()
+        batch: dict[str, StoredTask] = {}
+        for write in writes:
+            for message in write.messages:
+                unsupported.check_message(message, now, keys=True, later=True)
+                batch[message.id] = msgspec.structs.replace(stored(message, now), copy=0)
+        done = self._memory.write_schedules(writes, batch)
+        tasks = [
+            batch[message.id] for write, done_ in zip(writes, done, strict=True) if done_ for message in write.messages
+        ]
+        self._send_late([task for task in tasks if not is_held_back(task, now)])
+        return done
+
+    def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
+        """The schedules of these names, or all, ordered by name."""
+        return self._memory.schedules(names)
+
+    def schedule_names(self) -> list[str]:
+        """The names of all schedules, in order."""
+        return [row.name for row in self._memory.schedules()]
+
+    def due_schedules(self, params: LookForDue) -> DueSchedules:
+        """What somebody must look at now."""
+        return self._memory.due_schedules(params)
+
+    # ── operators ──
+
+    def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
+        """What runs or has ended, or has a key; None for others."""
+        return self._memory.get(task_ids)
+
+    def find(self, params: Find) -> Found:
+        """One page of what runs or has ended, or has a key."""
+        if TaskState.FAILED in params.states and params.after is None:
+            self._record_evicted()
+        return self._memory.find(params)
+
+    def _report_policies(self) -> None:
+        super()._report_policies()
+        self._record_evicted()
+
+    def _record_evicted(self) -> None:
+        """Record the tasks that a policy moved to the dead letters. No worker reports their failure."""
+        sizes = self._count_dead_letters()
+        if sizes != self._dead_letter_counts and any(sizes.values()):
+            self._record_dead_letters(lambda task: task.reason == EVICTED)
+        self._dead_letter_counts = sizes
+
+    def _record_dead_letters(self, selects: Callable[[StoredTask], bool]) -> None:
+        """Read all dead letters, and record the selected ones as FAILED in the database."""
+        dead = filter(selects, self._dead_letters())
+        self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in dead])
+
+    def _count_dead_letters(self) -> dict[str, int]:
+        with self._told():
+            queues = [self._names.dead(name) for name, entry in self._directory.read().queues.items() if entry.dead]
+            return counts(self._working, queues)
+
+    def _record_lost(self) -> None:
+        """Record the tasks that the broker moved to the dead letters when their worker died (crash_guard.py).
+
+        Reading dead letters is slow, so it is done only while a last attempt is lost, and only after a change.
+        """
+        now = self.now()
+        lost = self._memory.lost_since(self._lost_checked_at - CLOCK_TOLERANCE)
+        ids = self._lost_ids | {task.id for task in lost if task.watched or task.attempt >= task.max_attempts}
+        waiting = (
+            {task.id: task for task in self._memory.get(sorted(ids)) if task and not task.state.terminal} if ids else {}
+        )
+        sizes = self._count_dead_letters() if waiting else {}
+        if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost_ids):
+            self._record_dead_letters(
+                lambda task: task.error == DIED and task.id in waiting and task.replays == waiting[task.id].replays
+            )
+        self._lost_ids, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
+
+    def watch(self, task_id: str, timeout: float) -> bool:
+        end, pause = time.monotonic() + timeout, FIRST_PAUSE
+        while not self._memory.ended(task_id):
+            left = end - time.monotonic()
+            if left <= 0:
+                return False
+            time.sleep(min(left, pause))
+            pause = min(1.5 * pause, LONGEST_PAUSE)
+        return True
+
+    def purge(self, task_ids: Sequence[str]) -> int:
+        super().purge(task_ids)
+        return self._memory.purge(task_ids)
+
+    def _renewed(self, task: StoredTask) -> StoredTask:
+        task = msgspec.structs.replace(super()._renewed(task), copy=0)
+        self._memory.again(task)
+        return task
+
+    def delete_queue(self, queue: str) -> bool:
+        deleted = super().delete_queue(queue)
+        if deleted:
+            self._memory.forget_queue(queue)
+        return deleted
+
+    def flush(self) -> None:
+        super().flush()
+        self._memory.flush()
+
+
+__all__ = ["RememberingTransport"]

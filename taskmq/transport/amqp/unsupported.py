@@ -1,0 +1,92 @@
+"""What RabbitMQ cannot do: said when it is asked for, with the way out."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NoReturn
+
+from pika.exceptions import AMQPError, ChannelClosed
+
+from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, TaskMQError, TransportError
+from taskmq.message import Message
+from taskmq.queue import QueueConfig
+from taskmq.transport.amqp.limitations import OTHERS, STATE
+from taskmq.transport.amqp.topology import PERMISSIONS
+
+_NAME = re.compile(r"(?:queue|exchange) '([^']*)'")
+
+
+def check_message(message: Message, now: int, *, keys: bool, later: bool = False) -> None:
+    """Raise InvalidArgument for a task that this store cannot keep its word about.
+
+    ``later``: somebody sends it when it is due.
+    """
+    partition = message.partition
+    if message.key is not None and not keys:
+        raise InvalidArgument(f"key= needs a memory that RabbitMQ has not: {STATE}")
+    if message.limit is not None:
+        raise InvalidArgument(f"amqp:// cannot count over all workers (limit=); {OTHERS}")
+    if partition is None:
+        return
+    if not partition.ordered:
+        raise InvalidArgument(f'amqp:// has no fair turns; "!{partition.code}" (ordered) works')
+    if not later and message.run_after is not None and message.run_after.at(now) > now:
+        raise InvalidArgument(
+            "a delayed task cannot stand in an ordered partition on amqp://; enqueue it when it is due"
+        )
+
+
+def check_config(queue: str, config: QueueConfig) -> None:
+    """Raise ConfigError for a setting that would have to hold over all workers."""
+    asked = {
+        'order="aging"': config.order == "aging",
+        "rate": config.rate is not None,
+        "max_running": config.max_running is not None,
+        "max_queued": config.max_queued is not None,
+        'on_dead="hold"': config.on_dead == "hold",
+    }
+    for name, wanted in asked.items():
+        if wanted:
+            raise ConfigError(f"queue {queue!r}: amqp:// has no {name}; {OTHERS}")
+
+
+def refuse(what: str) -> NoReturn:
+    """Raise ConfigError for a verb that a broker has no answer to."""
+    raise ConfigError(f"{what}; {OTHERS}")
+
+
+def missing(why: BaseException | None) -> str | None:
+    """The queue that the broker has not, if that has ended a channel."""
+    found = _NAME.search(why.reply_text) if isinstance(why, ChannelClosed) and why.reply_code == 404 else None
+    return None if found is None else found.group(1)
+
+
+@contextmanager
+def translated(user: str) -> Iterator[None]:
+    """Translate pika's exceptions into taskmq's."""
+    try:
+        yield
+    except ChannelClosed as error:
+        raise explained(error, user) from error
+    except AMQPError as error:
+        raise OutcomeUnknown(f"RabbitMQ went away before it answered: {error!r}") from error
+
+
+def explained(error: ChannelClosed, user: str) -> TaskMQError:
+    """What the broker does not do for us, in our words."""
+    found = _NAME.search(error.reply_text)
+    name = found.group(1) if found else "its queues"
+    if error.reply_code == 403:
+        return ConfigError(f'user "{user}" may not access {name}: grant configure, write and read on {PERMISSIONS}')
+    if error.reply_code == 406 and "inequivalent arg" in error.reply_text:
+        how = error.reply_text.partition("inequivalent arg ")[2]
+        return ConfigError(
+            f"queue {name} exists with other arguments ({how}): "
+            "delete it when empty. After taskmq migrate up, restart this process instead"
+        )
+    return TransportError(f"RabbitMQ refuses: {error.reply_code} {error.reply_text}")
+
+
+__all__ = ["OTHERS", "STATE", "check_config", "check_message", "missing", "refuse", "translated"]

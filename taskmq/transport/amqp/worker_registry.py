@@ -1,0 +1,117 @@
+"""The live workers: each says now and then how it stands, in messages that the broker forgets after a while.
+
+Who reads them takes them all and gives them back, so readers take turns.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+import msgspec
+
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq.errors import TransportUnavailable
+from taskmq.transport.amqp import browse
+from taskmq.transport.amqp.connection import Link, message
+from taskmq.transport.amqp.queue_registry import give_lock, take_lock
+from taskmq.transport.amqp.topology import Names
+from taskmq.transport.base import WorkerInfo
+
+PATIENCE = 5.0
+PAUSE = 0.02
+ARRIVAL = 1.0
+"""Seconds that a reader waits at most for what was said here before."""
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """An ordered partition whose next task a worker cannot run."""
+
+    queue: str
+    partition: str
+    handler: str
+
+
+class Row(msgspec.Struct):
+    """What a worker said at ``seen_at``; without ``worker`` it has stopped."""
+
+    id: str
+    seen_at: int
+    until: int
+    worker: WorkerInfo | None = None
+    waiting: list[Waiting] = []
+    claimed: list[tuple[str, int, int]] = []
+    """For each queue and priority, when the task that the worker claimed last had become ready."""
+
+
+_decode = msgspec.json.Decoder(Row).decode
+
+
+class Roster:
+    """The workers of a namespace."""
+
+    def __init__(self, link: Link, names: Names, now: Callable[[], int]) -> None:
+        self._link, self._names, self._now = link, names, now
+        self._ttl = 0
+        """For so long what was said of any worker here may still be there."""
+        renew_in_forks(self, Roster._begin)
+
+    def _begin(self) -> None:
+        self._reading = threading.Lock()
+        """The broker's lock is that of a connection, which all threads share."""
+        self._said: threading.Event | None = None
+        """Set when the broker has what was said last."""
+
+    def write(self, worker: WorkerInfo, ttl: int, waiting: list[Waiting], claimed: list[tuple[str, int, int]]) -> None:
+        """Say how a worker stands."""
+        now, self._ttl = self._now(), max(ttl, self._ttl)
+        self._post(Row(worker.id, now, now + ttl, worker, waiting, claimed), ttl)
+
+    def strike(self, worker_id: str) -> None:
+        """It has stopped."""
+        now, ttl = self._now(), self._ttl
+        self._post(Row(worker_id, now, now + ttl), ttl)
+
+    def _post(self, row: Row, ttl: int) -> None:
+        """Nobody waits for it: a broker that is short of memory takes nothing, and the work goes on."""
+        text = msgspec.json.encode(row)
+        self._said = self._link.post([message(self._names.workers, text, row.id, expiration=str(ttl // 1000))])
+
+    def read(self) -> list[Row]:
+        """The rows of live workers, by id."""
+        rows: dict[str, Row] = {}
+
+        def see(body: bytes, _properties: object) -> bool:
+            row = _decode(body)
+            rows[row.id] = max(row, rows.get(row.id, row), key=lambda one: one.seen_at)
+            return False
+
+        if self._said is not None:
+            self._said.wait(ARRIVAL)
+        with self._reading, self._alone():
+            browse.sift(self._link, self._names.workers, see)
+        now = self._now()
+        live = [row for _, row in sorted(rows.items()) if row.worker is not None and row.until > now]
+        for row in live:
+            assert row.worker is not None
+            row.worker = replace(row.worker, seen_at=row.seen_at)
+        return live
+
+    @contextmanager
+    def _alone(self) -> Iterator[None]:
+        lock, deadline = self._names.lock("workers"), time.monotonic() + PATIENCE
+        while not take_lock(self._link, lock):
+            if time.monotonic() > deadline:
+                raise TransportUnavailable(f"another client reads {self._names.workers} and does not end; try again")
+            time.sleep(PAUSE * random.uniform(0.5, 1.5))
+        try:
+            yield
+        finally:
+            give_lock(self._link, lock)
+
+
+__all__ = ["Roster", "Row", "Waiting"]

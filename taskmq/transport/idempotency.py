@@ -1,0 +1,133 @@
+"""Enqueueing with idempotency keys: distinguish duplicates from conflicts, and report what differs.
+
+With each key, a store keeps a digest of the whole message. The digest includes the labels (headers, tags and timeout)
+although they are not content, because earlier versions compare only this digest and must recognize keys that later
+versions wrote. A store therefore first rejects a message that differs only in its labels. This module then reads the
+labels of the task that holds the key, and resends the message with the digest that it would have with those labels
+(``Message.same``). The store compares again, so concurrent changes are detected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._utils import envelope as codec
+from taskmq.errors import IdempotencyConflict
+from taskmq.message import Labels, Message
+from taskmq.state import TaskInfo
+from taskmq.transport.base import Inspect, Receipt
+
+_CONTENT = "different content"
+
+Digest = Callable[[Message, TaskInfo], str | None]
+"""Returns the digest that a message would have with the labels of a task, or None if it cannot be computed."""
+
+
+def refusal(taken: Sequence[tuple[Message, str]]) -> IdempotencyConflict:
+    """Return the error for messages whose keys are taken. Each message is paired with the id of the key's holder."""
+    message, task_id = taken[0]
+    return IdempotencyConflict(
+        f"key {message.key!r} of queue {message.queue!r} is taken by task {task_id} with {_CONTENT}",
+        key=message.key or "",
+        task_id=task_id,
+        holders={message.id: holder for message, holder in taken},
+    )
+
+
+def _digest(message: Message, task: TaskInfo) -> str | None:
+    return None if message.content is not None else message.digest_with(labels(task))
+
+
+def labels(task: TaskInfo) -> Labels:
+    """Return the headers, tags and timeout of a stored task."""
+    return Labels(task.headers, task.tags, task.timeout)
+
+
+def publish(
+    store: Inspect,
+    messages: Sequence[Message],
+    send: Callable[[Sequence[Message]], list[Receipt]],
+    digest: Digest = _digest,
+) -> list[Receipt]:
+    """Call ``send`` with the messages. Raise IdempotencyConflict only if more than their labels differ."""
+    own: set[str] = set()
+    while True:
+        try:
+            receipts = send(messages)
+        except IdempotencyConflict as conflict:
+            own.update(message.id for message in messages if message.queue in conflict.stored)
+            messages = _recognised(store, messages, conflict, digest)
+            continue
+        return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts] if own else receipts
+
+
+def _recognised(
+    store: Inspect, messages: Sequence[Message], conflict: IdempotencyConflict, digest: Digest
+) -> list[Message]:
+    """Return the messages with added digests that the store will recognize, or raise ``conflict`` if it is real."""
+    batch = {message.id: message for message in messages}
+    holders = conflict.holders or {  # a third-party store may report only the first holder
+        message.id: conflict.task_id for message in messages if message.key == conflict.key
+    }
+    seen, conflict.tasks = conflict.tasks, {}
+    wanted = sorted(set(holders.values()) - batch.keys() - seen.keys())
+    tasks = {**seen, **dict(zip(wanted, store.get(wanted), strict=True))}
+    for message_id, holder in holders.items():
+        message, task = batch[message_id], tasks.get(holder)
+        known = None if task is None else digest(message, task)
+        if known is None or known in message.digests():
+            explain(conflict, message, holder, task or batch.get(holder))
+            raise conflict
+        batch[message_id] = replace(message, same=(*message.same, known))
+    return [batch[message.id] for message in messages]
+
+
+def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: TaskInfo | Message | None) -> None:
+    """Add to ``conflict`` how the message differs from the key's holder. ``task`` is None if that is unreadable."""
+    conflict.key, conflict.task_id = message.key or "", holder
+    before, content, after = str(conflict).partition(_CONTENT)
+    if task is None:
+        detail = "; what differs is not known, for that task cannot be read any more"
+    else:
+        conflict.differs = differences(message, task)
+        detail = f" ({', '.join(conflict.differs)})"
+    conflict.args = (f"{before}{content}{detail}{after}",)
+
+
+def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
+    """Return the names of the fields that differ. ``options`` stands for fields that the record does not show."""
+    mine, other = _facts(message), _facts(task)
+    found = [name for name in mine if name in other and mine[name] != other[name]]
+    if codec.decode(message.body).returned is not None:
+        return tuple(found) or ("steps",)
+    # otherwise available_at may come from a retry
+    if isinstance(task, TaskInfo) and not task.epoch and not task.replays:
+        begin = task.created_at
+        wanted = begin if message.run_after is None else max(begin, message.run_after.at(begin))
+        if wanted != task.available_at:
+            found.append("delay")
+    return tuple(found) or ("options",)
+
+
+def _facts(task: TaskInfo | Message) -> dict[str, Any]:
+    facts: dict[str, Any] = {"handler": task.handler}
+    # a task with a signature mismatch is stored under another version
+    if isinstance(task, Message) or task.misfit is None:
+        facts["version"] = task.version
+    if isinstance(task, TaskInfo):
+        args, kwargs, code = task.args, task.kwargs, task.partition
+    else:
+        envelope = codec.decode(task.body)
+        args, kwargs = codec.decode_value(envelope.args), codec.decode_value(envelope.kwargs)
+        code = None if task.partition is None else task.partition.code
+    facts["arguments"] = msgspec.json.encode((args, kwargs))  # in Python 1, 1.0 and True are equal
+    return facts | {
+        "priority": task.priority,
+        "partition": code,
+        "limit": task.limit,
+        "max_attempts": task.max_attempts,
+    }

@@ -1,0 +1,43 @@
+"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot."""
+
+from __future__ import annotations
+
+from taskmq.policy.limits import Parking
+from taskmq.policy.order import Key
+from taskmq.transport.base import Reserve
+from taskmq.transport.memory.ready_lists import Spec
+from taskmq.transport.memory.records import QueueRecord
+
+
+class MemoryGate:
+    """The eligibility checks for one queue in one claim."""
+
+    def __init__(self, queue: QueueRecord, claim: Reserve, parking: Parking) -> None:
+        self._queue = queue
+        self._pairs = None if claim.handlers is None else set(claim.handlers)
+        self._without = set(claim.without)
+        self._keys = claim.keys
+        self.restricted = not claim.takes_all
+        """Whether the claim excludes some tasks."""
+        self.may_park = parking.may_park
+
+    def runs(self, spec: Spec) -> bool:
+        """Return whether the claim can run tasks with this spec."""
+        pair = (spec.handler, spec.version)
+        known = (self._pairs is None or pair in self._pairs) and pair not in self._without
+        return known and (self._keys or not spec.keyed)
+
+    def hides(self, key: Key) -> bool:
+        """Return whether the claim cannot run the task."""
+        return not self.runs(self._queue.tasks[key[2]].spec)
+
+    def full(self, key: Key) -> bool:
+        """Return whether the task's limit has no free slot."""
+        limit = self._queue.tasks[key[2]].limit
+        return limit is not None and self._queue.limits.free(limit) <= 0
+
+    def start(self, key: Key) -> None:
+        """Take a slot of the task's limit."""
+        limit = self._queue.tasks[key[2]].limit
+        if limit is not None:
+            self._queue.limits.start(limit)

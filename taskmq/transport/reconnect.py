@@ -1,0 +1,111 @@
+"""Handling of store errors that can clear without restarting this program.
+
+A restarted server returns shortly, and an operator can grant a missing permission, so callers that can wait retry.
+"""
+
+from __future__ import annotations
+
+import random
+import socket
+import time
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from taskmq._utils.ids import new_id
+from taskmq.errors import ConfigError, OutcomeUnknown, TransportUnavailable
+from taskmq.message import Message
+from taskmq.transport.base import Receipt, Store
+
+T = TypeVar("T")
+
+RESTART = 10.0
+"""Seconds to allow for a server restart."""
+FIRST_PAUSE, LAST_PAUSE = 0.02, 0.5
+"""Minimum and maximum seconds between connection attempts."""
+
+
+SILENT = 5.0
+"""Seconds without a TCP acknowledgement after which a host counts as down. A busy host still acknowledges."""
+ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": round(SILENT * 1000)}
+"""Keepalive settings that stop firewalls from dropping idle connections and detect dead hosts."""
+
+
+def keep_alive() -> dict[int, int]:
+    """Return the TCP keepalive options that this platform supports."""
+    return {getattr(socket, name): value for name, value in ALIVE.items() if hasattr(socket, name)}
+
+
+class ServerAway(TransportUnavailable):
+    """The server is unreachable, the connection was closed, or a failover is in progress. It may recover soon."""
+
+
+class Mendable(ConfigError):
+    """A configuration error that an operator can fix in the store, such as a password, a permission or the schema.
+
+    Callers that can wait treat it as an outage. Any other ConfigError requires restarting the program with different
+    settings.
+    """
+
+
+def check_writable(store: Store) -> None:
+    """Acquire and release a named lease, to raise any error that prevents this program from writing."""
+    own = new_id()  # a worker's name plus a long namespace would be too long for some stores
+    store.lock(own, own, 1_000_000)
+    store.unlock(own, own)
+
+
+def until_back(work: Callable[[], T], patience: float) -> T:
+    """Call ``work``, retrying for up to ``patience`` seconds after it first raises ServerAway."""
+    backoff = None
+    while True:
+        try:
+            return work()
+        except ServerAway:
+            backoff = backoff or _Pauses(patience)
+            if not backoff.take():
+                raise
+
+
+class _Pauses:
+    """Exponential backoff with jitter and an overall timeout."""
+
+    def __init__(self, patience: float) -> None:
+        self._end = time.monotonic() + patience
+        self._pause = FIRST_PAUSE
+
+    def take(self) -> bool:
+        """Sleep until the next attempt. Return False, without sleeping, if the timeout would be exceeded."""
+        if time.monotonic() + self._pause > self._end:
+            return False
+        time.sleep(self._pause * random.uniform(0.5, 1.0))
+        self._pause = min(LAST_PAUSE, 2 * self._pause)
+        return True
+
+
+def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message], patience: float) -> list[Receipt]:
+    """Enqueue the messages, retrying for up to ``patience`` seconds.
+
+    Resending is safe because the store recognizes stored messages by id. With a retention of 0 the record may already
+    be gone, so an unknown outcome is raised instead.
+    """
+    unknown: OutcomeUnknown | None = None
+    backoff = None
+    while True:
+        try:
+            receipts = store()
+            break
+        except (OutcomeUnknown, TransportUnavailable) as error:
+            if isinstance(error, OutcomeUnknown):
+                if any(message.retention == 0 for message in messages):
+                    raise
+                unknown = unknown or error
+            backoff = backoff or _Pauses(patience)
+            if isinstance(error, OutcomeUnknown | ServerAway) and backoff.take():
+                continue
+            if unknown is None or unknown is error:
+                raise
+            raise unknown from error  # only the last attempt is known to have stored nothing
+    if unknown is None:
+        return receipts
+    own = {message.id for message in messages}
+    return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts]

@@ -1,0 +1,49 @@
+"""How a queue is emptied: a script cancels what stands in its lines, and a walk finds what waits elsewhere."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from taskmq.transport.base import Find
+from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.listing import GLANCE
+from taskmq.transport.redis.records import number
+from taskmq.transport.redis.scan import WAITING, Spot, Walk
+from taskmq.transport.redis.search import RedisFinding
+
+EMPTY = script("empty")
+BATCH = 128
+"""Tasks of one script, during which the server answers nobody."""
+
+
+class RedisEmptying(RedisFinding):
+    """``Emptying`` over the keys."""
+
+    def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
+        last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)
+        in_lines = self._cancel_lines(queue, last) if partition is None else 0
+        return in_lines + self._cancel_others(queue, partition, last)
+
+    def _cancel_lines(self, queue: str, last: int) -> int:
+        """Until the lines are empty, or begin mostly with what the script leaves."""
+        cancelled = 0
+        while True:
+            some = int(self._run(EMPTY, queue, last, BATCH, home=self._home(queue)))
+            cancelled += some
+            if some <= BATCH // 2:
+                return cancelled
+
+    def _cancel_others(self, queue: str, partition: str | None, last: int) -> int:
+        now, cancelled = self.now(), 0
+        entries = Walk(self, [queue], Find(states=tuple(WAITING), partition=partition), Spot(now)).entries()
+        while ids := [*dict.fromkeys(tail[-32:].decode() for _, _, tail in islice(entries, BATCH))]:
+            meant = [
+                task_id
+                for task_id, record in zip(ids, self._stored([(queue, one) for one in ids], GLANCE), strict=True)
+                if record is not None
+                and number(record.head[0][2:10]) <= last
+                and record.visible_state(now) in WAITING
+                and partition in (None, record.texts.get(b"p", ""))
+            ]
+            cancelled += sum(state is not None for state in self.cancel(meant))
+        return cancelled

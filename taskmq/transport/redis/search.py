@@ -1,0 +1,108 @@
+"""Tasks of any kind by their conditions: the newest first, or along the sets that a large store has (``scan.py``).
+
+No index has all tasks by their ids: it would cost 144 bytes for each, for a page that people look at now and then. So
+``find`` collects the ids of all that may fit, and reads their records, newest first, until the page is full. Where
+there are more than ``look`` allows, it walks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+import msgspec
+
+from taskmq.state import TaskState
+from taskmq.transport.base import Find, Found
+from taskmq.transport.listing import place_of
+from taskmq.transport.redis.inspect import PAGE
+from taskmq.transport.redis.listing import CLAIM, GLANCE, ID, RedisListings
+from taskmq.transport.redis.records import Record
+from taskmq.transport.redis.scan import WAITING, Spot, Walk, set_of_ended
+
+
+class RedisFinding(RedisListings):
+    """``find``."""
+
+    def find(self, params: Find) -> Found:
+        """One page of tasks."""
+        now = self.now()
+        queues = self.queue_names() if params.queue is None else [params.queue]
+        fits = partial(_fits, params, now)
+        walks = params.after is not None and params.after.startswith("[")
+        if walks or (params.after is None and params.look is not None and self._how_many(queues, params) > params.look):
+            start = place_of(params.after, Spot) or Spot(now)
+            return self._page(Walk(self, queues, params, start).entries(), fits, params, now)
+        queue_of = {
+            task_id: queue
+            for queue in queues
+            for task_id in self._candidates(queue, params)
+            if params.after is None or task_id < params.after
+        }
+        ids = sorted(queue_of, reverse=True)
+        found: list[tuple[str, str]] = []
+        for at in range(0, len(ids), PAGE):
+            tasks = [(queue_of[task_id], task_id) for task_id in ids[at : at + PAGE]]
+            glances = self._stored(tasks, GLANCE)
+            found += [task for task, record in zip(tasks, glances, strict=True) if record is not None and fits(record)]
+            if len(found) > params.limit:
+                break
+        shown = found[: params.limit]
+        infos = self._infos([task_id for _, task_id in shown], self._stored(shown), now)
+        after = shown[-1][1] if len(found) > params.limit else None
+        return Found(tasks=[info for info in infos if info is not None], cursor=after)
+
+    def _how_many(self, queues: Sequence[str], params: Find) -> int:
+        """How many tasks are in the states that are asked for, or in others that are kept together with them."""
+        states = set(params.states or TaskState)
+        ended = set_of_ended(states)
+        total = 0
+        if ended:
+            total += sum(self._commands([("ZCARD", self._at_queue(queue).of_queue(ended, queue)) for queue in queues]))
+        if states & {*WAITING, TaskState.RUNNING}:
+            asked = [("HGETALL", self._at_queue(queue).of_queue("counts", queue)) for queue in queues]
+            for counts in self._commands(asked):
+                total += sum(int(n) for name, n in zip(counts[::2], counts[1::2], strict=True) if name[:1] == b"h")
+        return total
+
+    def _candidates(self, queue: str, params: Find) -> Iterator[str]:
+        """The ids of a queue's tasks that may fit, in the order of a task's life, so what moves may come twice."""
+        states, keys = set(params.states or TaskState), self._at_queue(queue)
+        if states & WAITING:
+            for what in ("delayed", "retries"):
+                yield from self._ids(keys.of_queue(what, queue))
+            state = self._state(queue)
+            for _, _, key in self._parked([queue]) if state.limited else ():
+                yield from self._ids(key)
+            for spec in range(1, state.specs + 1) if not params.partition else ():  # "": those without one
+                yield from self._ids(keys.of_spec("line", spec, queue))
+            codes = self._codes(queue) if params.partition is None else [params.partition.encode()]
+            for at in range(0, len(codes), PAGE):
+                lines = [("ZRANGE", keys.partition(queue, code), 0, -1) for code in codes[at : at + PAGE]]
+                for members in self._runner.commands(lines):
+                    yield from (member[ID:].decode() for member in members)
+        if TaskState.RUNNING in states:
+            yield from self._ids(keys.of_queue("leases", queue), CLAIM + ID)
+        if ended := set_of_ended(states):
+            yield from self._ids(keys.of_queue(ended, queue), 0)
+
+    def _ids(self, key: bytes, begins: int = ID) -> Iterator[str]:
+        """The ids in a set, page by page."""
+        at = 0
+        while True:
+            members = self._runner.command("ZRANGE", key, at, at + 10 * PAGE - 1)
+            yield from (member[begins:].decode() for member in members)
+            if len(members) < 10 * PAGE:
+                return
+            at += len(members)
+
+
+def _fits(params: Find, now: int, record: Record) -> bool:
+    texts = record.texts
+    return (
+        (params.queue is None or record.queue == params.queue)
+        and (not params.states or record.visible_state(now) in params.states)
+        and (params.handler is None or texts[b"h"] == params.handler)
+        and (params.partition is None or texts.get(b"p", "") == params.partition)
+        and (params.tag is None or params.tag in msgspec.json.decode(texts.get(b"g", "[]")))
+    )

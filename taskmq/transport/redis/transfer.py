@@ -1,0 +1,45 @@
+"""How tasks leave a Redis for another store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from taskmq.message import Message
+from taskmq.transport.base import Find
+from taskmq.transport.redis import records
+from taskmq.transport.redis.inspect import CANCEL
+from taskmq.transport.redis.scan import WAITING
+from taskmq.transport.redis.search import RedisFinding
+from taskmq.transport.transfer import BATCH, MOVED, WHERE
+
+_GONE = msgspec.json.encode({"reason": MOVED, "error": WHERE})[1:-1]
+
+
+class RedisMoving(RedisFinding):
+    """``Moving`` over the keys."""
+
+    def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
+        for queue in queues:
+            at = self._at_queue(queue)
+            ids = list(dict.fromkeys(self._candidates(queue, Find(states=tuple(WAITING)))))
+            heads = self._commands([("GETRANGE", at.task(task_id), 0, 9) for task_id in ids])
+            places = sorted(head[2:] + task_id.encode() for head, task_id in zip(heads, ids, strict=True) if head)
+            del ids, heads
+            for start in range(0, len(places), batch):
+                yield self._messages(queue, [place[8:].decode() for place in places[start : start + batch]])
+
+    def _messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
+        """Those of these tasks that wait, as messages."""
+        at, now = self._at_queue(queue), self.now()
+        texts = self._commands([("GET", at.task(task_id)) for task_id in task_ids])  # one MGET could block the server
+        found = {i: records.Record(text) for i, text in zip(task_ids, texts, strict=True) if text is not None}
+        found = {i: one for i, one in found.items() if one.state != records.RUNNING and one.state not in records.ENDED}
+        keyed = [(i, one.texts[b"k"]) for i, one in found.items() if b"k" in one.texts]
+        held = self._commands([("GET", at.key(queue, key)) for _, key in keyed])
+        holders = {i: text for (i, _), text in zip(keyed, held, strict=True)}
+        return [one.message(i, holders.get(i), now) for i, one in found.items()]
+
+    def let_go(self, task_ids: Sequence[str]) -> int:
+        return sum(map(int, self._each_home(CANCEL, (_GONE,), task_ids, 0))) if task_ids else 0

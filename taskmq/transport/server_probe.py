@@ -1,0 +1,118 @@
+"""Detect that a URL points to the wrong type of server, for example because of a mistyped port or scheme.
+
+Drivers do not report this clearly. In some protocols the client sends first and in others the server does, so a driver
+and the wrong server can both wait until they time out, or the driver reports unexpected bytes. When the first
+connection to a server fails, the stores use this module to identify the server.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import TypeVar
+
+from taskmq.errors import ConfigError
+from taskmq.transport.reconnect import ServerAway
+
+T = TypeVar("T")
+Address = tuple[str, int]
+
+LISTENED = 0.5
+"""Seconds to wait for a response to a probe."""
+
+MYSQL, POSTGRESQL, REDIS = "MySQL or MariaDB", "PostgreSQL", "Redis or Valkey without TLS"
+WEB, TLS = "a web server", "a server with TLS"
+
+_PLAIN_REQUEST = b"GET / HTTP/1.0\r\n\r\n"
+_TLS_REQUEST = struct.pack("!ii", 8, 80877103)
+"""PostgreSQL's SSLRequest, to which the server responds with one letter."""
+
+
+def who_answers(address: Address) -> str:
+    """Return the type of server at this address, or an empty string if there is none or it is not recognized."""
+    with suppress(OSError):
+        response = _said(address, b"") or _said(address, _PLAIN_REQUEST)
+        if response[4:5] in (b"\x0a", b"\xff"):  # MySQL's protocol version, or an error packet
+            return MYSQL
+        if response.startswith(b"HTTP/"):
+            return WEB
+        if response[:1] in (b"-", b"+"):
+            return REDIS
+        if not response and _said(address, _TLS_REQUEST) in (b"S", b"N"):
+            return POSTGRESQL
+        if _speaks_tls(address):
+            return TLS
+    return ""
+
+
+def _said(address: Address, request: bytes) -> bytes:
+    """Send a request and return the first bytes of the response. Raise OSError if the connection fails."""
+    with socket.create_connection(address, LISTENED) as sock:
+        sock.sendall(request)
+        with suppress(OSError):
+            return sock.recv(64)
+    return b""
+
+
+def _speaks_tls(address: Address) -> bool:
+    """Return True if a TLS handshake succeeds. No data is exchanged, so the certificate is not verified."""
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with socket.create_connection(address, LISTENED) as sock, context.wrap_socket(sock):
+        return True
+
+
+def is_silent(address: Address, patience: float) -> bool:
+    """Return whether a PostgreSQL server fails to respond to a new connection in time. A refusal is a response."""
+    end = monotonic() + patience
+    try:
+        with socket.create_connection(address, patience) as sock:
+            sock.sendall(_TLS_REQUEST)
+            sock.settimeout(max(0.001, end - monotonic()))
+            sock.recv(1)
+    except TimeoutError:
+        return True
+    except OSError:
+        return False
+    return False
+
+
+def refuse_strangers(shown: str, kind: str, addresses: Sequence[Address]) -> bool:
+    """Raise ConfigError if an address has another type of server. Return whether the expected type responded."""
+    found = ""
+    for address in addresses:
+        found = who_answers(address)
+        if found and found != kind:
+            host, port = address
+            raise ConfigError(f"{shown}: {found} answers at {host}:{port}, not {kind}; check the URL's scheme and port")
+    return bool(found)
+
+
+class Door:
+    """Checks the type of server at a database URL when the first connection fails.
+
+    ``known`` is set once the server has responded, even with a refusal. The server is then not probed again, because
+    MySQL blocks hosts that abort too many handshakes.
+    """
+
+    def __init__(self, shown: str, kind: str, addresses: Sequence[Address]) -> None:
+        self._about = shown, kind, addresses
+        self.known = False
+
+    def enter(self, connect: Callable[[], T]) -> T:
+        """Return the result of ``connect``. Raise ConfigError if it fails because the server is of the wrong type."""
+        try:
+            connection = connect()
+        except ServerAway:
+            self.known = self.known or refuse_strangers(*self._about)
+            raise
+        self.known = True
+        return connection
+
+
+__all__ = ["MYSQL", "POSTGRESQL", "REDIS", "TLS", "WEB", "Door", "is_silent", "refuse_strangers", "who_answers"]

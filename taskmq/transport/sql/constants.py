@@ -1,0 +1,64 @@
+"""Constants stored in columns. They are separate from ``tables`` so that using a database needs no SQLAlchemy."""
+
+from __future__ import annotations
+
+from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.state import TaskState
+
+SCHEMA_VERSION = 2
+ADDED_TABLES = ("taskmq_schedules", "taskmq_stages", "taskmq_rates", "taskmq_samples")
+"""Tables that an older database may lack (tables.py)."""
+ADDED_TO_FILES = ("taskmq_changes",)
+"""Added tables that only SQLite has."""
+ADDED_INDEXES = ("ix_taskmq_history_died", "ix_taskmq_flows_stopped", "ix_taskmq_tasks_again")
+"""Listing indexes that an older database may lack, which only makes listings slower. Not every engine needs all."""
+SHORTLIST_INDEXES = ("ix_taskmq_tasks_urgent", "ix_taskmq_tasks_moment", "ix_taskmq_flows_moment")
+"""Indexes for claims from many busy queues (statements/shortlist.py), which an older server database may lack."""
+
+STOPPED = "held_by IS NOT NULL OR paused=1 OR blocked_until IS NOT NULL"
+"""The condition for a stopped partition. A partial index covers queries that use exactly this text."""
+
+# states of an unfinished task
+DUE, READY, RUNNING, PARKED = 0, 1, 2, 3
+
+# expressions that SHORTLIST_INDEXES use on PostgreSQL
+URGENT = f"state={READY} AND s1<{MAX_PRIORITY}"
+"""The condition for a ready task above priority 0 in a strict queue."""
+MOMENT = "least(due_at, expires_at)"
+"""When a waiting task becomes due or expires."""
+BLOCK_END = "(blocked_until+0)"
+"""When a partition's block ends. The ``+0`` stops single-queue statements from using this index."""
+
+# values of a queue's ``limited`` column: it has had tasks with limit keys, or also with key rates
+LIMITED, RATED = 1, 2
+
+AT_ONCE = 0
+"""The ``due_at`` of a task to promote at the next opportunity, before all other due tasks and by any clock."""
+
+# states of a finished task
+ENDED = {4: TaskState.SUCCEEDED, 5: TaskState.FAILED, 6: TaskState.CANCELLED, 7: TaskState.EXPIRED}
+CODE_OF = {state: code for code, state in ENDED.items()}
+SUCCEEDED, FAILED, CANCELLED, EXPIRED = ENDED
+
+# kinds in taskmq_counts: unfinished tasks by state, and dead letters; a parked task counts as ready
+COUNT_SCHEDULED, COUNT_READY, COUNT_RUNNING, COUNT_RETRYING, COUNT_DEAD = 0, 1, 2, 3, 5
+
+COUNT_QUEUED = (COUNT_SCHEDULED, COUNT_READY, COUNT_RETRYING)
+"""The kinds that count towards ``max_queued``."""
+
+# how long an idempotency key lives
+KEY_WITH_RECORD, KEY_UNTIL_END, KEY_WITH_TTL = 0, 1, 2
+
+
+def reservation_of(now: int) -> int:
+    """Return the ``batch`` value of a reserved task. It is negative, so expiry consumes no attempt
+    (operations/leases.py).
+    """
+    return -now
+
+
+BATCH, SHARED_BATCH = 100, 500
+"""Maximum number of tasks in a queue that one operation promotes, reaps or expires.
+
+On SQLite a larger batch would hold the write lock too long. On a database server each batch has a higher fixed cost.
+"""

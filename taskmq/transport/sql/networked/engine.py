@@ -1,0 +1,377 @@
+"""What the engines of database servers share: pools, transactions, and what is done when they fail.
+
+A transaction that met others – a deadlock, a serialization failure where somebody forces that level, the same task
+sent twice at a time – is run again, a few times with a growing pause. So is one whose connection had died before: the
+server was restarted, a session was ended. Once COMMIT may have reached the server, a lost connection means that nobody
+knows (OutcomeUnknown), and nothing is run again here: a publish is made safe by its tasks' ids (transport.py), and a
+worker's claims and settlements by leases and epochs.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from copy import copy
+from functools import partial
+from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
+
+from taskmq._utils.clock import Clock
+from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
+from taskmq.transport.base import Capabilities, Finding
+from taskmq.transport.reconnect import RESTART, Mendable, until_back
+from taskmq.transport.sql.constants import SHARED_BATCH
+from taskmq.transport.sql.networked.clock import ServerClock, Told
+from taskmq.transport.sql.networked.pool import Closable, Pool
+from taskmq.transport.sql.networked.shortlist import ShortlistedCrowd
+from taskmq.transport.sql.networked.timeouts import ASKED, LONG, RESTED
+from taskmq.transport.sql.networked.wakeup import FOUND, Bells
+from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.schema.version import is_older
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
+from taskmq.transport.sql.statements.queries import Queries
+
+T = TypeVar("T")
+C = TypeVar("C", bound=Closable)
+
+TRIES = 8
+"""How often a transaction is run that meets others."""
+PAUSE = 0.002
+"""Seconds before the second try, at random up to twice as many; doubled each time."""
+READERS = 4
+
+
+class Transaction(Session, Protocol):
+    """A session with its end."""
+
+    committing: bool
+    """Whether COMMIT may have reached the server."""
+
+    def commit(self) -> None:
+        """Commit."""
+        ...
+
+
+class ServerEngine(ABC, Generic[C]):
+    """A database: connections that write, one for what keeps leases alive, some that read.
+
+    ``where``     the server, for messages
+    ``size``      connections that write · ``patience`` seconds to wait for one
+    ``answer``    seconds that an answer may take (timeouts.py)
+    ``clock``     stands for the server's in tests
+    """
+
+    name: str
+    capabilities = Capabilities(durable=True, shared=True)
+    batch: ClassVar[int] = SHARED_BATCH
+    plain: ClassVar[bool] = True
+    fast: ClassVar[bool] = False
+    dialect: ClassVar[Dialect]
+    next_due: ClassVar[str]
+    clock_text: ClassVar[str]
+    """The question for the server's time."""
+    error: type[Exception]
+    """The root of the driver's errors."""
+
+    def __init__(
+        self, where: str, namespace: str, size: int, patience: float, answer: float, clock: Clock | None
+    ) -> None:
+        self.namespace = namespace
+        self._test_clock = clock
+        self.clock: Clock = clock or ServerClock(self._tell_time)
+        self._where = where
+        self._size = size
+        self._patience = patience
+        self._answer = answer
+        self.restart = min(patience, RESTART)
+        self._closed = False
+        self._claimable = self.dialect.text(claimable(self.dialect.counts))
+        self._unfinished = self.dialect.text(UNFINISHED)
+        self._crowd = self._new_crowd(namespace)
+        self._open_pools()
+        try:
+            version = self._schema_version()
+            if is_older(where, version):
+                raise Mendable(f"{where} has schema {version}, which is older: run taskmq migrate up")
+        except BaseException:
+            self.close()
+            raise
+
+    # ── what a driver brings ──
+
+    @abstractmethod
+    def _connect(self) -> C:
+        """A new connection; raises the errors of taskmq."""
+
+    @abstractmethod
+    def _transaction(self, connection: C) -> Transaction:
+        """A transaction on it, which begins with its first statement."""
+
+    @abstractmethod
+    def _looker(self, connection: C) -> Session:
+        """A session of statements that stand alone."""
+
+    @abstractmethod
+    def _rows(self, connection: C, statement: str, parameters: dict[str, Any]) -> Sequence[Sequence[Any]]:
+        """All rows of a statement outside of a transaction."""
+
+    @abstractmethod
+    def _usable(self, connection: C) -> bool:
+        """Whether it is open and in no transaction."""
+
+    @abstractmethod
+    def _allow(self, connection: C, seconds: float) -> None:
+        """Let answers take so long from now on."""
+
+    @abstractmethod
+    def _undo(self, connection: C) -> None:
+        """Back to a clean connection, or close it."""
+
+    @abstractmethod
+    def _lost(self, error: Exception) -> bool:
+        """Whether the connection is of no use any more: it has ended, or its server takes no writes any more. Then
+        another one may have taken over behind the same address.
+        """
+
+    @abstractmethod
+    def _may_run_again(self, error: Exception) -> bool:
+        """Whether the transaction was undone by others' doing."""
+
+    @abstractmethod
+    def _translate(self, error: Exception) -> TaskMQError:
+        """The error of taskmq that says what a driver's means."""
+
+    @abstractmethod
+    def _schema_version(self) -> int:
+        """Which schema the database has."""
+
+    @abstractmethod
+    def _pause(self) -> float:
+        """Seconds between an idle worker's looks."""
+
+    @abstractmethod
+    def _new_crowd(self, namespace: str) -> ShortlistedCrowd:
+        """What looks at very many queues of this namespace."""
+
+    def _open_ears(self) -> None:
+        """Begin to hear of other processes' news."""
+
+    def _take_channel(self) -> None:
+        """Speak of this namespace's news, where servers pass them on."""
+
+    # ── connections ──
+
+    def _open_pools(self) -> None:
+        self._pid = os.getpid()
+        self._writers, self._vital, self._readers = (
+            Pool(self._connect, self._usable, self._answers, size, self._patience) for size in (self._size, 1, READERS)
+        )
+        self._bells = Bells()
+
+    def beside(self, namespace: str) -> Self:
+        self._check()
+        other = copy(self)
+        other.namespace, other._bells, other._crowd = namespace, Bells(), self._new_crowd(namespace)
+        other._writers, other._vital, other._readers = (pool.beside() for pool in self._pools())
+        other._take_channel()
+        return other
+
+    def _pools(self) -> tuple[Pool[C], ...]:
+        return self._writers, self._vital, self._readers
+
+    def _check(self) -> None:
+        if self._closed:
+            raise TransportError("this store is closed")
+        if self._pid != os.getpid():  # a connection must not cross a fork: start afresh in the child
+            for pool in self._pools():
+                pool.leave_to_parent()
+            self._open_pools()
+            self._open_ears()
+
+    @contextmanager
+    def _mapped(self) -> Iterator[None]:
+        try:
+            yield
+        except self.error as error:
+            raise self._translate(error) from error
+
+    def _answers(self, connection: C, rested: float) -> bool:
+        """Whether it is still there: servers end sessions that idle, firewalls forget them without a word."""
+        if rested < RESTED:
+            return True
+        try:
+            self._allow(connection, min(ASKED, self._answer))
+            return bool(self._rows(connection, "SELECT 1", {}))
+        except self.error:
+            return False
+
+    @contextmanager
+    def _reader(self) -> Iterator[C]:
+        """A connection for an operator's look at the server itself."""
+        with self._readers.connection() as connection, self._mapped():
+            self._allow(connection, self._answer * LONG)
+            try:
+                yield connection
+            except self.error:
+                self._undo(connection)
+                raise
+
+    def _tell_time(self) -> Told:
+        def ask(connection: C) -> Told:  # what it takes to open one is no part of the exchange
+            before = time.monotonic_ns()
+            told = int(self._rows(connection, self.clock_text, {})[0][0])
+            return told, before, time.monotonic_ns()
+
+        return self._look(ask)
+
+    def _held(self) -> int | None:
+        """The time of a transaction that begins now, where a test has it in its hands."""
+        return None if self._test_clock is None else self._test_clock.now()
+
+    # ── work ──
+
+    def write(self, work: Callable[[Session], T], *, vital: bool = False, long: bool = False) -> T:
+        self._check()
+        pool = self._vital if vital else self._writers
+        end = time.monotonic() + self._patience
+        for attempt in range(TRIES):
+            try:
+                return self._attempt(pool, work, long)
+            except _AgainError as again:
+                if attempt == TRIES - 1 or time.monotonic() > end:
+                    raise self._translate(again.error) from again.error
+            time.sleep(PAUSE * 2**attempt * random.uniform(0.5, 1.5))
+        raise AssertionError("unreachable")
+
+    def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:
+        with pool.connection() as connection:
+            self._allow(connection, self._answer * (LONG if long else 1))
+            session = self._transaction(connection)
+            try:
+                result = work(session)
+                session.commit()
+            except self.error as error:
+                gone = self._lost(error)
+                self._undo(connection)
+                if gone:
+                    with suppress(Exception):  # it may be closed already
+                        connection.close()
+                    self._discard()
+                    if session.committing:
+                        raise OutcomeUnknown(
+                            f"{self._where}: the connection was lost during COMMIT; it may or may not have taken effect"
+                        ) from error
+                    raise _AgainError(error) from error
+                if self._may_run_again(error):
+                    raise _AgainError(error) from error
+                raise self._translate(error) from error
+            except BaseException:
+                self._undo(connection)
+                raise
+            return result
+
+    def _discard(self) -> None:
+        """The server was away: what is idle is dead as well."""
+        for pool in self._pools():
+            pool.clear()
+
+    def read(self, work: Callable[[Queries], T], *, long: bool = False) -> T:
+
+        def ask(connection: C) -> T:
+            return work(Queries(partial(self._rows, connection), self.dialect, self.namespace))
+
+        return self._look(ask, long)
+
+    def look(self, work: Callable[[Session], T]) -> T:
+        return self._look(lambda connection: work(self._looker(connection)))
+
+    def _look(self, ask: Callable[[C], T], long: bool = False) -> T:
+        """Ask on a reading connection; once more on a new one, where that had ended."""
+        self._check()
+        for last in (False, True):
+            with self._readers.connection() as connection:
+                self._allow(connection, self._answer * (LONG if long else 1))
+                try:
+                    return ask(connection)
+                except self.error as error:
+                    gone = self._lost(error)
+                    self._undo(connection)
+                    if last or not gone:
+                        raise self._translate(error) from error
+            self._discard()
+        raise AssertionError("unreachable")
+
+    # ── waking ──
+
+    def signal(self, queues: Iterable[str] | None = None) -> None:
+        """Wake this process's waiters."""
+        self._bells.ring(queues)
+
+    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+
+        def look(connection: C) -> Found:
+            ask = partial(self._rows, connection)
+            if sure:
+                return self._crowd.first(ask, queues, most, now)
+            return self._crowd.look(ask, queues, most, sure=False)
+
+        return self._look(look)
+
+    def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
+        names = list(queues)
+        statement = self._claimable
+        if without:
+            statement = self.dialect.text(claimable(self.dialect.counts, without=True))
+
+        def look(connection: C) -> int:
+            some = self._crowd.names(partial(self._rows, connection), names, sure=not without)
+            if not some:
+                return NEVER
+            parameters = {"namespace": self.namespace, "names": self.dialect.pack(some), "now": now()}
+            left = {"without": self.dialect.pack(without)} if without else {}
+            if self._rows(connection, statement, {**parameters, **left}):
+                return FOUND
+            return int(self._rows(connection, self.next_due, parameters)[0][0])
+
+        return self._bells.wait(partial(self._look, look), names, timeout, now, self._pause)
+
+    def watch(self, task_id: str, timeout: float) -> bool:
+        parameters = {"id": task_id, "namespace": self.namespace}
+
+        def ended(connection: C) -> bool:
+            return not self._rows(connection, self._unfinished, parameters)
+
+        return self._bells.watch(lambda: until_back(partial(self._look, ended), self.restart), timeout)
+
+    def wake(self) -> None:
+        self._bells.wake()
+
+    def damage(self) -> list[Finding]:
+        """Nothing: a server looks after its files itself."""
+        return []
+
+    def close(self) -> None:
+        if self._closed:
+            return
+        self._closed = True
+        self.wake()
+        if self._pid == os.getpid():
+            self._close_ears()
+            for pool in self._pools():
+                pool.close()
+
+    def _close_ears(self) -> None:
+        """Hear no more."""
+
+
+class _AgainError(Exception):
+    """The transaction was undone and may be run again."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(str(error))
+        self.error = error

@@ -1,0 +1,221 @@
+"""Operator actions on tasks, partitions and dead letters. Each is a short transaction on locked queues."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from taskmq._utils.ids import is_step
+from taskmq.policy.claim import UNPARTITIONED
+from taskmq.policy.order import sort_key
+from taskmq.queue import QueueConfig
+from taskmq.state import TaskState
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.queue_config import StoredConfig, change
+from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING
+from taskmq.transport.sql.operations.idempotency import holders_of, left_behind
+from taskmq.transport.sql.operations.leases import drop
+from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.retention import forget
+from taskmq.transport.sql.operations.workflows import count_again
+from taskmq.transport.sql.rows import DeadLetter, FlowRow, KeyRow, Position, QueueRow, TaskRow
+from taskmq.transport.sql.session import Session
+from taskmq.transport.transfer import MOVED, WHERE
+
+
+def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
+    """Cancel waiting tasks and ask running ones to stop. Return the new state of each unfinished task."""
+    waiting = session.unfinished(task_ids)
+    if not waiting:
+        return {}
+    states: dict[str, TaskState] = {}
+    with locked_queues(session, {queue for _, queue in waiting.values()}) as queue_states:
+        tasks = session.tasks_by_seq([seq for seq, _ in waiting.values()])  # some may have finished in the meantime
+        for task in tasks:
+            if task.state == RUNNING:
+                session.request_cancel(task.seq)
+                states[task.id] = TaskState.RUNNING
+        states.update((task.id, TaskState.CANCELLED) for task in _drop_waiting(session, queue_states, tasks))
+    return states
+
+
+def cancel_waiting(session: Session, queue: str, seqs: Sequence[int]) -> int:
+    """Cancel those of these tasks of a queue that are still waiting, and return the count."""
+    with locked_queues(session, [queue], new=False) as queue_states:
+        return len(_drop_waiting(session, queue_states, session.tasks_by_seq(seqs)))
+
+
+def let_go(session: Session, task_ids: Sequence[str]) -> int:
+    """Mark those of these tasks that are waiting as moved to another store, and return the count."""
+    found = session.unfinished(task_ids)
+    with locked_queues(session, {queue for _, queue in found.values()}, new=False) as queue_states:
+        tasks = session.tasks_by_seq([seq for seq, _ in found.values()])
+        return len(_drop_waiting(session, queue_states, tasks, reason=MOVED, error=WHERE))
+
+
+def _drop_waiting(
+    session: Session, queue_states: Mapping[str, QueueState], tasks: Sequence[TaskRow], **why: str
+) -> list[TaskRow]:
+    """Cancel and return those of these tasks that are waiting."""
+    done: list[TaskRow] = []
+    for queue_state in queue_states.values():
+        own = [task for task in tasks if task.queue_id == queue_state.row.queue_id and task.state != RUNNING]
+        if own:
+            drop(session, queue_state, own, CANCELLED, session.now(), **why)
+        done += own
+    return done
+
+
+def replay(session: Session, task_ids: Sequence[str], queue: str | None) -> list[bool]:
+    """Requeue dead letters in ``queue`` or their original queue. Return False for each task that is not dead."""
+    own = session.dead_queues(task_ids)
+    # create the target only if there is a task to replay
+    _lock(session, own if queue is None or not own else {*own, queue})
+    return [_replay(session, task_id, queue) for task_id in task_ids]
+
+
+def _replay(session: Session, task_id: str, queue: str | None) -> bool:
+    dead = session.dead_letter(task_id)
+    if dead is None or dead.state != FAILED:
+        return False
+    target = queue or dead.queue
+    with locked_queues(session, [dead.queue, target]) as queue_states:
+        now = session.now()
+        lift_hold(queue_states[dead.queue], dead.code, task_id)
+        queue_states[dead.queue].count(dead.handler_id, dead.priority, out=COUNT_DEAD)
+        enter_again(session, queue_states[target], task_id, dead, session.next_seqs(1)[0], now)
+        if target != dead.queue and dead.idem_key is not None and dead.key_mode != KEY_WITH_TTL:
+            session.free_keys([(dead.queue_id, dead.idem_key, task_id)])
+        take_key(session, queue_states[target], task_id, dead, now)
+    return True
+
+
+def enter_again(
+    session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, available_at: int
+) -> None:
+    """Move a task from the history to its ready list, with a new retry budget."""
+    if is_step(task_id):
+        count_again(session, task_id)
+    if dead.code is not None:
+        queue_state.load_codes([dead.code])
+    flow = queue_state.flow(dead.code or UNPARTITIONED, seq)
+    limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
+    handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
+    key = (*sort_key(queue_state.row.aging_us, dead.priority, available_at, seq), handler_id)
+    queue_state.count(handler_id, dead.priority, into=COUNT_READY)
+    state = queue_state.enter(flow, key, dead.pweight, dead.pmax, limit)
+    session.revive(
+        task_id, seq, queue_state.row, Position(queue_state.lane_of(flow, handler_id), state, handler_id), available_at
+    )
+
+
+def take_key(session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, now: int) -> None:
+    """Give a replayed task its idempotency key back, unless another task has taken the key since."""
+    if dead.idem_key is None or dead.key_mode == KEY_WITH_TTL:
+        return
+    at = (queue_state.row.queue_id, dead.idem_key)
+    found = session.find_keys([at])
+    if not holders_of(found, now):
+        session.free_keys(left_behind(found, now))
+        session.write_keys([KeyRow(*at, task_id, dead.digest or "", None)])
+
+
+def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
+    """Release the partition if this dead task is holding it."""
+    flow = None if code is None else _flow(queue_state, code)
+    if flow is not None and flow.held_by == task_id:
+        flow.held_by, flow.dirty = None, True
+        queue_state.update_eligibility(flow)
+
+
+def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
+    """Change only the given settings of a queue."""
+    (row,) = session.lock_queues([queue])
+    known = session.queue_configs([queue]).get(queue) or StoredConfig(QueueConfig(paused=bool(row.paused)))
+    stored = change(known, changes)
+    configure(session, row, stored)
+    return stored.config
+
+
+def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
+    """Store the settings of a locked queue, and sort its tasks if the order has changed."""
+    if stored.config.aging_us != row.aging_us:
+        queue_state = QueueState(session, row, LimitState(session))
+        queue_state.reorder(stored.config.aging_us)
+        queue_state.flush()
+        queue_state.limits.flush()
+    session.configure(row.queue_id, stored)
+
+
+def purge(session: Session, task_ids: Sequence[str]) -> int:
+    """Delete the records of finished tasks, and release any partitions that they hold."""
+    held = session.held_queues(task_ids)
+    if held:
+        with locked_queues(session, {queue for queue, _ in held.values()}) as queue_states:
+            for task_id, (queue, code) in held.items():
+                lift_hold(queue_states[queue], code, task_id)
+    records = session.take_records(task_ids)
+    forget(session, records)
+    return len(records)
+
+
+def pause_partition(session: Session, queue: str, code: str, paused: bool) -> None:
+    """Stop or resume claims from a partition, even one that currently has no tasks."""
+    with locked_queues(session, [queue]) as queue_states:
+        queue_state = queue_states[queue]
+        flow = _flow(queue_state, code)
+        if flow is None and paused:
+            flow = queue_state.flow(code, session.spare_flow_id())
+        if flow is not None:
+            flow.paused, flow.dirty = int(paused), True
+            queue_state.update_eligibility(flow)
+
+
+def release_partition(session: Session, queue: str, code: str) -> bool:
+    """Retry the dead head of a held partition in its original position."""
+    with locked_queues(session, [queue]) as queue_states:
+        queue_state = queue_states[queue]
+        flow = _flow(queue_state, code)
+        if flow is None or flow.held_by is None:
+            return False
+        dead = session.dead_letter(flow.held_by)
+        task_id, flow.held_by, flow.dirty = flow.held_by, None, True
+        if dead is not None:
+            queue_state.count(dead.handler_id, dead.priority, out=COUNT_DEAD)
+            enter_again(session, queue_state, task_id, dead, dead.seq, dead.available_at)
+            take_key(session, queue_state, task_id, dead, session.now())
+        else:
+            queue_state.update_eligibility(flow)
+    return True
+
+
+def skip_head(session: Session, queue: str, code: str) -> bool:
+    """Let an ordered partition continue without its head."""
+    with locked_queues(session, [queue]) as queue_states:
+        queue_state = queue_states[queue]
+        flow = _flow(queue_state, code)
+        heads = [] if flow is None else [key for key in (flow.head, flow.parked) if key is not None]
+        if flow is None or flow.n_run or not (flow.held_by or heads):
+            return False
+        if flow.held_by is None:
+            flow.blocked_until = flow.blocked_seq = None
+            head = session.tasks_by_seq([min(heads)[2]])
+            drop(session, queue_state, head, FAILED, session.now(), reason="skipped", error="an operator skipped it")
+        flow.held_by, flow.dirty = None, True
+        queue_state.update_eligibility(flow)
+    return True
+
+
+def _lock(session: Session, queues: Iterable[str]) -> None:
+    """Lock in advance all queues that an operation will open one by one, to preserve the lock order."""
+    names = sorted(set(queues))
+    if session.shared and names:
+        session.lock_queues(names)
+
+
+def _flow(queue_state: QueueState, code: str) -> FlowRow | None:
+    """Return the partition, or None if it does not exist."""
+    queue_state.load_codes([code])
+    flow = queue_state.by_code.get(code)
+    return None if flow is None or flow.gone else flow

@@ -1,0 +1,71 @@
+"""Eligibility checks for a claim: whether the worker can run a task, and whether its limit has a free slot."""
+
+from __future__ import annotations
+
+from taskmq.policy.limits import Parking
+from taskmq.policy.order import Key
+from taskmq.queue import Limit
+from taskmq.transport.base import Reserve
+from taskmq.transport.sql.operations.queue_state import QueueState
+
+
+class SqlGate:
+    """The eligibility checks for one queue in one claim.
+
+    * ``handlers``: the ids of the handlers that the claim can run, or None for all handlers of the queue.
+    * ``pages``: the sort keys read so far, whose limits are fetched together.
+    """
+
+    def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking) -> None:
+        self._queue_state = queue_state
+        self._keyed = queue_state.keyed() if queue_state.row.limited else frozenset()
+        self._limits: dict[int, Limit] = {}
+        self.pages: list[list[Key]] = []
+        self.may_park = parking.may_park
+        self.handlers: frozenset[int] | None = None
+        if not claim.takes_all:
+            pairs = None if claim.handlers is None else set(claim.handlers)
+            can = {
+                number
+                for (name, version, keyed), number in queue_state.handlers.items()
+                if (pairs is None or (name, version) in pairs)
+                and (name, version) not in claim.without
+                and (claim.keys or not keyed)
+            }
+            self.handlers = None if len(can) == len(queue_state.handlers) else frozenset(can)
+
+    def needed(self) -> bool:
+        """Return whether any check applies."""
+        return bool(self._keyed) or self.handlers is not None
+
+    def lanes(self) -> list[int]:
+        """Return the ready lists of unpartitioned tasks that the claim can run."""
+        return self._queue_state.lanes() if self.handlers is None else [-number for number in sorted(self.handlers)]
+
+    def hides(self, key: Key) -> bool:
+        """Return whether the claim cannot run the task."""
+        return self.handlers is not None and key[3] not in self.handlers
+
+    def full(self, key: Key) -> bool:
+        """Return whether the task's limit has no free slot."""
+        if key[3] not in self._keyed:
+            return False
+        limit = self._limit(key[2])
+        return self._queue_state.limits.look(limit).free(limit) <= 0
+
+    def start(self, key: Key) -> None:
+        """Take a slot of the task's limit."""
+        if key[3] in self._keyed:
+            limit = self._limit(key[2])
+            self._queue_state.limits.change(limit).start(limit)
+
+    def limit(self, key: Key) -> Limit:
+        """Return the limit of a task for which ``full`` returned True."""
+        return self._limits[key[2]]
+
+    def _limit(self, seq: int) -> Limit:
+        if seq not in self._limits:
+            unknown = {key[2] for page in self.pages for key in page if key[3] in self._keyed} - self._limits.keys()
+            self._limits.update(self._queue_state.session.limits_of(sorted({seq, *unknown})))
+            self._queue_state.limits.load(self._limits.values())
+        return self._limits[seq]

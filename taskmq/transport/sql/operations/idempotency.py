@@ -1,0 +1,76 @@
+"""Duplicate detection for the SQL stores, by task id and by idempotency key."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from taskmq.message import Message
+from taskmq.transport.base import Receipt
+from taskmq.transport.idempotency import refusal
+from taskmq.transport.sql.rows import KeyRow
+
+At = tuple[int, str]
+"""Identifies an idempotency key: (queue_id, key)."""
+Holders = dict[At, tuple[str, Collection[str]]]
+"""For each key, the id of the task that holds it and the digests that count as the same content."""
+
+
+class Sorted(NamedTuple):
+    """A checked batch: the messages to store, a receipt for every message in order, and the keys to take."""
+
+    accepted: list[Message]
+    receipts: list[Receipt]
+    keys: list[KeyRow]
+
+
+def wanted_keys(messages: Iterable[Message], queue_ids: Mapping[str, int]) -> list[At]:
+    """Return the messages' keys, sorted so that all transactions take them in the same order."""
+    return sorted({(queue_ids[message.queue], message.key) for message in messages if message.key is not None})
+
+
+def holders_of(rows: Iterable[KeyRow], now: int) -> Holders:
+    """Return the holders of the unexpired keys among these rows."""
+    return {(row.queue_id, row.idem_key): (row.task_id, (row.digest,)) for row in rows if not _is_over(row, now)}
+
+
+def left_behind(rows: Iterable[KeyRow], now: int) -> list[tuple[int, str, str]]:
+    """Return the expired keys among these rows, which must be deleted before they can be taken again."""
+    return [(row.queue_id, row.idem_key, row.task_id) for row in rows if _is_over(row, now)]
+
+
+def _is_over(row: KeyRow, now: int) -> bool:
+    return row.expires_at is not None and row.expires_at <= now
+
+
+def sort_out(
+    messages: Sequence[Message], queue_ids: Mapping[str, int], known: Collection[str], holders: Holders, now: int
+) -> Sorted:
+    """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
+
+    ``known`` has the task ids that already exist, because a batch may be resent.
+    """
+    known, holders = set(known), dict(holders)
+    batch, taken = Sorted([], [], []), []
+    for message in messages:
+        if message.id in known:
+            batch.receipts.append(Receipt(message.id, duplicate=True))
+            continue
+        at = (queue_ids[message.queue], message.key or "")
+        holder = holders.get(at) if message.key is not None else None
+        digests = message.digests() if message.key is not None else ()
+        if holder is not None:
+            if not set(digests).intersection(holder[1]):
+                taken.append((message, holder[0]))
+            batch.receipts.append(Receipt(holder[0], duplicate=True))
+            continue
+        known.add(message.id)
+        batch.accepted.append(message)
+        batch.receipts.append(Receipt(message.id, duplicate=False))
+        if message.key is not None:
+            holders[at] = (message.id, digests)
+            until = None if message.key_ttl is None else now + message.key_ttl
+            batch.keys.append(KeyRow(*at, message.id, digests[0], until))
+    if taken:
+        raise refusal(taken)
+    return batch

@@ -1,0 +1,200 @@
+"""Renew leases, reap expired leases, and expire tasks that did not start in time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from taskmq.policy import transitions
+from taskmq.policy.lease import consumes_attempt
+from taskmq.transport.base import Maintained, Renewed
+from taskmq.transport.base import Renewal as RenewalWish
+from taskmq.transport.sql.constants import (
+    COUNT_READY,
+    COUNT_RETRYING,
+    COUNT_SCHEDULED,
+    DUE,
+    EXPIRED,
+    PARKED,
+    RATED,
+    READY,
+    RUNNING,
+)
+from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.settle import Endings, held_tasks
+from taskmq.transport.sql.rows import FlowRow, Renewal, TaskRow
+from taskmq.transport.sql.session import Session
+
+
+def extend(session: Session, items: Sequence[RenewalWish]) -> list[Renewed]:
+    """Renew leases and mark started tasks.
+
+    This locks the task rows but not their queues, so that a frozen process holding a queue lock cannot make other
+    workers' leases expire. Every operation that releases tasks also locks their rows.
+    """
+    session.ask_now()
+    tasks = held_tasks(session, [item.delivery for item in items], lock=True)
+    now = session.now()
+    results: list[Renewed] = []
+    started: dict[int, bool] = {}
+    ends: dict[int, int] = {}
+    progress: dict[int, str] = {}
+    for item, task in zip(items, tasks, strict=True):
+        if task is None:
+            results.append(Renewed(None))
+            continue
+        delivery = item.delivery
+        started[task.seq] = started.get(task.seq, False) or item.started
+        ends[task.seq] = now + delivery.lease
+        if item.progress is not None:
+            progress[task.seq] = msgspec.json.encode(item.progress).decode()
+        results.append(Renewed(now + delivery.lease, bool(task.cancel_requested)))
+    session.renew([Renewal(seq, ends[seq], started[seq], progress.get(seq)) for seq in ends], now)
+    return results
+
+
+def reap(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
+    """Take back the queue's tasks whose lease has expired. Leases with the same expiry time are handled together."""
+    ended = session.ended_leases(queue_state.row.queue_id, now, limit)
+    endings = Endings(session, now, [queue_state])
+    endings.load(ended)
+    endings.load_logs([task.seq for task in ended])
+    batches = sorted({task.batch for task in ended if task.batch is not None and task.batch > 0})
+    guessed = set(session.first_in_hands(queue_state.row.queue_id, batches))
+    for task in ended:
+        if task.state == RUNNING:
+            lose(endings, task, guessed, now)
+    endings.flush()
+    queue_state.row.lease_end = None
+    return len(ended)
+
+
+def lose(endings: Endings, task: TaskRow, guessed: set[int], now: int) -> None:
+    """Reap a task and the rest of its run. Count expired leases, and hand the other tasks back at no cost.
+
+    ``guessed`` has the tasks assumed to have started: the first unsettled task of each batch in this queue and of each
+    run.
+    """
+    run = endings.mates(task)
+    first = next(position for position, member in enumerate(run) if member.due_at <= now)
+    for member in reversed(run[first:]):
+        if member.due_at > now:
+            endings.hand_back(member)
+    for member in run[first:]:
+        if member.due_at <= now:
+            _count(endings, member, member.seq in guessed)
+    queue_state = endings.queue_states[task.queue_id]
+    queue_state.update_eligibility(queue_state.lane(task.lane))
+
+
+def _count(endings: Endings, task: TaskRow, guessed: bool) -> None:
+    """Count an expired lease, and requeue or finish the task."""
+    task.expiries += 1
+    if consumes_attempt(
+        marked=bool(task.started), guessed=guessed, attempts=task.attempts, max_attempts=task.max_attempts
+    ):
+        task.blamed += 1
+        task.attempts += 1
+        task.expires_at = task.deadline_at
+        endings.log(task, "lease expired")
+    queue_state = endings.queue_states[task.queue_id]
+    endings.release(task)
+    end = transitions.lost(
+        attempts=task.attempts,
+        max_attempts=task.max_attempts,
+        blamed=task.blamed,
+        expiries=task.expiries,
+        ordered=queue_state.lane(task.lane).ordered,
+        hold=bool(queue_state.row.hold),
+        forced=endings.forced_state(task),
+    )
+    endings.carry_out(task, end)
+
+
+def expire(session: Session, queue_state: QueueState, now: int, limit: int) -> int:
+    """Expire waiting tasks that did not start in time. They use no turn."""
+    tasks = session.expired(queue_state.row.queue_id, now, limit)
+    drop(session, queue_state, tasks, EXPIRED, now)
+    queue_state.row.expire_at = None
+    return len(tasks)
+
+
+def drop(
+    session: Session,
+    queue_state: QueueState,
+    tasks: Sequence[TaskRow],
+    state: int,
+    now: int,
+    *,
+    reason: str | None = None,
+    error: str | None = None,
+) -> None:
+    """Finish waiting tasks of one queue without running them."""
+    endings = Endings(session, now, [queue_state])
+    queue_state.load_ids(sorted({task.lane for task in tasks}))
+    queue_state.limits.load(task.limit for task in tasks)
+    reheaded = {}
+    for task in tasks:
+        if task.lane:
+            flow = queue_state.lane(task.lane)
+            _out_of_line(queue_state, flow, task)
+            reheaded[flow.flow_id] = flow
+        else:
+            queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
+        endings.finish(task, state, reason=reason, error=error)
+    endings.flush()
+    queue_state.reread_heads([flow for flow in reheaded.values() if not (flow.ordered and flow.n_run)])
+
+
+def _out_of_line(queue_state: QueueState, flow: FlowRow, task: TaskRow) -> None:
+    """Permanently remove a waiting task from whichever list holds it."""
+    limit = task.limit
+    if task.state == DUE:
+        queue_state.count(task.handler_id, task.priority, out=COUNT_RETRYING)
+        if flow is not queue_state.plain:
+            flow.n_wait, flow.dirty = flow.n_wait - 1, True
+        return
+    queue_state.count(task.handler_id, task.priority, out=COUNT_READY)
+    if flow.ordered and flow.blocked_seq == task.seq:  # the block was this task's delay
+        flow.blocked_until, flow.blocked_seq, flow.dirty = None, None, True
+    if task.state == PARKED and limit is not None:
+        queue_state.session.move([task.seq], READY)
+        queue_state.unpark(flow, limit, task)
+    elif limit is not None:
+        queue_state.limits.change(limit).missed(task.handler_id, limit)
+
+
+def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
+    """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
+    if not queue_state.row.limited:
+        return 0
+    moved = opened = 0
+    queue_state.limits.flush()  # a settle in this transaction may have freed a slot
+    if queue_state.row.limited == RATED:
+        opened = queue_state.limits.open(queue_state.row.queue_id, limit)
+    for handler_id, owed in queue_state.limits.owing(queue_state.row.queue_id):
+        key = queue_state.limits.change(owed)
+        while moved < limit and key.owed(handler_id, owed):
+            task = session.next_parked(handler_id, owed)
+            session.move([task.seq], READY)
+            queue_state.load_ids([task.lane])
+            flow = queue_state.lane(task.lane)
+            queue_state.unpark(flow, owed, task)
+            queue_state.stand(flow, task.key)
+            queue_state.update_eligibility(flow)
+            moved += 1
+            # If this task cannot use the slot, the next one is unparked as well.
+            if flow is queue_state.plain or (flow.live and not (flow.ordered and flow.head != task.key)):
+                key.returned(handler_id, owed)
+    return max(moved, opened)
+
+
+def tidy_queue(session: Session, queue: str, limit: int) -> Maintained:
+    """Promote, reap and expire one bounded batch of a queue."""
+    with locked_queues(session, [queue], limit) as queue_states:
+        queue_state, now = queue_states[queue], session.now()
+        row, promoted = queue_state.row, queue_state.promoted
+        reaped = reap(session, queue_state, now, limit) if row.lease_end is not None and row.lease_end <= now else 0
+        expired = expire(session, queue_state, now, limit) if row.expire_at is not None and row.expire_at <= now else 0
+    return Maintained(promoted=promoted, reaped=reaped, more=max(promoted, reaped, expired) >= limit)

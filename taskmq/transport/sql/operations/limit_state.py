@@ -1,0 +1,141 @@
+"""The state of limit keys in one transaction, loaded on demand and written once. Rules: policy/limits.py.
+
+A key's row in ``taskmq_limits`` is its lock, which serializes claims from different queues that share the key. Rate
+state is in ``taskmq_rates``, which is accessed only for keys that have a rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from taskmq.policy.limits import LimitedKey, ParkedLine
+from taskmq.policy.order import Key
+from taskmq.queue import Limit
+from taskmq.transport.limit_encoding import terms, with_terms
+from taskmq.transport.sql.rows import ParkedRow, RateRow, TaskRow
+from taskmq.transport.sql.session import Session
+
+
+class LimitState:
+    """The keys that this transaction has touched."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._keys: dict[str, LimitedKey[int]] = {}
+        self._rated: dict[str, dict[int, Limit]] = {}
+        """For each key with a rate, the limits of its parked lists by their negative list numbers."""
+        self._dirty: set[str] = set()
+        self._last: dict[tuple[int, int, Limit], int] = {}
+        self._turns: list[tuple[int, int]] = []
+
+    def load(self, limits: Iterable[Limit | None]) -> None:
+        """Load the keys of these limits, unless they are already loaded."""
+        known = [limit for limit in limits if limit is not None]
+        self._load({limit.key for limit in known}, {limit.key for limit in known if limit.rate is not None})
+
+    def _load(self, wanted: set[str], rated: set[str]) -> None:
+        """Load the ``wanted`` keys. ``rated`` are those known to have a rate."""
+        keys = sorted(wanted - self._keys.keys())
+        running, lines = self._session.load_limits(keys) if keys else ({}, [])
+        for key in keys:
+            self._keys[key] = LimitedKey(running.get(key, 0), now=self._session.now())
+        rated = (rated | {row.limit_key for row in lines if row.n < 0}) - self._rated.keys()
+        rates = self._load_rates(sorted(rated)) if rated else {}
+        for row in lines:
+            rate = rates.get((row.limit_key, row.n))
+            limit = Limit(row.limit_key, row.n) if rate is None else self._rated[row.limit_key][row.n]
+            line = ParkedLine(row.parked, row.owed, row.v, row.j, 0 if rate is None else rate.moment)
+            self._keys[row.limit_key].lines[row.handler_id, limit] = line
+
+    def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:
+        self._rated.update({key: {} for key in keys})
+        rows = self._session.load_rates(keys)
+        for row in rows:
+            if row.terms is None:
+                self._keys[row.limit_key].booked = row.booked
+            elif row.n > 0:
+                self._keys[row.limit_key].windows.append(row.window())
+            else:
+                self._rated[row.limit_key][row.n] = with_terms(row.limit_key, row.terms)
+        return {(row.limit_key, row.n): row for row in rows if row.n < 0}
+
+    def look(self, limit: Limit) -> LimitedKey[int]:
+        """Return the state of a limit's key for reading."""
+        if limit.key not in (self._keys if limit.rate is None else self._rated):
+            self.load([limit])
+        return self._keys[limit.key]
+
+    def change(self, limit: Limit) -> LimitedKey[int]:
+        """Return the state of a limit's key and mark it as changed."""
+        self._dirty.add(limit.key)
+        return self.look(limit)
+
+    def open(self, queue_id: int, most: int) -> int:
+        """Credit newly available tokens to at most ``most`` parked lists of this queue. Return the list count."""
+        opening = self._session.opening(queue_id, self._session.now(), most)
+        self.load(limit for _, limit in opening)
+        for handler_id, limit in opening:
+            self.change(limit).open(handler_id, limit)
+        self.flush()
+        return len(opening)
+
+    def owing(self, queue_id: int) -> list[tuple[int, Limit]]:
+        """Return handler and limit of the queue's lists that are owed an unparking, by terms, key, n and handler."""
+        rows = self._session.owing(queue_id)
+        self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})
+        found = [(handler, Limit(key, n) if n > 0 else self._rated[key][n]) for handler, key, n in rows]
+        return sorted(found, key=lambda line: (terms(line[1]), line[1].key, line[1].n or 0))
+
+    def park(self, limit: Limit, key: Key, lane: int, weight: int | None) -> None:
+        """Park a task. ``weight`` is its partition's weight, or None in an aging queue, which has no turns."""
+        _, _, seq, handler_id = key
+        line = self.change(limit).park(handler_id, limit)
+        tag = 0
+        if weight is not None:
+            at = (lane, handler_id, limit)
+            last = self._last.get(at)
+            if last is None:
+                last = self._session.last_turn(*at)
+            tag = self._last[at] = line.tag(last, weight)
+        self._turns.append((seq, tag))
+
+    def unpark(self, limit: Limit, task: TaskRow) -> None:
+        """Remove a task from the parked tasks."""
+        self._last.pop((task.lane, task.handler_id, limit), None)
+        self.change(limit).unpark(task.handler_id, limit, task.rtag or 0)
+
+    def flush(self) -> None:
+        """Write the changes."""
+        self._session.write_turns(self._turns)
+        self._turns = []
+        if not self._dirty:
+            return
+        running = {key: self._keys[key].running for key in sorted(self._dirty)}
+        lines, rates = [], []
+        for key in running:
+            known = self._keys[key]
+            numbers = self._number(key)
+            if numbers or (
+                key in self._rated and known.kept_until > known.now
+            ):  # parked lists need these rows to count their tokens
+                booked = known.booked if known.windows else None
+                rates.append(RateRow(key, 1 if numbers else 0, known.kept_until, opens_at=booked))
+                rates += [RateRow.of_window(key, index, window) for index, window in enumerate(known.windows)]
+            for (handler_id, limit), line in known.lines.items():
+                n = limit.n or 0
+                if limit.rate is not None:
+                    n = numbers[handler_id, limit]
+                    opens_at = known.opens_at(handler_id, limit)
+                    rates.append(RateRow(key, n, line.seen, handler_id, terms(limit), opens_at))
+                lines.append(ParkedRow(key, handler_id, n, line.parked, line.owed, line.v, line.j))
+        self._session.write_limits(running, lines)
+        if rated := [key for key in running if key in self._rated]:
+            self._session.write_rates(rated, rates)
+        self._dirty.clear()
+
+    def _number(self, key: str) -> dict[tuple[int, Limit], int]:
+        """Number each parked list whose limit has a rate, because taskmq_parked has no column for the rate."""
+        lines = [line for line in self._keys[key].lines if line[1].rate is not None]
+        if lines:
+            self._rated[key] = {-number: limit for number, (_, limit) in enumerate(lines, 1)}
+        return {line: -number for number, line in enumerate(lines, 1)}

@@ -1,0 +1,73 @@
+"""Choose which queues to open (lock and read) for a claim from a large set of queues."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+import msgspec
+
+from taskmq.policy.queue_ranking import Line
+from taskmq.transport.base import Reserve, Reserved
+from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.statements.fragments import NEVER
+
+SPARE = 8
+"""Extra queues to open, beyond the claim's limit, when other workers are claiming concurrently."""
+WARY = 100
+"""Number of claims that open the extra queues after one claim has come up short."""
+
+
+class Opening(NamedTuple):
+    """A claim restricted to the queues to open.
+
+    ``rival`` is the best unopened queue that has work. ``next_due`` is the next due time in the unopened queues.
+    """
+
+    claim: Reserve
+    rival: Line | None
+    next_due: int | None
+
+    def reserved(self, got: Reserved) -> Reserved:
+        """Convert the result from the opened queues to a result for all queues."""
+        if len(got.deliveries) == self.claim.limit:
+            return got
+        due_times = [at for at in (got.next_due, self.next_due) if at is not None]
+        return Reserved(
+            deliveries=got.deliveries,
+            more=got.more or self.rival is not None,
+            next_due=min(due_times, default=None),
+        )
+
+
+class Spare:
+    """Tracks how many extra queues to open. Opening a queue costs about as much as claiming a task."""
+
+    def __init__(self) -> None:
+        self._wary = 0
+
+    @property
+    def queues(self) -> int:
+        """The number of extra queues for the next claim."""
+        return SPARE if self._wary else 0
+
+    def learn(self, opened: Opening, got: Reserved) -> None:
+        """Record whether a claim stopped short because an unopened queue had the next turn."""
+        short = opened.rival is not None and len(got.deliveries) < opened.claim.limit
+        self._wary = WARY if short else max(0, self._wary - 1)
+
+
+def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> Opening:
+    """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
+    most = claim.limit + spare
+    found = engine.standing(claim.queues, most + 1, now, sure=claim.takes_all)
+    late = any(expiry <= now for _, _, expiry in found.others)
+    if any(line.is_in_doubt(found.leaders.get(line.band, 0.0), late) for line in found.first):
+        found = engine.standing(claim.queues, 0, now, sure=False)
+    names = {name for name, moment, expiry in found.others if min(moment, expiry) <= now}
+    if settled:
+        names.update(set(settled).intersection(claim.queues))
+    names.update(line.name for line in found.first[:most])
+    rival = found.first[most] if len(found.first) > most else None
+    later = [moment for name, moment, _ in found.others if moment < NEVER and name not in names]
+    return Opening(msgspec.structs.replace(claim, queues=sorted(names)), rival, min(later, default=None))

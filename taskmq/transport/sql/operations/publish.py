@@ -1,0 +1,285 @@
+"""Enqueue a batch of messages, including the idempotency check, in one transaction.
+
+In general this locks each queue, because a task may make a partition eligible, reach ``max_queued`` or take a key. A
+plain task changes only its own row and a count. On a database server it is enqueued without the lock if nothing else
+would happen under the lock (see ``_is_plain``). On SQLite, which has a single writer, the same condition lets a single
+task be enqueued with only one read.
+
+In a batch on SQLite, a task costs 8 µs: 3 to validate and encode the message, 2 in this module and 3 for the insert.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from taskmq._utils.durations import Moment
+from taskmq.message import HERE, Message
+from taskmq.message import available_at as begins_at
+from taskmq.policy.claim import UNPARTITIONED
+from taskmq.policy.order import sort_key
+from taskmq.transport.base import Receipt
+from taskmq.transport.limit_encoding import join
+from taskmq.transport.queue_config import check_room
+from taskmq.transport.sql.constants import (
+    AT_ONCE,
+    COUNT_READY,
+    COUNT_SCHEDULED,
+    DUE,
+    KEY_UNTIL_END,
+    KEY_WITH_RECORD,
+    KEY_WITH_TTL,
+    READY,
+)
+from taskmq.transport.sql.fast_session import Unlocked
+from taskmq.transport.sql.operations.idempotency import holders_of, left_behind, sort_out, wanted_keys
+from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
+from taskmq.transport.sql.operations.quotas import Quota
+from taskmq.transport.sql.rows import CountRow, Entrance, NewTask, PlainTask, Position, QueueRow
+from taskmq.transport.sql.session import Session
+
+
+def publish(session: Session, messages: Sequence[Message], quota: Quota | None = None) -> list[Receipt]:
+    """Store the messages, all or none."""
+    if quota is None and len(messages) == 1 and _publish_alone(session, messages[0]):
+        return [Receipt(messages[0].id, duplicate=False)]
+    with locked_queues(session, (message.queue for message in messages)) as queues:
+        now = session.now()
+        accepted, receipts = _check(session, messages, queues, now)
+        _check_room(queues, accepted)
+        if quota is not None:
+            quota.submit(len(accepted), now)
+        _load_flows(queues, accepted)
+        seqs = session.next_seqs(len(accepted))
+        session.insert_tasks(
+            [_accept(queues[message.queue], message, seq, now) for seq, message in zip(seqs, accepted, strict=True)]
+        )
+    return receipts
+
+
+def _publish_alone(session: Session, message: Message) -> bool:
+    """Store one plain task with a single read of its queue. Return False, storing nothing, if more is needed."""
+    if message.partition is not None or _needs_lock(message):
+        return False
+    row = session.entrance(message)
+    if row is None:
+        return False
+    now = session.now()
+    available_at = begins_at(message, now)
+    ready = available_at <= now
+    place = Position(-row.handler_id, READY, row.handler_id) if ready else Position(None, DUE, row.handler_id)
+    session.insert_tasks([new_task(row, message, None, place, available_at, now)])
+    session.add_counts([CountRow(row.handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority, 1)])
+    return True
+
+
+def _needs_lock(message: Message) -> bool:
+    """Return whether enqueueing the message changes more than its own row, regardless of the queue's state."""
+    return (
+        message.key is not None
+        or message.limit is not None
+        or message.origin is not None
+        or (message.partition is not None and message.run_after is None)
+    )
+
+
+def _is_plain(row: QueueRow, now: int) -> bool:
+    """Return whether a plain task may be added to the queue without its lock.
+
+    The queue must have no ``max_queued``. If it has partitions, its unpartitioned tasks must already be in the serving
+    order. Nothing may be due that should be promoted first.
+    """
+    return (
+        row.max_queued is None
+        and (row.flows == 0 or bool(row.ulive))
+        and (row.due_at is None or row.due_at > now)
+        and (row.unblock_at is None or row.unblock_at > now)
+    )
+
+
+def are_plain(messages: Sequence[Message]) -> bool:
+    """Return whether these messages are candidates for enqueueing without the queue locks."""
+    return not any(map(_needs_lock, messages)) and len({message.id for message in messages}) == len(messages)
+
+
+def plain_task(message: Message) -> PlainTask:
+    """Convert a message, leaving relative times for the statement to resolve."""
+    partition = message.partition
+    return PlainTask(
+        message.id,
+        message.queue,
+        message.handler,
+        message.version or "",
+        message.priority,
+        message.max_attempts,
+        message.body.decode(),
+        _unresolved(message.run_after),
+        partition.code if partition else None,
+        partition.weight if partition else None,
+        partition.max_running if partition else None,
+        _unresolved(message.expires),
+        _unresolved(message.deadline),
+        message.retention,
+        msgspec.json.encode(message.tags).decode() if message.tags else None,
+    )
+
+
+def _unresolved(moment: Moment | None) -> int | None:
+    """Encode a time for PlainTask."""
+    if moment is None:
+        return None
+    return -moment.us if moment.relative else max(1, moment.us)
+
+
+def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
+    """Implement ``PlainPublish.publish_plain`` in two round trips, for engines that cannot do it in one statement."""
+    ids = [message.id for message in messages]
+    names = {message.queue for message in messages}
+    session.keep_queues(sorted(names))
+    rows, known = session.look_at_queues(sorted(names), ids)
+    now = session.now()
+    if known or len(rows) < len(names) or not all(_is_plain(row, now) for row in rows):
+        return False
+    queues = {row.name: row for row in rows}
+    for message in messages:
+        starts_now = message.run_after is None or message.run_after.at(now) <= now
+        if message.partition is not None and starts_now:
+            return False
+        if handler_of(message) not in known_handlers(queues[message.queue].handlers):
+            return False
+    add_unlocked(session, messages, queues, now)
+    return True
+
+
+def handler_of(message: Message) -> tuple[str, str, bool]:
+    """Return the key of the message's handler in ``Handlers``."""
+    return (message.handler, message.version or "", message.limit is not None)
+
+
+def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int) -> None:
+    """Add tasks of registered handlers without locking their queues.
+
+    A task that may start now becomes ready immediately if that changes only its own row, and at the next promotion
+    otherwise. The caller must lock queues that have ``max_queued`` (see publish_in_transaction.py).
+    """
+    plain = {name: _is_plain(row, now) for name, row in queues.items()}
+    tasks, unlocked, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
+    for message in messages:
+        row = queues[message.queue]
+        handler_id = known_handlers(row.handlers)[handler_of(message)]
+        available_at = begins_at(message, now)
+        alone = message.partition is None and message.limit is None
+        ready = available_at <= now and alone and plain[message.queue]
+        place = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
+        tasks.append(new_task(row, message, 0, place, available_at, now))
+        counts = unlocked if row.max_queued is None else locked
+        counts[handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority] += 1
+    session.append_tasks(tasks)
+    session.add_deltas([CountRow(*at, more) for at, more in sorted(unlocked.items())])
+    session.add_counts([CountRow(*at, more) for at, more in sorted(locked.items())])
+
+
+def _check_room(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
+    """Raise QueueFull if a queue would have more than ``max_queued`` waiting tasks."""
+    if any(queue_state.row.max_queued is not None for queue_state in queues.values()):
+        for name, more in Counter(message.queue for message in messages).items():
+            check_room(name, queues[name].row.max_queued, queues[name].row.queued, more)
+
+
+def _load_flows(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
+    codes: dict[str, set[str]] = {}
+    for message in messages:
+        if message.partition is not None:
+            codes.setdefault(message.queue, set()).add(message.partition.code)
+    for name, wanted in codes.items():
+        queues[name].load_codes(sorted(wanted))
+    limits = [message.limit for message in messages if message.limit is not None]
+    for queue_state in queues.values() if limits else ():
+        queue_state.limits.load(limits)
+
+
+def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> NewTask:
+    row, partition = queue_state.row, message.partition
+    code = partition.code if partition else UNPARTITIONED
+    weight = partition.weight if partition else None
+    available_at = begins_at(message, now)
+    handler_id = queue_state.handler(message.handler, message.version, message.limit is not None)
+    lane, state, kind = None, DUE, COUNT_SCHEDULED
+    if available_at <= now and not queue_state.crowded:
+        flow = queue_state.flow(code, seq)
+        key = (*sort_key(row.aging_us, message.priority, available_at, seq), handler_id)
+        lane, kind = queue_state.lane_of(flow, handler_id), COUNT_READY
+        state = queue_state.enter(flow, key, weight, partition.max_running if partition else None, message.limit)
+    queue_state.count(handler_id, message.priority, into=kind)
+    return new_task(row, message, seq, Position(lane, state, handler_id), available_at, now)
+
+
+def new_task(
+    row: QueueRow | Entrance, message: Message, seq: int | None, place: Position, available_at: int, now: int
+) -> NewTask:
+    """Build a task's row. A task that may start now but has no ready list yet is promoted at the next chance."""
+    partition = message.partition
+    deadline = message.deadline.at(now) if message.deadline else None
+    expires = message.expires.at(now) if message.expires else None
+    limit_key, limit_n = (None, None) if message.limit is None else join(message.limit)
+    origin = message.origin or HERE
+    return NewTask(
+        seq,
+        message.id,
+        row.queue_id,
+        place.state,
+        place.lane,
+        message.priority,
+        row.aging_us,
+        available_at,
+        message.max_attempts,
+        origin.created_at or now,
+        message.handler,
+        place.handler_id,
+        message.body.decode(),
+        partition.code if partition else None,
+        partition.weight if partition else None,
+        partition.max_running if partition else None,
+        message.version or None,
+        limit_key,
+        limit_n,
+        None if place.lane is not None else available_at if available_at > now else AT_ONCE,
+        _earlier(expires, deadline),
+        deadline,
+        message.retention,
+        message.key,
+        _key_mode(message),
+        None if message.key is None else message.digest(),
+        msgspec.json.encode(message.tags).decode() if message.tags else None,
+        origin.epoch,
+        origin.attempts,
+    )
+
+
+def _earlier(one: int | None, other: int | None) -> int | None:
+    return other if one is None else one if other is None else min(one, other)
+
+
+def _key_mode(message: Message) -> int:
+    if message.key is None or message.key_ttl is not None:
+        return KEY_WITH_TTL if message.key is not None else KEY_WITH_RECORD
+    return KEY_UNTIL_END if message.key_until == "finished" else KEY_WITH_RECORD
+
+
+def _check(
+    session: Session, messages: Sequence[Message], queues: dict[str, QueueState], now: int
+) -> tuple[list[Message], list[Receipt]]:
+    """Return the new messages and a receipt for every message, and take the new messages' keys."""
+    ids = [message.id for message in messages]
+    known = session.known_ids(ids)
+    queue_ids = {name: queue_state.row.queue_id for name, queue_state in queues.items()}
+    wanted = wanted_keys(messages, queue_ids)
+    if not wanted and not known and len(set(ids)) == len(ids):
+        return list(messages), [Receipt(message.id, duplicate=False) for message in messages]
+    found = session.find_keys(wanted)
+    batch = sort_out(messages, queue_ids, known, holders_of(found, now), now)
+    session.free_keys(left_behind(found, now))
+    session.write_keys(batch.keys)
+    return batch.accepted, batch.receipts

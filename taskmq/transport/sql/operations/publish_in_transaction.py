@@ -1,0 +1,112 @@
+"""Enqueue in the caller's transaction on a database server, at any isolation level.
+
+The caller's transaction may stay open for a long time and may see stale data. At REPEATABLE READ, the default in MySQL
+and MariaDB, it sees a snapshot from its first read. Decisions therefore use reads in separate transactions, and the
+caller's transaction only inserts new rows: tasks, counts and keys. It blocks no other transaction, and it cannot cause
+a snapshot conflict (PostgreSQL, ``innodb_snapshot_isolation``) because it updates nothing.
+
+A task with a partition or a concurrency limit would change more than its own row, so it is stored as due. The next
+store transaction that opens the queue promotes it before doing anything else there. An idempotency key is a unique row
+that only one transaction can insert.
+
+The one exception is a queue with ``max_queued``, which stays locked until the caller commits so that the limit holds.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from taskmq.message import Message
+from taskmq.transport.base import Receipt
+from taskmq.transport.queue_config import check_room
+from taskmq.transport.sql.operations.idempotency import Sorted, holders_of, left_behind, sort_out, wanted_keys
+from taskmq.transport.sql.operations.publish import add_unlocked, handler_of
+from taskmq.transport.sql.operations.queue_state import known_handlers
+from taskmq.transport.sql.rows import KeyRow, QueueRow
+from taskmq.transport.sql.session import Guest, Session
+
+
+class Seen(NamedTuple):
+    """Committed state: the queues by name, the task ids that exist, the holders of the keys, and the time."""
+
+    queues: dict[str, QueueRow]
+    known: set[str]
+    keys: list[KeyRow]
+    now: int
+
+
+def publish_as_guest(guest: Guest, messages: Sequence[Message]) -> list[Receipt]:
+    """Store the messages, all or none."""
+    seen = guest.own.look(lambda session: _look(session, messages))
+    if _lacks(seen, messages):
+        guest.own.write(lambda session: _register(session, messages))
+        seen = guest.own.look(lambda session: _look(session, messages))
+    bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
+    if bounded:
+        guest.lock_later(sorted(bounded))
+    batch = _take_keys(guest, messages, seen)
+    more = Counter(message.queue for message in batch.accepted)
+    for name, row in bounded.items():
+        waiting = guest.count_waiting(sorted(known_handlers(row.handlers).values()))
+        check_room(name, row.max_queued, waiting, more[name])
+    if batch.accepted:
+        add_unlocked(guest, batch.accepted, seen.queues, seen.now)
+    return batch.receipts
+
+
+def _look(session: Session, messages: Sequence[Message]) -> Seen:
+    assert session.unlocked is not None
+    names = {message.queue for message in messages}
+    rows, known = session.unlocked.look_at_queues(sorted(names), [message.id for message in messages])
+    queues = {row.name: row for row in rows}
+    if any(message.limit is not None and message.limit.rate is not None for message in messages):
+        session.load_rates([])  # raises before anything is stored if the rates table is missing
+    there = [message for message in messages if message.queue in queues]
+    return Seen(queues, known, session.find_keys(wanted_keys(there, _ids(queues))), session.now())
+
+
+def _ids(queues: dict[str, QueueRow]) -> dict[str, int]:
+    return {name: row.queue_id for name, row in queues.items()}
+
+
+def _lacks(seen: Seen, messages: Sequence[Message]) -> bool:
+    """Return whether a queue or handler is not registered yet."""
+    return any(
+        message.queue not in seen.queues
+        or handler_of(message) not in known_handlers(seen.queues[message.queue].handlers)
+        for message in messages
+    )
+
+
+def _register(session: Session, messages: Sequence[Message]) -> None:
+    """Register new queues and handlers. Do not lock existing queues, whose lock the caller may hold."""
+    assert session.unlocked is not None
+    names = {message.queue for message in messages}
+    rows, _ = session.unlocked.look_at_queues(sorted(names), ())
+    rows += session.lock_queues(sorted(names - {row.name for row in rows}))
+    for row in rows:
+        wanted = {handler_of(message) for message in messages if message.queue == row.name}
+        for handler in sorted(wanted - known_handlers(row.handlers).keys()):
+            session.add_handler(row.queue_id, *handler)
+
+
+def _take_keys(guest: Guest, messages: Sequence[Message], seen: Seen) -> Sorted:
+    """Separate new messages from duplicates, and take their keys in the caller's transaction."""
+    queue_ids, now = _ids(seen.queues), seen.now
+    wanted, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
+    holders, taken = holders_of(seen.keys, now), set[tuple[int, str]]()
+    if over := left_behind(seen.keys, now):
+        guest.own.write(lambda session: session.free_keys(over))
+    while True:
+        batch = sort_out(messages, queue_ids, seen.known, holders, now)
+        free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in taken]
+        if not free or guest.add_keys(free) == len(free):
+            return batch
+        # Another transaction has taken a key since the read, or this one did in an earlier call.
+        rows = guest.find_keys(wanted) + guest.own.look(lambda session: session.find_keys(wanted))
+        guest.free_keys(left_behind(rows, now))
+        found = holders_of(rows, now)
+        taken = {at for at, (task_id, _) in found.items() if task_id in own_ids}
+        holders |= {at: holder for at, holder in found.items() if at not in taken}

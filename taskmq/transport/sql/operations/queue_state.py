@@ -1,0 +1,396 @@
+"""The state of a queue within one transaction. Every operation that changes a queue follows these steps:
+
+1. *Lock* the queue's row, in id order (``locked_queues``).
+2. *Promote* due tasks, so that results do not depend on when the queue was last polled (``promote``).
+3. *Decide* with the functions in ``policy`` and change the rows in memory (``enter``, ``stand``, ``park``, ``block``).
+   ``update_eligibility`` determines whether a partition is claimable.
+4. *Write* the changes once (``flush``).
+
+All changes to partitions go through this module. A partition's row caches the first key of its ready list, and these
+methods keep the cache correct so that claims can rely on it. An ordered partition with a running task caches no head.
+The head is read again when its last running task is settled, so enqueueing behind a running task writes only the new
+task's row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import lru_cache
+
+import msgspec
+
+from taskmq.policy import partition_fairness
+from taskmq.policy.claim import UNPARTITIONED
+from taskmq.policy.limits import LOOK
+from taskmq.policy.order import Key
+from taskmq.queue import Limit
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.sql.constants import (
+    AT_ONCE,
+    COUNT_READY,
+    COUNT_RETRYING,
+    COUNT_SCHEDULED,
+    LIMITED,
+    PARKED,
+    RATED,
+    READY,
+)
+from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.rows import CountRow, DueTask, Entry, FlowRow, QueueRow, TaskRow
+from taskmq.transport.sql.session import Session
+
+_SOME_HEAD: Key = (0, 0, 0, 0)
+"""A placeholder meaning that unpartitioned tasks are ready. Only a claim reads the real head."""
+
+
+@contextmanager
+def locked_queues(
+    session: Session,
+    names: Iterable[str],
+    limit: int | None = None,
+    look: int = 0,
+    seqs: Sequence[int] = (),
+    *,
+    new: bool = True,
+    settled: Container[str] | None = None,
+) -> Iterator[dict[str, QueueState]]:
+    """Lock these queues, promote up to ``limit`` due tasks in each (default: a batch), and write changes on exit.
+
+    ``look``, ``seqs`` and ``new`` are as in ``Session.lock_queues``. If ``settled`` is given, promote only in those
+    queues, because the claim that follows promotes the others one by one.
+    """
+    limits = LimitState(session)
+    rows = session.lock_queues(sorted(set(names)), look, seqs, new=new)
+    queue_states = {row.name: QueueState(session, row, limits) for row in rows}
+    for name, queue_state in queue_states.items():
+        if settled is None or name in settled:
+            queue_state.promoted = queue_state.promote(session.now(), limit or session.batch)
+    yield queue_states
+    for queue_state in queue_states.values():
+        queue_state.flush()
+    limits.flush()
+
+
+Handlers = dict[tuple[str, str, bool], int]
+"""(name, version, keyed) → handler_id."""
+
+
+@lru_cache(1024)
+def known_handlers(text: str) -> Handlers:
+    """Decode the handlers in a queue's row."""
+    return {(name, version, bool(keyed)): number for number, name, version, keyed in msgspec.json.decode(text)}
+
+
+class QueueState:
+    """One queue and the partitions that this transaction has loaded."""
+
+    def __init__(self, session: Session, row: QueueRow, limits: LimitState) -> None:
+        self.session = session
+        self.row = row
+        self.limits = limits
+        self._new_handlers: Handlers = {}
+        self._counts: dict[tuple[int, int, int], int] = {}
+        self._stopped: list[FlowRow] = []
+        self.by_code: dict[str, FlowRow] = {}
+        self.by_id: dict[int, FlowRow] = {}
+        self.plain = plain = FlowRow(0, UNPARTITIONED)  # no row; one ready list for each handler
+        plain.tag, plain.live = row.utag, row.ulive
+        plain.head = _SOME_HEAD if plain.live else None
+        self.promoted = 0
+        self.crowded = False
+        """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
+        self._plain_entered = False
+
+    # ── loading ──
+
+    def load_codes(self, codes: Sequence[str]) -> None:
+        """Load the existing partitions with these codes, unless they are already loaded."""
+        self._keep(self.session.flows_by_code(self.row.queue_id, [c for c in codes if c not in self.by_code]))
+
+    def load_ids(self, flow_ids: Sequence[int]) -> None:
+        """Load the partitions with these ids."""
+        self._keep(self.session.flows_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
+
+    def keep(self, flow: FlowRow) -> FlowRow:
+        """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
+        self._keep([flow] if flow.flow_id not in self.by_id else [])
+        return self.by_id[flow.flow_id]
+
+    def _keep(self, flows: Sequence[FlowRow]) -> None:
+        for flow in flows:
+            self.by_id[flow.flow_id] = self.by_code[flow.code] = flow
+
+    def lane(self, lane: int) -> FlowRow:
+        """Return the loaded partition for a ready-list id."""
+        return self.by_id[lane] if lane > 0 else self.plain
+
+    # ── handlers, counts ──
+
+    @property
+    def handlers(self) -> Handlers:
+        """All handlers registered for this queue."""
+        known = known_handlers(self.row.handlers)
+        return {**known, **self._new_handlers} if self._new_handlers else known
+
+    def handler(self, name: str, version: str | None, keyed: bool) -> int:
+        """Return a handler's id in this queue, registering the handler if it is new."""
+        at = (name, version or "", keyed)
+        number = known_handlers(self.row.handlers).get(at) or self._new_handlers.get(at)
+        if number is None:
+            number = self._new_handlers[at] = self.session.add_handler(self.row.queue_id, *at)
+        return number
+
+    def lanes(self) -> list[int]:
+        """Return the ready-list ids of the unpartitioned tasks, one for each handler."""
+        return [-number for number in self.handlers.values()]
+
+    def keyed(self) -> frozenset[int]:
+        """Return the ids of the handlers whose tasks have a concurrency limit."""
+        return frozenset(number for (_, _, keyed), number in self.handlers.items() if keyed)
+
+    def count(self, handler_id: int, priority: int, *, out: int | None = None, into: int | None = None) -> None:
+        """Move one task between count kinds (constants.py). Omit ``out`` for a new task, ``into`` for a removed one."""
+        counts = self._counts
+        if out is not None:
+            at = (handler_id, out, priority)
+            counts[at] = counts.get(at, 0) - 1
+        if into is not None:
+            at = (handler_id, into, priority)
+            counts[at] = counts.get(at, 0) + 1
+
+    def lane_of(self, flow: FlowRow, handler_id: int) -> int:
+        """Return the ready-list id for a task of this handler in this partition."""
+        return -handler_id if flow is self.plain else flow.flow_id
+
+    # ── state changes ──
+
+    @property
+    def partitioned(self) -> bool:
+        """Whether the queue has partitions. Without them, no fairness state is maintained."""
+        return self.row.flows > 0
+
+    def flow(self, code: str, seq: int) -> FlowRow:
+        """Return the partition for a loaded code, creating it with id ``seq`` if necessary.
+
+        Once a queue has a partition, its unpartitioned tasks take turns like a partition.
+        """
+        if code == UNPARTITIONED:
+            return self.plain
+        flow = self.by_code.get(code)
+        if flow is None or flow.gone:
+            if not self.partitioned:
+                waiting = self._plain_entered or self.plain_waits()
+                self.plain.live, self.plain.head = int(waiting), _SOME_HEAD if waiting else None
+                self.plain.dirty = True
+            flow = FlowRow(seq, code)
+            flow.new = True
+            self._keep([flow])
+            self.row.flows += 1
+            self.row.dirty = True
+        return flow
+
+    def find_stragglers(self) -> bool:
+        """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
+        if self.session.shared and not self.plain.live and self.plain_waits():
+            self.plain.head = _SOME_HEAD
+            self.update_eligibility(self.plain)
+        return bool(self.plain.live)
+
+    def plain_waits(self) -> bool:
+        """Return whether the tables contain a ready unpartitioned task."""
+        return any(self.session.heads(self.lanes(), 0, 1).values())
+
+    def enter(
+        self,
+        flow: FlowRow,
+        key: Key,
+        weight: int | None = None,
+        max_running: int | None = None,
+        limit: Limit | None = None,
+    ) -> int:
+        """Make a task claimable. Return READY, or PARKED if its limit's key is full."""
+        if weight is not None and weight != flow.weight:
+            flow.weight, flow.dirty = weight, True
+        if max_running is not None and max_running != flow.max_running:
+            flow.max_running, flow.dirty = max_running, True
+        if limit is not None:
+            self._see_limit(limit)
+            if not flow.ordered and self.limits.look(limit).free(limit) <= 0:
+                self.park(flow, limit, key)
+                self.update_eligibility(flow)
+                return PARKED
+        if self.row.limited and flow.ordered and flow.live and flow.head is not None and key < flow.head:
+            self._displaced(flow.head)
+        self.stand(flow, key)
+        self.update_eligibility(flow)
+        return READY
+
+    def _see_limit(self, limit: Limit) -> None:
+        seen = LIMITED if limit.rate is None else RATED
+        if self.row.limited < seen:
+            self.row.limited, self.row.dirty = seen, True
+
+    def _displaced(self, head: Key) -> None:
+        """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
+        if head[3] in self.keyed():
+            for limit in self.session.limits_of([head[2]]).values():
+                self.limits.change(limit).missed(head[3], limit)
+
+    def stand(self, flow: FlowRow, key: Key) -> None:
+        """Record a ready task without updating the partition's eligibility."""
+        if flow is self.plain and not self.partitioned:
+            self._plain_entered = True
+        elif flow.head is None or key < flow.head:
+            flow.head, flow.dirty = key, True
+
+    def park(self, flow: FlowRow, limit: Limit, key: Key) -> None:
+        """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
+        self.limits.park(limit, key, self.lane_of(flow, key[3]), None if self.row.aging_us else flow.weight)
+        if flow is not self.plain:
+            flow.n_wait, flow.dirty = flow.n_wait + 1, True
+            if flow.ordered and (flow.parked is None or key < flow.parked):
+                flow.parked = key
+
+    def unpark(self, flow: FlowRow, limit: Limit, task: TaskRow) -> None:
+        """Record that a task is no longer parked. Its row must already be updated."""
+        self.limits.unpark(limit, task)
+        if flow is not self.plain:
+            flow.n_wait, flow.dirty = flow.n_wait - 1, True
+            if flow.ordered:
+                flow.parked = self.session.first_parked(flow.flow_id)
+
+    def update_eligibility(self, flow: FlowRow) -> None:
+        """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
+        if flow is self.plain and not self.partitioned:
+            return
+        eligible = int(flow.eligible())
+        if eligible and not flow.live and not self.row.aging_us:
+            partition_fairness.join(self.row, flow)
+            self.row.dirty = flow.dirty = True
+        if flow.live and not eligible and not (flow.ordered and flow.n_run):
+            self._stopped.append(flow)
+        if eligible != flow.live:
+            flow.live, flow.dirty = eligible, True
+        if flow is not self.plain and not eligible and not flow.gone and flow.empty():
+            flow.gone = flow.dirty = True
+            self.row.flows -= 1
+            self.row.dirty = True
+
+    def reread_heads(self, flows: Sequence[FlowRow]) -> None:
+        """Reload the heads of partitions whose first task was removed without being claimed."""
+        partitions = [flow for flow in flows if flow is not self.plain]
+        heads = self.session.heads([flow.flow_id for flow in partitions], 0, 1)
+        for flow in partitions:
+            keys = heads.get(flow.flow_id)
+            flow.head, flow.dirty = keys[0] if keys else None, True
+            self.update_eligibility(flow)
+        if self.plain in flows and self.partitioned:
+            self.plain.head, self.plain.dirty = _SOME_HEAD if self.plain_waits() else None, True
+            self.update_eligibility(self.plain)
+
+    def look_for_missed(self) -> None:
+        """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
+        stopped, self._stopped = self._stopped, []
+        for flow in stopped:
+            if self.row.limited and not flow.live and flow is not self.plain:
+                for handler_id, limit in self.session.limits_in_line(flow.flow_id, LOOK):
+                    self.limits.change(limit).missed(handler_id, limit)
+
+    def block(self, flow: FlowRow, until: int, seq: int) -> None:
+        """Block a partition until the given time, unless it is already blocked for longer."""
+        if flow.blocked_until is None or flow.blocked_until < until:
+            flow.blocked_until, flow.blocked_seq, flow.dirty = until, seq, True
+
+    def flush_flows(self) -> None:
+        """Write the changed partitions, so that later statements see them."""
+        changed = [flow for flow in self.by_id.values() if flow.dirty and not (flow.new and flow.gone)]
+        self.session.write_flows(self.row.queue_id, bool(self.row.aging_us), changed)
+        for flow in changed:
+            flow.new = flow.dirty = False
+
+    def flush(self) -> None:
+        """Write all changes except the limits, which all queues in the transaction share."""
+        self.look_for_missed()
+        self.flush_flows()
+        if self._counts:
+            self.session.add_counts([CountRow(*at, more) for at, more in sorted(self._counts.items()) if more])
+            self._counts = {}
+        if self.plain.dirty:
+            self.row.utag, self.row.ulive, self.row.dirty = self.plain.tag, self.plain.live, True
+            self.plain.dirty = False
+        if self.row.dirty:
+            self.session.write_queues([self.row])
+            self.row.dirty = False
+
+    # ── reordering ──
+
+    def reorder(self, aging_us: int) -> None:
+        """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
+        session = self.session
+        flow_ids = session.flow_ids(self.row.queue_id)
+        session.rekey(session.seqs_of(self.row.queue_id, [*self.lanes(), *flow_ids]), aging_us)
+        self.row.aging_us = aging_us
+        self.plain.tag, self.plain.dirty = 0, True
+        for start in range(0, len(flow_ids), session.batch):
+            some = flow_ids[start : start + session.batch]
+            flows, heads = session.flows_by_id(some), session.heads(some, 0, 1)
+            for flow in flows:
+                self._reorder_flow(flow, next(iter(heads.get(flow.flow_id, ())), None))
+            session.write_flows(self.row.queue_id, bool(aging_us), flows)
+
+    def _reorder_flow(self, flow: FlowRow, head: Key | None) -> None:
+        if flow.ordered and flow.live and flow.head and head and flow.head[2] != head[2]:
+            self._displaced(flow.head)
+        flow.head = None if flow.ordered and flow.n_run else head
+        if flow.parked is not None:
+            flow.parked = self.session.first_parked(flow.flow_id)
+        flow.tag, flow.live = 0, int(flow.live or flow.eligible())  # all partitions restart with the same tag
+        self.update_eligibility(flow)
+
+    # ── promotion ──
+
+    def promote(self, now: int, limit: int) -> int:
+        """Make due tasks ready and unblock due partitions, ordered by due time and then seq. Return the count."""
+        row, session = self.row, self.session
+        tasks = session.due_tasks(row.queue_id, now, limit) if row.due_at is not None and row.due_at <= now else []
+        blocked = (
+            session.flows_due(row.queue_id, now, limit) if row.unblock_at is not None and row.unblock_at <= now else []
+        )
+        if not tasks and not blocked:
+            return 0
+        if stale := [task.seq for task in tasks if task.aging_us != row.aging_us]:  # enqueued while the order changed
+            session.rekey(stale, row.aging_us)
+            keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
+            tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]
+        self.crowded = len(tasks) >= limit and tasks[-1].due_at == AT_ONCE
+        flows = [self.keep(flow) for flow in blocked]
+        self.load_codes([task.code for task in tasks if task.code is not None])
+        limits = {task.seq: part(task.limit_key, task.limit_n) for task in tasks if task.limit_key is not None}
+        self.limits.load(limits.values())
+        events: list[tuple[int, int, DueTask | FlowRow]] = [(task.due_at, task.seq, task) for task in tasks]
+        events += [(flow.blocked_until or 0, flow.blocked_seq or 0, flow) for flow in flows]
+        events.sort(key=lambda event: event[:2])
+        ready: list[Entry] = []
+        for _, seq, what in events[:limit]:
+            if isinstance(what, FlowRow):
+                what.blocked_until, what.blocked_seq, what.dirty = None, None, True
+                self.update_eligibility(what)
+            else:
+                ready.append(self._due_task(what, limits.get(seq)))
+        session.make_ready(ready)
+        row.due_at = row.unblock_at = None
+        return min(len(events), limit)
+
+    def _due_task(self, task: DueTask, limit: Limit | None) -> Entry:
+        flow = self.flow(task.code or UNPARTITIONED, task.seq)
+        if task.lane is not None and flow is not self.plain:
+            flow.n_wait, flow.dirty = flow.n_wait - 1, True
+        self.count(
+            task.handler_id,
+            task.priority,
+            out=COUNT_SCHEDULED if task.lane is None else COUNT_RETRYING,
+            into=COUNT_READY,
+        )
+        state = self.enter(flow, (task.s1, task.s2, task.seq, task.handler_id), task.pweight, task.pmax, limit)
+        return Entry(task.seq, self.lane_of(flow, task.handler_id), state)

@@ -1,0 +1,91 @@
+"""Enforce an application's quotas when its tasks are enqueued and claimed.
+
+An application has tasks in many queues and environments, served by independent servers. Each quota is therefore a row,
+which a transaction locks before anything else if it will increase the usage: enqueueing locks the submit quotas and
+claiming locks the start quotas. Increases are serialized, so the count is complete. Decreases need no lock, because
+seeing one late only understates the remaining room.
+
+Only the rates' bookings are written. Waiting and running tasks are already counted for each queue, and the sum is
+correct however tasks finish and whenever the quota was set.
+
+A store enforces only the quotas passed to ``Serving.heed``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from taskmq._utils.text import counted
+from taskmq.policy import key_rate
+from taskmq.policy.quota import STARTS, SUBMITS, Allowance
+from taskmq.transport.server_store import QuotaReached
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING
+from taskmq.transport.sql.rows import QuotaRow
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.quotas import allowance_of
+
+
+class Quota:
+    """An application's submit or start quotas, whose rows this transaction has locked."""
+
+    def __init__(self, session: Session, rows: Sequence[QuotaRow], kinds: Sequence[int]) -> None:
+        self._session = session
+        self._rows = rows
+        self._kinds = kinds
+        self._allowance = allowance_of(rows)
+        self._counted = self._allowance.most is None
+
+    def free(self, now: int) -> int:
+        """Return how many more tasks are allowed. The result may be negative."""
+        if not self._counted:
+            self._allowance.current = self._session.count_tasks(self._rows[0].application_id, self._kinds)
+            self._counted = True
+        return self._allowance.free(now)
+
+    def opens_at(self, now: int) -> int | None:
+        """Return when the rate next allows a task, or None if it allows one now."""
+        return self._allowance.opens_at(now)
+
+    def take(self, count: int, now: int) -> None:
+        """Record that ``count`` tasks were submitted or started."""
+        self._allowance.take(count, now)
+        for row in self._rows:
+            if row.per_us is not None:
+                self._session.book_quota(row, self._allowance.booked)
+
+    def submit(self, count: int, now: int) -> None:
+        """Record ``count`` submitted tasks, or raise QuotaReached if they do not fit."""
+        if count:
+            if count > self.free(now):
+                raise _refusal(self._allowance, count, now)
+            self.take(count, now)
+
+
+def of_submits(session: Session, heeded: Collection[str]) -> Quota | None:
+    """Lock and return the submit quotas, or None if there are none."""
+    return _locked(session, heeded, SUBMITS, COUNT_QUEUED)
+
+
+def of_starts(session: Session, heeded: Collection[str]) -> Quota | None:
+    """Lock and return the start quotas, or None if there are none."""
+    return _locked(session, heeded, STARTS, (COUNT_RUNNING,))
+
+
+def _locked(session: Session, heeded: Collection[str], names: Sequence[str], kinds: Sequence[int]) -> Quota | None:
+    wanted = [name for name in names if name in heeded]
+    rows = session.lock_quotas(wanted) if wanted else ()
+    return Quota(session, rows, kinds) if rows else None
+
+
+def _refusal(allowance: Allowance, count: int, now: int) -> QuotaReached:
+    most, rate = allowance.most, allowance.rate
+    if most is not None and allowance.current + count > most:
+        message = f"the application has {counted(allowance.current, 'task')} waiting and may have {most:,}"
+        return QuotaReached(
+            f"{message}: no room for {count:,} more", "max_queued", most, count, current=allowance.current
+        )
+    assert rate is not None
+    burst, wait = key_rate.burst(rate), key_rate.room_at(rate, allowance.booked, count) - now
+    return QuotaReached(
+        f"the application has reached its submit rate of {rate}", "submit_rate", burst, count, wait=wait
+    )

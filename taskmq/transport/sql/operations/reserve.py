@@ -1,0 +1,388 @@
+"""Claim from queues that the caller has locked: read the heads, decide with the pure policy, and write.
+
+The queue rows are locked in id order, so everything read afterwards is current. Partitions and ready lists are read
+lazily, a page at a time, only as far as the decision requires. A single queue without partitions needs no decision,
+because its ready list is the result.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
+from heapq import merge
+from itertools import accumulate, chain, islice, repeat
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from taskmq.message import Delivery
+from taskmq.policy import claim, queue_rate
+from taskmq.policy.limits import PARK, Parking
+from taskmq.policy.order import Key, priority_of
+from taskmq.policy.queue_ranking import Line
+from taskmq.transport.base import Reserve, Reserved
+from taskmq.transport.limit_encoding import plain_key
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, PARKED, RATED, reservation_of
+from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.operations import leases
+from taskmq.transport.sql.operations.eligibility import SqlGate
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.operations.quotas import Quota
+from taskmq.transport.sql.queue_config import stored_rate
+from taskmq.transport.sql.rows import ClaimedTask, FlowRow, QueueRow
+from taskmq.transport.sql.session import Session
+
+Shares = Sequence[tuple[str, int]]
+"""Workers, and how many tasks each of them takes."""
+
+
+def reserve(
+    session: Session,
+    params: Reserve,
+    opened: dict[str, QueueState],
+    now: int,
+    shares: Shares = (),
+    quota: Quota | None = None,
+    rival: Line | None = None,
+) -> Promise[Reserved]:
+    """Promote, reap and expire one batch in each locked queue, then claim the next tasks.
+
+    ``shares`` divides the tasks among several workers, in order, instead of giving them to ``params.worker``. ``quota``
+    is the start quota. ``rival`` is the best of the claim's queues that were not opened.
+    """
+    queue_states = [opened[name] for name in sorted(set(params.queues)) if name in opened]
+    if not queue_states:
+        return lambda: Reserved(deliveries=[])
+    batch = session.batch
+    more = False
+    for queue_state in queue_states:
+        queue_state.promoted = queue_state.promoted or queue_state.promote(now, batch)
+        more |= queue_state.promoted >= batch
+        if queue_state.row.lease_end is not None and queue_state.row.lease_end <= now:
+            more |= leases.reap(session, queue_state, now, batch) >= batch
+        late = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
+        if late and leases.expire(session, queue_state, now, batch) >= batch:
+            return lambda: Reserved(deliveries=[], more=True)
+    for queue_state in queue_states:
+        queue_state.look_for_missed()
+    for queue_state in queue_states:
+        more |= leases.return_parked(session, queue_state, PARK) >= PARK
+    parking = Parking()
+    limit = params.limit if quota is None else min(params.limit, _free(quota, queue_states, now))
+    candidates = [
+        _candidate(session, queue_state, SqlGate(queue_state, params, parking), limit, now)
+        for queue_state in queue_states
+        if limit > 0 and not queue_state.row.paused
+    ]
+    followers = partial(_prefetch_followers, session)
+    picks = claim.choose(candidates, limit, followers, runs=params.runs, rival=rival)
+    _read_next_heads(session, candidates)
+    deliveries = _mark(session, picks, params, now, shares or [(params.worker, params.limit)])
+    for candidate in candidates:
+        _park(session, candidate)
+        _write_back(session, candidate, now)
+        candidate.ref.look_for_missed()
+    more |= parking.over
+    if quota is not None and picks:
+        quota.take(len(picks), now)
+    if len(picks) == params.limit:
+        return lambda: Reserved(deliveries=deliveries(), more=more)
+    for queue_state in queue_states:
+        queue_state.flush()  # so that unblocked partitions no longer count as due
+    rated = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
+    if rated:
+        queue_states[0].limits.flush()
+    next_token = session.next_token(rated) if rated else None
+    opens_at = None if quota is None else quota.opens_at(now)
+    next_due = session.next_due([queue_state.row.name for queue_state in queue_states], now)
+
+    def reserved() -> Reserved:
+        times = [at for at in (next_due(), next_token, opens_at) if at is not None]
+        return Reserved(deliveries=deliveries(), more=more, next_due=min(times, default=None))
+
+    return reserved
+
+
+def _free(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
+    """Return how many tasks the application may start, allowing for those that this transaction finished."""
+    for queue_state in queue_states:
+        queue_state.flush()
+    return quota.free(now)
+
+
+def divided(whole: Promise[Reserved], shares: Shares) -> list[Promise[Reserved]]:
+    """Split the result of a combined claim among the workers."""
+    ends = list(accumulate(limit for _, limit in shares))
+
+    def part(start: int, end: int) -> Reserved:
+        got = once()
+        return replace(got, deliveries=got.deliveries[start:end])
+
+    once = lru_cache(1)(whole)
+    return [partial(part, end - limit, end) for end, (_, limit) in zip(ends, shares, strict=True)]
+
+
+# ── input to the policy ──
+
+
+def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: int, now: int) -> claim.Queue:
+    row = queue_state.row
+    room = _room(row, now)
+    page = limit if room is None else min(limit, room)
+    read = _flow_reader(session, queue_state, gate, page) if queue_state.partitioned else None
+    return claim.Queue(
+        row.name,
+        flows=read(page) if read else [],
+        read=read,
+        plain=_plain_flow(session, queue_state, gate, page),
+        weight=row.weight,
+        served=row.served,
+        v=row.v,
+        aging=bool(row.aging_us),
+        turns=queue_state.partitioned and not row.aging_us,
+        room=room,
+        gate=gate if gate.needed() else None,
+        ref=queue_state,
+    )
+
+
+def _room(row: QueueRow, now: int) -> int | None:
+    """Return how many of the queue's tasks may start now, or None if there is no limit."""
+    rooms = []
+    if row.max_running is not None:
+        rooms.append(max(0, row.max_running - row.running))
+    limit = stored_rate(row.rate)
+    if limit is not None:
+        rooms.append(queue_rate.tokens(limit, row.level, row.level_at, now))
+    return min(rooms, default=None)
+
+
+def _flow_reader(
+    session: Session, queue_state: QueueState, gate: SqlGate, page: int
+) -> Callable[[int], list[claim.Flow]]:
+    """Return a reader of eligible partitions in serving order, after flushing this transaction's changes."""
+    queue_state.flush_flows()
+    queue_id = queue_state.row.queue_id
+    if gate.handlers is None:
+        rows = _pages(lambda offset, k: session.flows_in_turn(queue_id, offset, k), page)
+    else:  # read the index by handler, to skip partitions that this claim cannot run
+        by_handler = [_pages(partial(_flows_of, session, queue_id, handler), page) for handler in sorted(gate.handlers)]
+        rows = merge(*by_handler, key=_aging_turn if queue_state.row.aging_us else _turn)
+
+    def read(k: int) -> list[claim.Flow]:
+        return [_claim_flow(session, queue_state.keep(row), gate) for row in islice(rows, k)]
+
+    return read
+
+
+def _flows_of(session: Session, queue_id: int, handler: int, offset: int, k: int) -> list[FlowRow]:
+    return session.flows_in_turn(queue_id, offset, k, handler)
+
+
+def _turn(flow: FlowRow) -> tuple[int, int, int, str]:
+    return (flow.h1 or 0, flow.tag, 0, flow.code)
+
+
+def _aging_turn(flow: FlowRow) -> tuple[int, int, int, str]:
+    return (flow.h1 or 0, flow.h2 or 0, flow.hseq or 0, flow.code)
+
+
+E = TypeVar("E")
+
+
+def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None = None) -> Iterator[E]:
+    """Lazily yield everything that ``read(offset, k)`` returns, page by page."""
+    page = max(1, page)
+    entries = read(0, page) if first is None else first
+    offset = 0
+    while entries:
+        yield from entries
+        if len(entries) < page:
+            return
+        offset += len(entries)
+        page = max(page, offset)
+        entries = read(offset, page)
+
+
+def _claim_flow(session: Session, row: FlowRow, gate: SqlGate) -> claim.Flow:
+    assert row.head is not None
+    keys: list[Key] = [row.head]
+    gate.pages.append(keys)
+    parked = row.parked
+
+    def read(k: int) -> list[Key]:
+        more = session.line(row.flow_id, len(keys), k)
+        # No task behind a parked task of an ordered partition may start.
+        return more if parked is None else [key for key in more if key < parked]
+
+    return claim.Flow(
+        row.code,
+        keys=keys,
+        read=read,
+        tag=row.tag,
+        weight=row.weight,
+        ordered=row.ordered,
+        room=row.room(),
+        ref=row,
+    )
+
+
+def _plain_flow(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
+    """Return the unpartitioned tasks, merging the ready lists of their handlers."""
+    if queue_state.partitioned and not queue_state.plain.live and not queue_state.find_stragglers():
+        return None
+    lanes, page = gate.lanes(), max(1, page)
+    heads = {lanes[0]: session.line(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
+    lines = [_pages(partial(_line, session, lane), page, first) for lane, first in heads.items()]
+    keys = lines[0] if len(lines) == 1 else merge(*lines)
+    start = list(islice(keys, page))
+    gate.pages.append(start)
+    return claim.Flow(
+        claim.UNPARTITIONED,
+        keys=start,
+        read=lambda k: list(islice(keys, k)),
+        tag=queue_state.plain.tag,
+        ref=queue_state.plain,
+    )
+
+
+def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
+    return session.line(lane, offset, k)
+
+
+def _prefetch_followers(session: Session, pairs: Sequence[tuple[claim.Queue, claim.Flow]], k: int) -> None:
+    flows = [flow for _, flow in pairs if flow.read is not None and len(flow.keys) == flow.position]
+    short = [flow for flow in flows if flow.ref.parked is None]
+    if len(short) < 2:
+        return
+    heads = session.heads([flow.ref.flow_id for flow in short], 1, k)
+    for flow in short:
+        if len(flow.keys) == 1:
+            flow.keys += heads.get(flow.ref.flow_id, [])
+            if len(flow.keys) <= k:
+                flow.read = None
+
+
+# ── storing the result ──
+
+
+def _views(candidate: claim.Queue) -> list[claim.Flow]:
+    """Return the partitions from which a task was claimed or parked."""
+    flows = candidate.flows if candidate.plain is None else [candidate.plain, *candidate.flows]
+    return [flow for flow in flows if flow.position]
+
+
+def _read_next_heads(session: Session, candidates: Sequence[claim.Queue]) -> None:
+    """Read each partition's next head before the lists change, in one round trip for each distinct depth."""
+    by_depth: dict[int, dict[int, claim.Flow]] = {}
+    for candidate in candidates:
+        for flow in _views(candidate) if candidate.ref.partitioned else ():
+            if flow is candidate.plain:
+                flow.head()
+            elif not flow.ordered and flow.read is not None and flow.position == len(flow.keys):
+                by_depth.setdefault(flow.position, {})[flow.ref.flow_id] = flow
+    for depth, flows in by_depth.items():
+        heads = session.heads(list(flows), depth, 1)
+        for lane, flow in flows.items():
+            flow.keys += heads.get(lane, [])
+            flow.read = None
+
+
+def _mark(
+    session: Session, picks: Sequence[claim.Pick], params: Reserve, now: int, shares: Shares
+) -> Promise[list[Delivery]]:
+    """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
+    batch = reservation_of(now) if params.reservation else random.getrandbits(62)
+    marks: dict[tuple[str, int], list[tuple[int, int | None]]] = {}
+    workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
+    for (queue, flow, key), worker in zip(picks, workers, strict=False):
+        queue.ref.count(key[3], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
+        run = flow.ref.flow_id if flow.ordered and flow.taken > 1 else None
+        lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
+        marks.setdefault((worker, lease), []).append((key[2], run))
+    queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
+    answers = [(session.claim(seqs, worker, now + lease, batch), lease) for (worker, lease), seqs in marks.items()]
+
+    def deliveries() -> list[Delivery]:
+        made: dict[int, Delivery] = {}
+        for tasks, lease in answers:
+            for task in tasks():
+                row = queues[task.queue_id]
+                made[task.seq] = delivery(task, row.name, bool(row.aging_us), now + lease, lease)
+        return [made[key[2]] for _, _, key in picks]
+
+    return deliveries
+
+
+def delivery(task: ClaimedTask, queue: str, aging: bool, until: int, lease: int) -> Delivery:
+    """Build the delivery for a claimed task."""
+    return Delivery(
+        id=task.id,
+        queue=queue,
+        handler=task.handler,
+        body=task.body.encode(),
+        priority=task.priority,
+        attempt=task.attempts + 1,
+        max_attempts=task.max_attempts,
+        epoch=task.epoch,
+        lease_until=until,
+        lease=lease,
+        partition=task.code,
+        aging=aging,
+        expires_at=task.expires_at,
+        deadline_at=task.deadline_at,
+        created_at=task.created_at,
+        available_at=task.available_at,
+        version=task.version or "",
+        limit_key=plain_key(task.limit_key),
+        token=task.seq,
+    )
+
+
+def _park(session: Session, candidate: claim.Queue) -> None:
+    """Park the tasks whose limit is full, in the order in which they were found."""
+    if candidate.parked:
+        queue_state, gate = candidate.ref, candidate.gate
+        assert isinstance(gate, SqlGate)
+        for view, key in candidate.parked:
+            queue_state.park(view.ref, gate.limit(key), key)
+        session.move([key[2] for _, key in candidate.parked], PARKED)
+
+
+def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
+    """Store a claim's effects: service count, virtual time, and the partitions whose tasks it took or parked."""
+    queue_state: QueueState = candidate.ref
+    row = queue_state.row
+    if candidate.taken:
+        row.served, row.v, row.dirty = candidate.served, candidate.v, True
+        row.running += candidate.taken
+        _count_starts(row, candidate.taken, now)
+    for view in _views(candidate):
+        flow: FlowRow = view.ref
+        if view is not candidate.plain:
+            flow.tag, flow.dirty = view.tag, True
+            flow.n_run += view.taken
+            if flow.ordered:  # a parked head blocks the partition, and the next task becomes the cached head
+                flow.head = None if view.taken else _head_behind(session, flow)
+            else:
+                flow.head = view.head()
+            queue_state.update_eligibility(flow)
+        elif queue_state.partitioned:
+            flow.tag, flow.dirty = view.tag, True
+            flow.head = view.head()
+            if flow.head is None and isinstance(candidate.gate, SqlGate) and candidate.gate.handlers is not None:
+                flow.head = next((keys[0] for keys in session.heads(queue_state.lanes(), 0, 1).values() if keys), None)
+            queue_state.update_eligibility(flow)
+
+
+def _head_behind(session: Session, flow: FlowRow) -> Key | None:
+    return next(iter(session.line(flow.flow_id, 0, 1)), None)
+
+
+def _count_starts(row: QueueRow, started: int, now: int) -> None:
+    """Take the tokens for these starts from the rate's bucket."""
+    limit = stored_rate(row.rate)
+    if limit is not None:
+        row.level, row.level_at = queue_rate.take(limit, row.level, row.level_at, now, started)
+        row.open_at = queue_rate.next_token_at(limit, row.level, row.level_at, now)

@@ -1,0 +1,338 @@
+"""Settle deliveries: load the affected rows, decide each item in memory, and write everything at once.
+
+Decisions are sequential because the order in which partitions rejoin matters, but reads and writes are batched.
+Settling takes the same few statements for one item or a thousand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from taskmq._utils.ids import is_step
+from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
+from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Outcome, Retry, Yield
+from taskmq.policy import transitions
+from taskmq.policy.lease import forced_state
+from taskmq.policy.order import is_aging
+from taskmq.state import UNKNOWN, Attempt, TaskState
+from taskmq.transport.attempts import append_attempt, decode_log
+from taskmq.transport.base import Settlement
+from taskmq.transport.sql.constants import (
+    CODE_OF,
+    COUNT_DEAD,
+    COUNT_READY,
+    COUNT_RETRYING,
+    COUNT_RUNNING,
+    DUE,
+    FAILED,
+    KEY_UNTIL_END,
+    KEY_WITH_RECORD,
+    READY,
+    RUNNING,
+    SUCCEEDED,
+)
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.operations.workflows import Opened, count_ends, let_go, promote_opened
+from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
+from taskmq.transport.sql.session import Session
+
+
+def settle(
+    session: Session, items: Sequence[Settlement], queue_states: dict[str, QueueState], now: int, opened: Opened
+) -> list[bool]:
+    """Settle deliveries in order, returning False for each lost lease. Their queues must be locked.
+
+    Workflow steps that become due are recorded in ``opened``.
+    """
+    tasks = held_tasks(session, [item.delivery for item in items], lock=True)
+    held = [task for task in tasks if task is not None]
+    if not held:
+        return [False] * len(items)
+    endings = Endings(session, now, queue_states.values(), opened)
+    endings.load(held)
+    endings.load_logs([t.seq for t, i in zip(tasks, items, strict=True) if t and isinstance(i.outcome, (Retry, Dead))])
+    results = [
+        task is not None and task.state == RUNNING and endings.settle(task, item.outcome, item.started_ago)
+        for task, item in zip(tasks, items, strict=True)
+    ]
+    endings.flush()
+    if opened.queues:
+        promote_opened(session, queue_states.values(), now, opened)
+    for queue_state in queue_states.values():
+        queue_state.look_for_missed()
+    return results
+
+
+def held_tasks(session: Session, deliveries: Sequence[Delivery], *, lock: bool = False) -> list[TaskRow | None]:
+    """Return each delivery's task, or None if the delivery no longer holds it."""
+    rows = {row.seq: row for row in session.tasks_by_seq([delivery.token or 0 for delivery in deliveries], lock=lock)}
+    tasks = [rows.get(delivery.token or 0) for delivery in deliveries]
+    return [
+        task
+        if task is not None and (task.state, task.epoch, task.id) == (RUNNING, delivery.epoch, delivery.id)
+        else None
+        for task, delivery in zip(tasks, deliveries, strict=True)
+    ]
+
+
+class Endings:
+    """Releases claimed tasks and stores their outcomes, within one transaction."""
+
+    def __init__(
+        self, session: Session, now: int, queue_states: Iterable[QueueState], opened: Opened | None = None
+    ) -> None:
+        self.session = session
+        self.now = now
+        self.queue_states = {queue_state.row.queue_id: queue_state for queue_state in queue_states}
+        self._mates: dict[int, list[TaskRow]] = {}
+        self._logs: dict[int, list[Attempt]] = {}
+        self._updated: list[TaskUpdate] = []
+        self._succeeded: list[Success] = []
+        self._finished: list[Ending] = []
+        self._freed: list[tuple[int, str, str]] = []
+        self._ends: list[tuple[str, bool]] = []
+        """The workflow steps that have finished, and whether each succeeded."""
+        self.opened = opened or Opened()
+        self.receipt: str | None = None
+        """The digest to record in the history for the next settle. Set by callers whose requests may be repeated."""
+
+    # ── loading ──
+
+    def load(self, tasks: Iterable[TaskRow]) -> None:
+        """Load the tasks' partitions, the next heads of ordered partitions, and the rest of their runs."""
+        by_queue: dict[int, set[int]] = {}
+        for task in tasks:
+            if task.lane > 0:
+                by_queue.setdefault(task.queue_id, set()).add(task.lane)
+        for queue_id, lanes in by_queue.items():
+            queue_state = self.queue_states[queue_id]
+            queue_state.load_ids(sorted(lanes))
+            ordered = [queue_state.by_id[lane] for lane in sorted(lanes) if queue_state.by_id[lane].ordered]
+            heads = self.session.heads([flow.flow_id for flow in ordered], 0, 1)
+            for flow in ordered:
+                flow.head = next(iter(heads.get(flow.flow_id, [])), None)
+        known = {task.seq: task for task in tasks}
+        limits = [task.limit for task in known.values() if task.limit_key is not None]
+        for queue_state in self.queue_states.values() if limits else ():
+            queue_state.limits.load(limits)
+        lanes_in_runs = sorted({task.run_lane for task in known.values() if task.run_lane is not None})
+        for member in self.session.run_mates(lanes_in_runs):
+            self._mates.setdefault(member.lane, []).append(known.get(member.seq, member))
+
+    def load_logs(self, seqs: Sequence[int]) -> None:
+        """Load the histories of tasks that will get one more failed attempt."""
+        for seq, log in self.session.attempt_logs(seqs).items():
+            self._logs[seq] = decode_log(log)
+
+    # ── decisions ──
+
+    def settle(self, task: TaskRow, outcome: Outcome, started_ago: int | None) -> bool:
+        """Apply one outcome. Return False if an earlier task of the same run is still unsettled."""
+        if self._mates and not isinstance(outcome, Yield) and self._is_follower(task):
+            return False  # settling a follower before its head is rejected like a stale epoch
+        if started_ago is not None:
+            task.started_at = self.now - started_ago
+        if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update
+            self.release(task)
+            self.succeed(task, outcome.result)
+            return True
+        queue_state = self.queue_states[task.queue_id]
+        flow = queue_state.lane(task.lane)
+        forced = self.forced_state(task)
+        delay = outcome.delay if isinstance(outcome, (Retry, Defer)) and forced is None else 0
+        again_at = self.now + delay if delay else None
+        if isinstance(outcome, (Retry, Dead)):
+            task.attempts += 1
+            kind = "retry" if isinstance(outcome, Retry) else "dead"
+            self.log(task, kind, outcome.error, outcome.traceback, again_at)
+        elif isinstance(outcome, Defer) and self.receipt is not None:
+            self.log(task, "defer", again_at=again_at)
+        if type(outcome) is Await and forced is None:
+            self.session.write_body(task.seq, outcome.body.decode())
+            waits = let_go(self.session, outcome.workflow, self.now, self.opened)
+            outcome = Defer(UNKNOWN - self.now if waits else 0)
+        end = transitions.settled(
+            outcome,
+            self.now,
+            ordered=flow.ordered,
+            partitioned=flow is not queue_state.plain,
+            hold=bool(queue_state.row.hold),
+            forced=forced,
+        )
+        for member in reversed(self._running_mates(task)) if end.rest_goes_back else ():
+            if member.key > task.key:
+                self.hand_back(member)
+        self.release(task)
+        if isinstance(outcome, Ack):
+            self.succeed(task, outcome.result)
+        else:
+            if isinstance(outcome, Leave) and forced is None:
+                self._relabel(task, outcome)
+            elif isinstance(outcome, (Retry, Defer)) and end.to != "ended":
+                task.retry_at, task.expires_at = end.due, task.deadline_at  # it was started in time
+                if not flow.ordered:
+                    before, task.available_at = task.available_at, end.due or self.now
+                    if is_aging(task.s1):  # by the task's own row and not its queue's
+                        task.s1 += task.available_at - before
+            self.carry_out(task, end)
+        queue_state.update_eligibility(flow)
+        return True
+
+    def _relabel(self, task: TaskRow, outcome: Leave) -> None:
+        """Move a released task to another version of its handler."""
+        queue_state = self.queue_states[task.queue_id]
+        ((name, keyed),) = [(at[0], at[2]) for at, number in queue_state.handlers.items() if number == task.handler_id]
+        task.handler_id = queue_state.handler(name, outcome.version, keyed)
+        task.lane = queue_state.lane_of(queue_state.lane(task.lane), task.handler_id)
+        self.session.relabel(task.seq, task.lane, task.handler_id, outcome.version or None, outcome.body.decode())
+
+    def carry_out(self, task: TaskRow, end: transitions.End) -> None:
+        """Move a released task to its next state."""
+        queue_state = self.queue_states[task.queue_id]
+        flow = queue_state.lane(task.lane)
+        if end.holds:
+            flow.held_by = task.id
+        if end.state is not None:
+            self.finish(task, CODE_OF[end.state], reason=end.reason, error=end.error, traceback=end.traceback)
+        elif end.to == "line":
+            self.stand(task)
+            if end.due is not None:
+                queue_state.block(flow, end.due, task.seq)
+        elif end.due is not None:
+            task.state = DUE
+            flow.n_wait += 1
+            queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
+            self._update(task, end.due)
+        else:
+            queue_state.count(task.handler_id, task.priority, into=COUNT_READY)
+            task.state = queue_state.enter(flow, task.key, task.pweight, task.pmax, task.limit)
+            self._update(task, None)
+
+    def forced_state(self, task: TaskRow) -> TaskState | None:
+        """Return the state that a cancel or deadline forces on any outcome other than an ack, or None."""
+        return forced_state(cancel_requested=bool(task.cancel_requested), deadline_at=task.deadline_at, now=self.now)
+
+    def log(
+        self,
+        task: TaskRow,
+        outcome: str,
+        error: str | None = None,
+        traceback: str | None = None,
+        again_at: int | None = None,
+    ) -> None:
+        """Add a failed attempt to the task's history."""
+        append_attempt(
+            self._logs.setdefault(task.seq, []),
+            Attempt(
+                attempt=task.attempts,
+                epoch=task.epoch,
+                ended_at=self.now,
+                outcome=outcome,
+                error=error,
+                traceback=traceback,
+                worker=task.worker,
+                started_at=task.started_at,
+                again_at=again_at,
+                digest=None if outcome == "lease expired" else self.receipt,
+            ),
+        )
+
+    def _is_follower(self, task: TaskRow) -> bool:
+        return any(member.key < task.key for member in self._running_mates(task))
+
+    def _running_mates(self, task: TaskRow) -> list[TaskRow]:
+        return [member for member in self._mates.get(task.lane, ()) if member.state == RUNNING]
+
+    def mates(self, task: TaskRow) -> list[TaskRow]:
+        """Return the running tasks of this task's run in order, including the task itself."""
+        return self._running_mates(task) or [task]
+
+    # ── state changes ──
+
+    def release(self, task: TaskRow) -> None:
+        """Release a running task's slots and counts."""
+        queue_state = self.queue_states[task.queue_id]
+        flow = queue_state.lane(task.lane)
+        task.state = READY
+        queue_state.count(task.handler_id, task.priority, out=COUNT_RUNNING)
+        if flow is not queue_state.plain:
+            flow.n_run, flow.dirty = flow.n_run - 1, True
+        queue_state.row.running -= 1
+        if (limit := task.limit) is not None:
+            queue_state.limits.change(limit).release()
+
+    def stand(self, task: TaskRow) -> None:
+        """Return a task to its position in the ready list."""
+        queue_state = self.queue_states[task.queue_id]
+        queue_state.stand(queue_state.lane(task.lane), task.key)
+        queue_state.count(task.handler_id, task.priority, into=COUNT_READY)
+        self._update(task, None)
+
+    def hand_back(self, task: TaskRow) -> None:
+        """Release a task and return it to its position without consuming an attempt."""
+        self.release(task)
+        forced = self.forced_state(task)
+        if forced is not None:
+            self.finish(task, CODE_OF[forced])
+        else:
+            self.stand(task)
+
+    def _update(self, task: TaskRow, due: int | None) -> None:
+        if task.expires_at is not None:  # the task waits again and may already have expired
+            row = self.queue_states[task.queue_id].row
+            row.expire_at = task.expires_at if row.expire_at is None else min(row.expire_at, task.expires_at)
+        log = self._logs.get(task.seq)
+        text = msgspec.json.encode(log).decode() if log else None
+        counters = (task.attempts, task.blamed, task.expiries)
+        self._updated.append(
+            TaskUpdate(task.state, due, task.retry_at, task.available_at, task.expires_at, *counters, text, task.seq)
+        )
+
+    def succeed(self, task: TaskRow, result: bytes | None) -> None:
+        """Record a task's success."""
+        if is_step(task.id):
+            self._ends.append((task.id, True))
+        task.state = SUCCEEDED
+        self._succeeded.append(Success(task.seq, task.started_at, None if result is None else result.decode()))
+        if task.idem_key is not None:
+            self._free_key(task, task.idem_key, DEFAULT_RETENTION_OK if task.retention is None else task.retention)
+
+    def finish(
+        self,
+        task: TaskRow,
+        state: int,
+        *,
+        reason: str | None = None,
+        error: str | None = None,
+        traceback: str | None = None,
+    ) -> None:
+        """Finish a task without success. It goes to the history, or is deleted if its retention is 0."""
+        if is_step(task.id):
+            self._ends.append((task.id, False))
+        task.state = state
+        keep = DEFAULT_RETENTION_BAD if task.retention is None else task.retention
+        log = self._logs.get(task.seq)
+        text = msgspec.json.encode(log).decode() if log else None
+        delete_at = self.now + keep if keep > 0 else None
+        if state == FAILED and keep > 0:
+            self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
+        details = (reason, error, traceback)
+        self._finished.append(Ending(task.seq, state, task.attempts, text, delete_at, *details, task.started_at))
+        if task.idem_key is not None:
+            self._free_key(task, task.idem_key, keep)
+
+    def _free_key(self, task: TaskRow, key: str, keep: int) -> None:
+        if task.key_mode == KEY_UNTIL_END or (task.key_mode == KEY_WITH_RECORD and keep <= 0):
+            self._freed.append((task.queue_id, key, task.id))
+
+    def flush(self) -> None:
+        """Write the task changes. ``locked_queues`` writes the queues."""
+        if self._ends:
+            count_ends(self.session, self.queue_states, self._ends, self.now, self.opened)
+            self._ends = []
+        self.session.update_tasks(self._updated)
+        self.session.succeed(self._succeeded, self.now, DEFAULT_RETENTION_OK)
+        self.session.finish(self._finished, self.now)
+        self.session.free_keys(self._freed)

@@ -1,0 +1,74 @@
+"""Queue settings in the queue's row: all of them as JSON, plus columns for those that statements use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict, fields, replace
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from taskmq.errors import InvalidArgument
+from taskmq.queue import QueueConfig, Rate
+from taskmq.transport.queue_config import StoredConfig
+
+_MARKED = "marked"
+_SETTINGS = {field.name for field in fields(QueueConfig)}
+_decode_settings = msgspec.json.Decoder(dict[str, Any]).decode
+
+
+def config_columns(stored: StoredConfig) -> dict[str, Any]:
+    """Return the column values for these settings, with booleans as 0 and 1."""
+    config, marked = stored
+    marks = {} if marked is None else {_MARKED: sorted(marked)}
+    return {
+        "aging_us": config.aging_us,
+        "weight": config.weight,
+        "max_running": config.max_running,
+        "max_queued": config.max_queued,
+        "hold": int(config.on_dead == "hold"),
+        "lease_us": config.lease_us,
+        "paused": int(config.paused),
+        "config": msgspec.json.encode(asdict(config) | marks).decode(),
+        "rate": None if config.rate is None else msgspec.json.encode(config.rate).decode(),
+    }
+
+
+QUEUE_CONFIGS = "SELECT name, config, paused FROM taskmq_queues WHERE namespace=:namespace AND name IN @names"
+
+
+def stored_configs(rows: Sequence[Sequence[Any]]) -> dict[str, StoredConfig]:
+    """Decode the result of ``QUEUE_CONFIGS``, omitting queues that were never configured."""
+    return {name: stored_config(config, bool(paused)) for name, config, paused in rows if config is not None}
+
+
+def stored_config(text: str, paused: bool) -> StoredConfig:
+    """Decode stored settings and operators' marks. ``paused`` comes from its own column."""
+    config = decode_config(text)
+    try:
+        marked = frozenset(_decode_settings(text)[_MARKED])
+    except (msgspec.DecodeError, KeyError, TypeError):
+        return StoredConfig(replace(config, paused=paused), None)
+    return StoredConfig(replace(config, paused=paused), marked | {"paused"} if config.paused != paused else marked)
+
+
+def decode_config(text: str) -> QueueConfig:
+    """Decode stored settings, ignoring unknown fields. Return the defaults if the settings are corrupt."""
+    try:
+        stored = _decode_settings(text)
+        values = {name: value for name, value in stored.items() if name in _SETTINGS}
+        if values.get("rate") is not None:
+            values["rate"] = Rate(**values["rate"])
+        return QueueConfig(**values)
+    except (msgspec.DecodeError, InvalidArgument, TypeError):
+        return QueueConfig()
+
+
+@lru_cache(256)
+def stored_rate(text: str | None) -> Rate | None:
+    """Decode the rate in a queue's row. Treat a corrupt value as no rate."""
+    try:
+        return None if text is None else msgspec.json.decode(text, type=Rate)
+    except msgspec.DecodeError:
+        return None

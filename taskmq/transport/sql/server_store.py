@@ -1,0 +1,463 @@
+"""``Serving`` for the SQL stores. Each step is checked against the session and epoch that hold the task.
+
+Steps change ready lists and partitions, as settling does, so they lock their queues. ``keep`` does not, because it must
+never wait behind a claim. Starts that change only their own rows also skip the queue lock, provided that the database
+has a single writer or that every operation that releases tasks locks their rows (operations/fast_path.py). Otherwise a
+reaper could read a reservation as expired and then find it started.
+
+Tasks that sessions hold never use the fast path: each has an idempotency key, is reserved by handler, and is settled by
+its session. Library workers have no server session and use the store's ``settle``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._utils.ids import is_step
+from taskmq.errors import ConfigError, TransportUnavailable
+from taskmq.outcome import Ack, Dead, Defer, Retry, Yield
+from taskmq.policy.claim import UNPARTITIONED
+from taskmq.policy.lease import MAX_ATTEMPTS
+from taskmq.policy.quota import Allowance
+from taskmq.queue import QueueConfig
+from taskmq.state import Progress, TaskInfo, TaskState
+from taskmq.transport.base import Found, Reserve, Reserved
+from taskmq.transport.limit_encoding import part
+from taskmq.transport.queue_config import StoredConfig
+from taskmq.transport.server_store import (
+    Begin,
+    Begun,
+    Call,
+    End,
+    Ended,
+    Exchanged,
+    Forfeit,
+    HandBack,
+    Held,
+    Keep,
+    Kept,
+    Keyed,
+    Refusal,
+    Revival,
+    Search,
+    Step,
+    StepResult,
+)
+from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_RETRYING, DUE, ENDED, FAILED, RATED, RUNNING
+from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.inspect import SqlInspect
+from taskmq.transport.sql.operations import control, leases, quotas
+from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.reserve import divided, reserve
+from taskmq.transport.sql.operations.settle import Endings
+from taskmq.transport.sql.operations.workflows import count_again, promote_opened
+from taskmq.transport.sql.rows import DeadLetter, Position, Renewal, TaskRow, TaskUpdate
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.due import PLACES
+
+LOST = Refusal("lost")
+Answers = tuple[list[list[StepResult]], list[Promise[Reserved]]]
+TRIES = 3
+
+
+class _Moved(Exception):
+    """An optimistic assumption failed. Roll back and retry."""
+
+
+TIMEOUT_SLACK = 1_500_000
+"""Microseconds by which a lease outlasts the task's timeout, so that the server can end the task and report it."""
+
+
+class SqlServing(SqlInspect):
+    """The ``Serving`` operations."""
+
+    _rated: set[str]
+    """The queues in which this process's claims have seen key rates."""
+    _heeded: Collection[str] = ()
+    """The application's quotas that are enforced."""
+
+    def due_places(self) -> set[str]:
+        found: set[str] = set()
+        for kind in PLACES:
+            with suppress(ConfigError):  # an older database without this table
+                found.update(self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now())))  # type: ignore[misc]
+        return found
+
+    def heed(self, quotas: Collection[str]) -> None:
+        self._heeded = frozenset(quotas)
+
+    def allowances(self) -> tuple[Allowance, Allowance]:
+        return self._engine.read(lambda queries: queries.allowances())
+
+    def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
+        return self.steps_of_all([(session, steps)])[0]
+
+    def steps_of_all(self, calls: Sequence[Call]) -> list[list[StepResult]]:
+        return self.exchange(calls, ())[0]
+
+    def exchange(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Exchanged:
+        if not claims and not any(steps for _, steps in calls):
+            return [[] for _ in calls], []
+        queues: set[str] = set()
+        try:
+            results, reserved = self._engine.write(lambda s: self._steps(s, queues).start(calls, claims))
+        except _Moved:
+            results, reserved = self._engine.write(lambda s: self._steps(s, queues).run(calls, claims))
+        if any(not isinstance(step, Begin) for _, steps in calls for step in steps):
+            self._engine.signal(queues)
+        return results, [answer() for answer in reserved]
+
+    def _steps(self, session: Session, queues: set[str]) -> _Steps:
+        return _Steps(session, queues, self._heeded, self._rated)
+
+    def keep(self, session: str, items: Sequence[Keep], *, reserve: int, longest: int) -> list[Kept]:
+        if not items:
+            return []
+        for _ in range(TRIES):
+            with suppress(_Moved):
+                return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), vital=True)
+        raise TransportUnavailable("could not renew leases because the tasks kept changing owner; try again")
+
+    def held(self, session: str) -> list[Held]:
+        rows = self._engine.read(lambda queries: queries.held_by(session))
+        return [
+            Held(
+                task_id=row["id"],
+                epoch=row["epoch"],
+                queue=row["queue"],
+                started=bool(row["started"]),
+                attempt=row["attempts"] + 1,
+                lease_until=row["due_at"],
+            )
+            for row in rows
+        ]
+
+    def withdraw(self, task_ids: Sequence[str]) -> list[TaskState | None]:
+        states = self._engine.write(lambda s: _withdraw(s, task_ids))
+        self._engine.signal()
+        ended = {info.id: info.state for info in self.get([i for i in task_ids if i not in states]) if info}
+        return [states.get(task_id) or ended.get(task_id) for task_id in task_ids]
+
+    def revive(self, wish: Revival) -> TaskInfo | None:
+        done = self._engine.write(lambda s: _revive(s, wish))
+        self._engine.signal()
+        return self.get([wish.task_id])[0] if done else None
+
+    def search(self, params: Search) -> Found:
+        return self.find(params)
+
+    def queues_with(self, handler: str) -> list[str]:
+        return self._engine.read(lambda queries: queries.queues_with(handler, self._clock.now()))
+
+    def configure_latest(self, queue: str, settings: Callable[[], QueueConfig | None]) -> None:
+
+        def work(session: Session) -> None:
+            (row,) = session.lock_queues([queue])
+            config = settings()
+            if config is not None:
+                control.configure(session, row, StoredConfig(config))
+
+        self._engine.write(work)
+        self._engine.signal()
+
+    def close_queue(self, queue: str) -> None:
+
+        def work(session: Session) -> None:
+            for row in session.lock_queues([queue]):
+                session.close(row.queue_id)
+
+        self._engine.write(work)
+
+    def keyed(self, queue: str, keys: Sequence[str]) -> dict[str, Keyed]:
+        return self._engine.read(lambda queries: queries.keyed(queue, keys, self._clock.now()))
+
+
+def _may_log(step: Step) -> bool:
+    """Return whether the step may add an attempt to its task's history."""
+    return isinstance(step, Forfeit) or (isinstance(step, End) and not isinstance(step.outcome, Ack))
+
+
+def _reserved(task: TaskRow) -> bool:
+    """Return whether the task is only reserved, so that no start is recorded or assumed."""
+    return not task.started and (task.batch or 0) < 0
+
+
+class _Steps:
+    """One transaction's steps. Adds the queues that it touches to ``queues``, and those with rates to ``rated``."""
+
+    def __init__(self, session: Session, queues: set[str], heeded: Collection[str], rated: set[str]) -> None:
+        self._session = session
+        self._heeded = heeded
+        self._now = 0
+        self._queues = queues
+        self._rated = rated
+        self._tasks: dict[tuple[str | None, str, int], TaskRow] = {}
+        """Keyed by owner, id and epoch."""
+        self._renewals: list[Renewal] = []
+
+    def start(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Answers:
+        """Like ``run``, but skip the queue locks if all steps are simple starts.
+
+        Raises _Moved if a start turns out not to be simple, because task rows must not be locked before their queues.
+        """
+        rows_lock = not self._session.shared or self._session.fast is not None
+        only_starts = all(isinstance(step, Begin) for _, steps in calls for step in steps)
+        if claims or not only_starts or not rows_lock:
+            return self.run(calls, claims)
+        self._session.ask_now()
+        found = self._session.unfinished(sorted({step.task_id for _, steps in calls for step in steps}))
+        rows = self._session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)
+        held = self._held(rows, {owner for owner, _ in calls})
+        self._now = self._session.now()
+        if any(row.run_lane is not None or self._too_late(row) for row in held):
+            raise _Moved
+        endings = Endings(self._session, self._now, ())
+        results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
+        self._session.renew(self._renewals, self._now)
+        return results, []
+
+    def run(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Answers:
+        """Apply every session's steps and then the claims, and return the results."""
+        ids = sorted({step.task_id for _, steps in calls for step in steps})
+        found = self._session.unfinished(ids) if ids else {}
+        self._queues.update(queue for _, queue in found.values())
+        names = self._queues.union(*(claim.queues for claim in claims))
+        if not names:
+            return [[LOST for _ in steps] for _, steps in calls], []
+        quota = quotas.of_starts(self._session, self._heeded) if claims else None
+        look = sum(claim.limit for claim in claims)
+        seqs = [seq for seq, _ in found.values()]
+        with locked_queues(self._session, names, look=look, seqs=seqs, new=False, settled=self._queues) as queue_states:
+            self._now = self._session.now()
+            results = self._do(calls, seqs, queue_states)
+            reserved = self._reserve(claims, queue_states, quota)
+            self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
+        return results, reserved
+
+    def _reserve(
+        self, claims: Sequence[Reserve], queue_states: dict[str, QueueState], quota: quotas.Quota | None
+    ) -> list[Promise[Reserved]]:
+        """Run the claims. Combine identical claims into one, unless that could split a run between workers."""
+        alike = all(replace(claims[0], worker=claim.worker, limit=claim.limit) == claim for claim in claims)
+        if len(claims) < 2 or not alike or any(queue_state.partitioned for queue_state in queue_states.values()):
+            return [reserve(self._session, claim, queue_states, self._now, quota=quota) for claim in claims]
+        shares = [(claim.worker, claim.limit) for claim in claims]
+        whole = replace(claims[0], limit=sum(limit for _, limit in shares))
+        return divided(reserve(self._session, whole, queue_states, self._now, shares, quota), shares)
+
+    def _do(
+        self, calls: Sequence[Call], seqs: Sequence[int], queue_states: dict[str, QueueState]
+    ) -> list[list[StepResult]]:
+        if not seqs:
+            return [[LOST for _ in steps] for _, steps in calls]
+        held = self._held(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
+        endings = Endings(self._session, self._now, queue_states.values())
+        endings.load(held)
+        if any(map(_may_log, (step for _, steps in calls for step in steps))):
+            endings.load_logs([row.seq for row in held])
+        results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
+        self._session.renew(self._renewals, self._now)
+        endings.flush()
+        self._queues.update(endings.opened.queues)
+        if endings.opened.queues:
+            promote_opened(self._session, queue_states.values(), self._now, endings.opened)
+        for queue_state in queue_states.values():
+            queue_state.look_for_missed()
+        return results
+
+    def _held(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
+        """Return the running tasks that these sessions hold, and index them by owner."""
+        held = [row for row in rows if row.state == RUNNING and row.worker in owners]
+        self._tasks = {(row.worker, row.id, row.epoch): row for row in held}
+        return held
+
+    def _too_late(self, task: TaskRow) -> bool:
+        """Return whether the task has expired or been cancelled and must not start."""
+        late = task.expires_at is not None and task.expires_at <= self._now
+        return late or bool(task.cancel_requested) or (task.deadline_at is not None and task.deadline_at <= self._now)
+
+    def _step(self, endings: Endings, owner: str, step: Step) -> StepResult:
+        task = self._tasks.get((owner, step.task_id, step.epoch))
+        if task is None or task.state != RUNNING:
+            return LOST
+        if isinstance(step, Begin):
+            return self._begin(endings, task, step)
+        if isinstance(step, End):
+            return self._end(endings, task, step)
+        if isinstance(step, HandBack):
+            return self._hand_back(endings, task) if _reserved(task) else LOST
+        return self._forfeit(endings, task)
+
+    def _begin(self, endings: Endings, task: TaskRow, step: Begin) -> StepResult:
+        if task.started:
+            return Begun(task.attempts + 1, task.due_at, self._now, repeated=True)
+        if self._too_late(task):
+            self._hand_back(endings, task)
+            return LOST
+        if any(member.key < task.key for member in endings.mates(task)):
+            return Refusal("not_next")
+        task.started, task.started_at = 1, self._now
+        task.due_at = _lease_end(task, self._now, step.lease, step.timeout)
+        self._renewals.append(Renewal(task.seq, task.due_at, True, None))
+        return Begun(task.attempts + 1, task.due_at, self._now)
+
+    def _end(self, endings: Endings, task: TaskRow, step: End) -> StepResult:
+        if not task.started:
+            return Refusal("not_started")
+        outcome = step.outcome
+        if isinstance(outcome, Retry) and task.attempts + 1 >= task.max_attempts:
+            outcome = Dead(MAX_ATTEMPTS, outcome.error, outcome.traceback)
+        behind = [member for member in endings.mates(task) if member.key > task.key]
+        endings.receipt = step.digest
+        settled = endings.settle(task, outcome, None)
+        endings.receipt = None
+        if not settled:
+            return Refusal("not_next")
+        if step.progress is not None:  # written before the task is released
+            self._renewals.append(Renewal(task.seq, task.due_at, True, _text(step.progress)))
+        released = tuple((member.id, member.epoch) for member in behind if member.state != RUNNING)
+        if task.state in ENDED:
+            return Ended(ENDED[task.state], released=released)
+        state = TaskState.SCHEDULED if isinstance(outcome, Defer) else TaskState.RETRYING
+        delay = outcome.delay if isinstance(outcome, (Retry, Defer)) else 0
+        return Ended(state, self._now + delay, released)
+
+    def _hand_back(self, endings: Endings, task: TaskRow) -> StepResult:
+        endings.settle(task, Yield(), None)
+        return Ended(ENDED.get(task.state, TaskState.QUEUED))
+
+    def _forfeit(self, endings: Endings, task: TaskRow) -> StepResult:
+        if _reserved(task):
+            return self._hand_back(endings, task)
+        task.due_at = self._now
+        leases.lose(endings, task, {task.seq}, self._now)
+        return Ended(ENDED.get(task.state, TaskState.RETRYING))
+
+
+def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
+    """Return a lease's expiry time, capped at the task's deadline and shortly after its timeout.
+
+    The server normally ends a task that times out. The lease is the fallback if the server does not.
+    """
+    ends = [now + lease]
+    if task.deadline_at is not None:
+        ends.append(task.deadline_at)
+    if timeout is not None and task.started_at is not None:
+        ends.append(task.started_at + timeout + TIMEOUT_SLACK)
+    return min(ends)
+
+
+def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, longest: int) -> list[Kept]:
+    session.ask_now()
+    found = session.unfinished(sorted({item.task_id for item in items}))
+    rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)}
+    now = session.now()
+    renewals: dict[int, Renewal] = {}
+    results: list[Kept] = []
+    for item in items:
+        task = rows.get(item.task_id)
+        if task is None or (task.state, task.epoch, task.worker) != (RUNNING, item.epoch, owner):
+            results.append(Kept(None))
+            continue
+        until = _kept_until(task, now, item, reserve, longest)
+        progress = None if item.progress is None else _text(item.progress)
+        over = _over(task, now, item.timeout)
+        if over is None:
+            renewals[task.seq] = Renewal(task.seq, until, bool(task.started), progress)
+        results.append(Kept(until, bool(task.started), bool(task.cancel_requested), over))
+    session.renew(list(renewals.values()), now)
+    if session.shared and renewals:  # the queue is not locked, so check again now that the update holds the rows
+        kept = {row.seq: row for row in session.tasks_by_seq(sorted(renewals))}
+        for task in (row for row in rows.values() if row.seq in renewals):
+            now_held = kept.get(task.seq)
+            if now_held is None or (now_held.state, now_held.epoch, now_held.worker) != (RUNNING, task.epoch, owner):
+                raise _Moved
+    return results
+
+
+def _text(progress: Progress) -> str:
+    return msgspec.json.encode(progress).decode()
+
+
+def _kept_until(task: TaskRow, now: int, item: Keep, reserve: int, longest: int) -> int:
+    if _reserved(task):
+        return min(now + reserve, longest - (task.batch or 0))
+    return _lease_end(task, now, item.lease, item.timeout)
+
+
+def _over(task: TaskRow, now: int, timeout: int | None) -> Literal["timeout", "deadline"] | None:
+    if not task.started:
+        return None
+    if task.deadline_at is not None and task.deadline_at <= now:
+        return "deadline"
+    if timeout is not None and task.started_at is not None and task.started_at + timeout <= now:
+        return "timeout"
+    return None
+
+
+def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
+    states = control.cancel(session, task_ids)
+    running = [task_id for task_id, state in states.items() if state is TaskState.RUNNING]
+    found = session.unfinished(running)
+    if not found:
+        return states
+    with locked_queues(session, {queue for _, queue in found.values()}) as queue_states:
+        rows = session.tasks_by_seq([seq for seq, _ in found.values()], lock=True)
+        reserved = [row for row in rows if row.state == RUNNING and _reserved(row)]
+        endings = Endings(session, session.now(), queue_states.values())
+        endings.load(reserved)
+        for row in reserved:
+            endings.settle(row, Yield(), None)  # with a cancel request pending, a hand-back cancels the task
+            states[row.id] = ENDED.get(row.state, TaskState.CANCELLED)
+        endings.flush()
+        for queue_state in queue_states.values():
+            queue_state.look_for_missed()
+    return states
+
+
+def _revive(session: Session, revival: Revival) -> bool:
+    session.ask_now()
+    dead = session.dead_letter(revival.task_id)
+    now = session.now()
+    # the step may still have unfinished dependencies
+    early = dead is not None and is_step(revival.task_id) and dead.state != FAILED
+    if dead is None or early or (revival.expected is not None and dead.replays != revival.expected):
+        return False
+    if dead.state == FAILED and (revival.available_at is None or revival.available_at <= now):
+        return control.replay(session, [revival.task_id], None)[0]
+    with locked_queues(session, [dead.queue]) as queue_states:
+        queue_state, now = queue_states[dead.queue], session.now()
+        control.lift_hold(queue_state, dead.code, revival.task_id)
+        if dead.state == FAILED:
+            queue_state.count(dead.handler_id, dead.priority, out=COUNT_DEAD)
+        seq = session.next_seqs(1)[0]
+        if revival.available_at is None or revival.available_at <= now:
+            control.enter_again(session, queue_state, revival.task_id, dead, seq, now)
+        else:
+            _revive_later(session, queue_state, revival.task_id, dead, seq, revival.available_at)
+        control.take_key(session, queue_state, revival.task_id, dead, now)
+    return True
+
+
+def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, at: int) -> None:
+    """Move a task out of the history to become ready at ``at``, like a delayed retry."""
+    if is_step(task_id):
+        count_again(session, task_id)
+    if dead.code is not None:
+        queue_state.load_codes([dead.code])
+    flow = queue_state.flow(dead.code or UNPARTITIONED, seq)
+    limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
+    handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
+    if flow is not queue_state.plain:
+        flow.n_wait, flow.dirty = flow.n_wait + 1, True
+    queue_state.count(handler_id, dead.priority, into=COUNT_RETRYING)
+    session.revive(task_id, seq, queue_state.row, Position(queue_state.lane_of(flow, handler_id), DUE, handler_id), at)
+    session.update_tasks([TaskUpdate(DUE, at, None, at, None, 0, 0, 0, None, seq)])
+
+
+__all__ = ["SqlServing"]

@@ -1,0 +1,59 @@
+"""The tasks of one queue that wait, as numbers and in no order, to be cancelled.
+
+They are found where they stand: in the lines of the queue's handlers and partitions, or among what is due later. Asked
+for by their queue alone, all tasks of the store would be read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from taskmq.transport.sql.constants import DUE, PARKED, READY
+
+MOST = 10_000
+"""Tasks that are found at a time."""
+LINES = 1000
+"""Partitions that are looked at together."""
+
+NEWEST = "SELECT coalesce(max(seq), 0) FROM taskmq_tasks"
+_HANDLERS = """
+SELECT handler_id FROM taskmq_handlers h JOIN taskmq_queues q USING (queue_id)
+WHERE q.namespace=:namespace AND q.name=:queue
+"""
+_QUEUE = "queue_id=(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:queue)"
+_PARTITION = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code=:code"
+_PARTITIONS = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:after ORDER BY code LIMIT :lines"
+# Plus 0, so that no planner walks along all tasks' numbers.
+_OLD = "seq+0<=:until LIMIT :most"
+_LATER = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
+_IN_LINE = tuple(
+    f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={state} AND {_OLD}" for state in (READY, PARKED)
+)
+
+Ask = Callable[..., Sequence[Sequence[Any]]]
+
+
+def waiting(ask: Ask, queue: str, code: str | None, until: int) -> list[int]:
+    """Some of the tasks up to this seq that wait in a queue, or in a partition; none: there are no more."""
+    found: list[int] = []
+    for lanes in _lanes(ask, queue, code):
+        for statement in _IN_LINE:
+            found += [row[0] for row in ask(statement, lanes=lanes, until=until, most=MOST)]
+        if len(found) >= MOST:
+            return found
+    values = {} if code is None else {"code": code}
+    later = ask(_LATER.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MOST, **values)
+    return found + [row[0] for row in later]
+
+
+def _lanes(ask: Ask, queue: str, code: str | None) -> Iterator[list[int]]:
+    """The lines of the queue, some at a time."""
+    if code is not None:
+        yield [row[1] for row in ask(_PARTITION, queue=queue, code=code)]
+        return
+    yield [-row[0] for row in ask(_HANDLERS, queue=queue)]
+    after = ""
+    while rows := ask(_PARTITIONS, queue=queue, after=after, lines=LINES):
+        yield [row[1] for row in rows]
+        after = rows[-1][0]

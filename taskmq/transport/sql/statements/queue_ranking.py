@@ -1,0 +1,341 @@
+"""How very many queues stand, so that a claim opens those only from which it may take something.
+
+To look at each of 2,000 queues costs as much when all of them are empty, and to send their names takes a database
+server longer than a claim. So a subscription is remembered by numbers: those of its queues, and of their lines. A first
+statement steps through the indexes between the least and the greatest of these, from one queue that has something to
+the next: a line, or what is rare – tasks that are due later, run or are parked, partitions. A second one looks at what
+was found, or at all where the steps would come to as much, and puts it in the order of the next turns (policy/claim.py)
+itself: to fetch 2,000 rows takes longer than to look for them. MariaDB takes no such steps: it is asked for short pages
+of the index of all tasks, each beginning behind the last queue of the one before, and the order is made here.
+
+So idle queues cost nothing while few between these numbers have work; else each costs some microseconds. Claims save
+most of these: sqlite/ranking.py, networked/shortlist.py.
+
+A queue has its first handler with its first task, so what is remembered holds until there is a newer handler. One whose
+transaction was overtaken by that of a newer one is found when it is time to ask for all of them again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any, NamedTuple
+
+from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.policy.claim import CATCH_UP
+from taskmq.policy.queue_ranking import Line, in_turn
+from taskmq.transport.sql.constants import PARKED, READY
+from taskmq.transport.sql.rows import Found
+from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.fragments import (
+    ANY_EXPIRY,
+    BLOCK,
+    JOIN_HANDLERS,
+    LEASE,
+    NEVER,
+    TASK,
+    first,
+    first_expiry,
+)
+from taskmq.transport.sql.statements.skip_scan import STEPPED, between, steps
+
+Ask = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
+"""Runs a statement in the engine's words; gives all its rows."""
+
+LIFE = 5.0
+"""Seconds until all numbers of a subscription are asked for again."""
+KEPT = 8
+"""So many subscriptions are remembered."""
+PAGE = 50
+"""Tasks of a page, which costs as much as the looks at so many queues."""
+REST = 20
+"""So many looks go without steps through the lines after these were too many."""
+
+
+class Row(NamedTuple):
+    """How a queue competes in a ``band``, or, with -1, when the first thing there falls due and expires.
+
+    ``moment`` 0: only a claim can tell what may start.
+    """
+
+    name: str
+    moment: int
+    expiry: int
+    band: int
+    service: float
+    top: float
+
+    @property
+    def is_line(self) -> bool:
+        """Whether it says that a task may start."""
+        return self.band >= 0 < self.moment
+
+
+class _Newest(NamedTuple):
+    """The newest handler, its queue, and the name of that."""
+
+    handler: int
+    queue: int
+    name: str | None
+
+
+@dataclass(eq=False)
+class Numbers:
+    """What is remembered of a subscription.
+
+    ``handlers`` have the numbers of their queues, and ``queues`` those of their handlers; none has more than ``lines``
+    lines. ``newest``: the newest handler that there was; ``given``: all of them as parameters; ``bounds``: of steps.
+    ``id_of``: the queues' numbers by name. ``crowded``: the last look had to go into many of them.
+    """
+
+    subscribed: tuple[str, ...]
+    names: frozenset[str]
+    id_of: dict[str, int]
+    handlers: dict[int, int]
+    queues: dict[int, list[int]]
+    lines: int
+    newest: _Newest
+    given: dict[str, str]
+    bounds: dict[str, int]
+    end: float
+    rest: int = 0
+    crowded: bool = False
+
+    @property
+    def few(self) -> int:
+        """Up to so many queues with work are cheaper to step through than all are to look at."""
+        return 8 + len(self.queues) // 8
+
+    def lines_of(self, queues: Iterable[int]) -> set[int]:
+        """The handlers of these queues."""
+        return {line for queue in queues for line in self.queues[queue]}
+
+
+# ── statements ──
+
+_HEAD = f"(SELECT t.s1 FROM taskmq_tasks t WHERE t.lane=-n AND t.state={READY} ORDER BY t.s1, t.s2, t.seq LIMIT 1)"
+_TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
+_PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
+    ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
+SURE = "limited=0 AND rate IS NULL AND max_running IS NULL"
+"""Of a queue: whatever is first in its lines may start."""
+_ITS_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
+_FLOOR = f"top-{CATCH_UP}"
+_ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
+_ONCE = f"LIMIT {NEVER}"
+"""Ends a subquery whose columns are to be worked out once, however often they are used."""
+
+NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
+  (SELECT name FROM taskmq_queues q WHERE q.queue_id=h.queue_id) AS name
+  FROM taskmq_handlers h ORDER BY handler_id DESC LIMIT 1) newest"""
+"""With its queue: a number may come again once that is deleted."""
+_PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
+  WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
+_STEPS = f"""WITH RECURSIVE {", ".join(steps(name, bounded=True) for name in STEPPED)}
+{"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in STEPPED)}{NEWEST}"""
+_BITS = 32
+"""A line is given as one number: that of its queue shifted by so many bits, plus that of its handler."""
+
+
+def given_lines(dialect: Dialect) -> str:
+    """The parameter ``:lines`` as a table for ``standing``."""
+    return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
+
+
+def _competing(heads: str) -> str:
+    """How those compete that have a ``head``. ``sure``: something may start there, and the first has its priority."""
+    return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
+    served/weight AS service, CASE WHEN {SURE} THEN 1 ELSE 0 END AS sure
+  FROM ({heads} {_ONCE}) l {_ITS_QUEUE} WHERE head IS NOT NULL AND paused=0"""
+
+
+_FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE sure=0 OR :sure=0
+UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band, service, top
+  FROM competing CROSS JOIN (SELECT band AS its, max(service) AS top FROM competing WHERE sure=1 GROUP BY band) b
+  WHERE its=band AND sure=1 ORDER BY {_ORDER} LIMIT :most) f"""
+"""Those that must be opened, and the ``:most`` that come first. Twin of ``in_turn`` in policy/queue_ranking.py."""
+_ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
+"""All: MariaDB would look for them again for each of these questions, and its window functions are slower still."""
+_STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"
+
+
+def _occupied(dialect: Dialect) -> str:
+    """Those of ``:queues`` that have a task, and whether they have something rare."""
+    least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.given('queues')} {_ONCE}"
+    return f"""SELECT n, least_state<{READY} OR {_STATE.format("DESC")}>{READY} OR flows>0 OR {ANY_EXPIRY}
+  FROM ({least}) l CROSS JOIN taskmq_queues q WHERE least_state IS NOT NULL AND q.queue_id=n"""
+
+
+def _with_heads(dialect: Dialect, lines: str) -> str:
+    turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} WHERE flows>0"
+    return f"""WITH rare(x) AS (SELECT n FROM {dialect.given("queues")}),
+competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competing(turns)})"""
+
+
+def only_heads(dialect: Dialect, lines: str) -> str:
+    """As ``standing``, for queues in which nothing is due or parked."""
+    return f"{_with_heads(dialect, lines)} {_ALL}"
+
+
+def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
+    """The ``Row``s of ``lines``, a table of handlers ``n`` and their queues ``x``, and of all else in ``:queues``."""
+    moment = f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
+    return f"""{_with_heads(dialect, lines)}
+SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {moment} END AS moment,
+    coalesce({first_expiry(partial=dialect.steps)}, {NEVER}) AS expiry, -1 AS band, 0.0 AS service, 0.0 AS top
+  FROM rare {_ITS_QUEUE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
+UNION ALL {_FIRST if first_only else _ALL}
+"""
+
+
+def found(first: Iterable[Line], others: Sequence[Row], most: int) -> Found:
+    """What lines in the order of their turns and the other rows say together."""
+    lines: dict[str, Line] = {}
+    for line in first:
+        lines.setdefault(line.name, line)  # a queue has several, and competes with the first
+    leaders: dict[int, float] = {}
+    for row in others:
+        if row.moment == 0:
+            leaders[row.band] = max(row.service, leaders.get(row.band, 0.0))
+    return Found([*lines.values()][:most], leaders, [row[:3] for row in others])
+
+
+def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
+    """What the row of ``NEWEST`` among these says."""
+    return next((_Newest(*row[1:]) for row in rows if row[0] == "newest"), _Newest(0, 0, None))
+
+
+_NUMBERS = """
+SELECT q.name, q.queue_id, h.handler_id FROM {} WHERE q.namespace=:namespace AND {}"""
+OF_NAMES = _NUMBERS.format(f"taskmq_queues q {JOIN_HANDLERS}", "q.name IN @names")
+NEWER = _NUMBERS.format("taskmq_handlers h JOIN taskmq_queues q LOOKUP q.queue_id=h.queue_id", "h.handler_id>:newest")
+
+
+class Crowd:
+    """The queues of a store, for those who subscribe to ``many`` of them."""
+
+    many = 50
+
+    def __init__(self, dialect: Dialect, namespace: str) -> None:
+        self._dialect = dialect
+        self._namespace = namespace
+        self._known: dict[tuple[str, ...], Numbers] = {}
+        self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
+
+    def names(self, ask: Ask, names: Sequence[str], *, sure: bool) -> Sequence[str]:
+        """Those of these queues that tell whether there is work, and when; all if there are few. ``sure``: as below."""
+        if len(names) < self.many:
+            return names
+        some = self.look(ask, names, 1, sure=sure)
+        return [*{line.name for line in some.first}.union(name for name, _, _ in some.others)]
+
+    def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
+        """How these queues stand, with the first ``most`` in turn. ``sure``: for a claim that takes whatever comes."""
+        known = self._numbers(ask, names)
+        while True:
+            newest, some = self._step(ask, known) if self._dialect.steps else self._leaf(ask, known)
+            if (newer := self._caught_up(ask, known, newest)) is known:
+                break
+            known = newer
+        looks = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
+        known.crowded = known.rest > 0 or looks >= known.few
+        if some == {"queues": set(), "lines": set()}:
+            return Found([], {}, [])
+        given = known.given | self._pack(known.handlers, some)
+        rows = [
+            *map(Row._make, self._ask(ask, self._standing, **given, most=sure * most * known.lines, sure=int(sure)))
+        ]
+        first = [Line(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
+        if not self._dialect.steps:
+            first = in_turn(line[:3] for line in first)
+        return found(first, [row for row in rows if not row.is_line], most)
+
+    def _numbers(self, ask: Ask, names: Sequence[str]) -> Numbers:
+        key = tuple(names)
+        known = self._known.get(key)
+        return self._learn(ask, key) if known is None or known.end < monotonic() else known
+
+    def _caught_up(self, ask: Ask, known: Numbers, newest: _Newest) -> Numbers:
+        """The numbers when this is the newest handler; the same object if they still hold."""
+        if newest == known.newest:
+            return known
+        return self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
+
+    def _step(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+        """The ``lines`` that have tasks and the ``queues`` that have something rare, unless they are too many."""
+        most = known.few
+        resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
+        rows = self._ask(ask, _STEPS, **known.bounds | resting, steps=most)
+        met = [row[:3] for row in rows if row[0] != "newest"]
+        tired = {kind for kind, _, step in met if step >= most}
+        some = {}
+        if tired <= {"lined"}:
+            rare = {known.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in met if kind != "lined"}
+            some["queues"] = known.queues.keys() & rare
+        if not resting and "lined" not in tired:
+            some["lines"] = known.handlers.keys() & {-x for kind, x, _ in met if kind == "lined"}
+        known.rest = REST if "lined" in tired else max(0, known.rest - 1)
+        return newest_of(rows), some
+
+    def _leaf(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+        """The same by pages, which only tell that a queue has some task; where they are too many, each is asked."""
+        bounds, met = dict(known.bounds), set[int]()
+        for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
+            rows = self._ask(ask, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
+            page = {row[1]: row[2] for row in rows if row[0] != "newest"}
+            met |= known.queues.keys() & page
+            if sum(page.values()) < PAGE:
+                rare = met
+                break
+            bounds["queue_id_above"] = max(page)
+        else:
+            known.rest = max(0, known.rest - 1) if known.rest else REST
+            occupied = self._ask(ask, _occupied(self._dialect), queues=known.given["queues"])
+            met, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
+        return newest_of(rows), {"queues": rare, "lines": known.lines_of(met)}
+
+    def _pack(self, handlers: dict[int, int], some: dict[str, set[int]]) -> dict[str, str]:
+        """Numbers of ``queues`` and ``lines`` as parameters."""
+        return {
+            what: self._dialect.pack_given(
+                (handlers[n] << _BITS) + n if what == "lines" else n for n in sorted(numbers)
+            )
+            for what, numbers in some.items()
+        }
+
+    def _learn(self, ask: Ask, key: tuple[str, ...], known: Numbers | None = None) -> Numbers:
+        """Ask for the numbers of these queues; if some are ``known``, for newer ones."""
+        newest = newest_of(self._ask(ask, NEWEST))
+        if known is None:
+            names, handlers, end = frozenset(key), dict[int, int](), monotonic() + LIFE
+            rows = self._ask(ask, OF_NAMES, names=key)
+        else:
+            names, handlers, end = known.names, known.handlers, known.end
+            rows = [row for row in self._ask(ask, NEWER, newest=known.newest.handler) if row[0] in names]
+            if not rows:
+                known.newest = newest
+                return known
+        handlers = {**handlers, **{handler: queue for _, queue, handler in rows}}
+        queues: dict[int, list[int]] = {}
+        for handler, queue in handlers.items():
+            queues.setdefault(queue, []).append(handler)
+        known = Numbers(
+            key,
+            names,
+            (known.id_of if known else {}) | {name: queue for name, queue, _ in rows},
+            handlers,
+            queues,
+            lines=1 + max(map(len, queues.values()), default=0),  # and the one of its partitions
+            newest=newest,
+            given=self._pack(handlers, {"queues": set(queues), "lines": set(handlers)}),
+            bounds=between(queue_id=queues, handler_id=handlers, lane=[-handler for handler in handlers]),
+            end=end,
+        )
+        others = [(other, numbers) for other, numbers in self._known.items() if other != key]
+        self._known = dict([*others[1 - KEPT :], (key, known)])
+        return known
+
+    def _ask(self, ask: Ask, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
+        values = self._dialect.values({"namespace": self._namespace, **parameters})
+        return ask(self._dialect.text(statement), values)

@@ -1,0 +1,172 @@
+"""Which tasks fit some conditions, by id: the newest first, or the oldest.
+
+No index has the tasks of a handler, a tag or most states in this order. So a page may look at a range of ids alone: it
+shows what fits of these, and the next one goes on behind them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+from taskmq.state import UNKNOWN, TaskState
+from taskmq.transport.base import Find
+from taskmq.transport.limit_encoding import MARK
+from taskmq.transport.server_store import Search
+from taskmq.transport.sql.constants import CODE_OF, FAILED, RUNNING
+from taskmq.transport.sql.rows import Row
+from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.fragments import ours
+
+Ask = Callable[..., Sequence[Sequence[Any]]]
+
+_SHARED = (
+    *("id", "seq", "state", "handler", "priority", "aging_us", "available_at", "code", "epoch", "attempts"),
+    *("max_attempts", "replays", "created_at", "started_at", "worker", "idem_key", "tags", "attempt_log", "body"),
+    *("version", "limit_key", "limit_n", "progress"),
+)
+_OF_TASK = ("retry_at", "due_at", "started", "cancel_requested")
+_OF_HISTORY = ("finished_at", "delete_at", "reason", "error", "traceback", "result")
+_COLUMNS = ("queue", *_SHARED, *_OF_TASK, *_OF_HISTORY)
+
+
+def _select(table: str, own: Sequence[str]) -> str:
+    """Tasks and ended tasks with the same columns in the same order."""
+    columns = [f"t.{name}" for name in _SHARED]
+    columns += [f"t.{name}" if name in own else f"NULL AS {name}" for name in (*_OF_TASK, *_OF_HISTORY)]
+    return f"SELECT q.name AS queue, {', '.join(columns)} FROM {table} t JOIN taskmq_queues q USING (queue_id)"
+
+
+TASKS = _select("taskmq_tasks", _OF_TASK)
+HISTORY = _select("taskmq_history", _OF_HISTORY)
+
+
+def as_rows(rows: Iterable[Sequence[Any]]) -> list[Row]:
+    """What these statements select, as ``inspect.task_info`` takes it."""
+    return [dict(zip(_COLUMNS, row, strict=True)) for row in rows]
+
+
+# What a waiting task's state is depends on the time alone (inspect.py).
+_LATER = f"(t.state<>{RUNNING} AND t.retry_at IS NOT NULL AND t.retry_at>:now)"
+_SCHEDULED = f"(t.state<>{RUNNING} AND t.available_at>:now AND NOT {_LATER})"
+_STATES = {
+    TaskState.WAITING: f"({_LATER} AND t.retry_at>={UNKNOWN} OR {_SCHEDULED} AND t.available_at>={UNKNOWN})",
+    TaskState.SCHEDULED: f"({_SCHEDULED} AND t.available_at<{UNKNOWN})",
+    TaskState.RETRYING: f"({_LATER} AND t.retry_at<{UNKNOWN})",
+    TaskState.QUEUED: f"(t.state<>{RUNNING} AND NOT {_SCHEDULED} AND NOT {_LATER})",
+    TaskState.RUNNING: f"t.state={RUNNING}",
+}
+_SEARCH = {
+    "queues": "q.name IN @queues",
+    "priority": "t.priority=:priority",
+    "limit_key": "(t.limit_key=:limit_key OR t.limit_key>=:limit_key_marked AND t.limit_key<:limit_key_next)",
+    "created_from": "t.created_at>=:created_from",
+    "created_to": "t.created_at<:created_to",
+}
+"""A condition of Search by its field."""
+BY_ID = f" WHERE t.id IN @ids AND {ours('t')}"
+_ASKED = "t.id, t.queue_id, t.state, t.handler, t.code, t.priority, t.created_at, t.available_at, t.limit_key, t.tags"
+_WITHOUT_JOIN = (
+    ("q.namespace=:namespace", ours("t")),
+    ("q.name", "(SELECT name FROM taskmq_queues m WHERE m.queue_id=t.queue_id)"),
+)
+_QUEUE = "(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:q_name)"
+
+
+def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row], str | None]:
+    """One page of tasks, and the cursor of the next one."""
+    backwards = not (isinstance(params, Search) and params.oldest_first)
+    where, values = _conditions(params, dialect.has_tag)
+    values |= {"now": now, "limit": params.limit + 1, "look": params.look}
+    id_range = []
+    if params.after is not None:
+        id_range = ["t.id<:after" if backwards else "t.id>:after"]
+        values["after"] = params.after
+    order = f"ORDER BY t.id {'DESC' if backwards else 'ASC'} LIMIT"
+    parts = _parts(params)
+    last = None
+    if params.look is not None:
+        ends = [
+            ask(f"{_ids(part, id_range)} {order} 1 OFFSET :skipped", skipped=params.look - 1, **values)
+            for part in parts
+        ]
+        last = (max if backwards else min)((row[0] for end in ends for row in end), default=None)
+        if last is not None:
+            id_range.append("t.id>=:last" if backwards else "t.id<=:last")
+            values["last"] = last
+    rows: list[Row] = []
+    for part in parts:
+        conditions = " AND ".join(filter(None, [*where, part.states, *([] if params.look else id_range)]))
+        if params.look is None:
+            rows += as_rows(ask(f"{part.select} WHERE {conditions} {order} :limit", **values))
+            continue
+        # The range comes first, and nothing is joined: a planner without numbers would rather read a whole queue.
+        looked_at = _ids(part, id_range).replace("t.id", part.asked, 1)
+        for column, same in _WITHOUT_JOIN:
+            conditions = conditions.replace(column, same)
+        found = ask(f"SELECT t.id FROM ({looked_at} {order} :look) t WHERE {conditions} {order} :limit", **values)
+        if found:
+            rows += as_rows(ask(part.select + BY_ID, ids=[row[0] for row in found]))
+    rows.sort(key=itemgetter("id"), reverse=backwards)
+    return rows[: params.limit], rows[params.limit - 1]["id"] if len(rows) > params.limit else last
+
+
+class _Part(NamedTuple):
+    """One of the two tables.
+
+    ``select`` ``states``  what selects from it, and which states are meant there
+    ``ids`` ``asked``      where the ids of these are, and the columns that conditions ask for
+    """
+
+    select: str
+    states: str
+    ids: str
+    asked: str
+
+
+def _parts(params: Find) -> list[_Part]:
+    waiting = [_STATES[state] for state in params.states if state in _STATES]
+    ended = [str(CODE_OF[state]) for state in params.states if state in CODE_OF]
+    parts = []
+    if waiting or not params.states:
+        parts.append(
+            _Part(
+                TASKS,
+                f"({' OR '.join(waiting)})" if waiting else "",
+                "taskmq_tasks t WHERE 1=1",
+                f"{_ASKED}, t.retry_at",
+            )
+        )
+    if ended or not params.states:
+        ids = "taskmq_history t WHERE 1=1"
+        if ended == [str(FAILED)] and params.queue is not None:
+            ids = f"taskmq_history t ALONG ix_taskmq_history_dead WHERE t.state={FAILED} AND t.queue_id={_QUEUE}"
+        parts.append(_Part(HISTORY, f"t.state IN ({', '.join(ended)})" if ended else "", ids, _ASKED))
+    return parts
+
+
+def _ids(part: _Part, id_range: Sequence[str]) -> str:
+    return " AND ".join([f"SELECT t.id FROM {part.ids}", *id_range])
+
+
+def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
+    """What must hold whatever the state is, and its parameters."""
+    conditions, values = ["q.namespace=:namespace"], {}
+    for column, value in (("q.name", params.queue), ("t.handler", params.handler), ("t.code", params.partition)):
+        if value is not None:
+            name = column.replace(".", "_")
+            conditions.append(f"{column}=:{name}")
+            values[name] = value
+    if params.tag is not None:
+        conditions.append(has_tag)
+        values["tag"] = params.tag
+    if isinstance(params, Search):
+        for name, condition in _SEARCH.items():
+            value = getattr(params, name)
+            if value is not None:
+                conditions.append(condition)
+                values[name] = value
+        if params.limit_key is not None:  # behind it there may be terms
+            values |= {"limit_key_marked": params.limit_key + MARK, "limit_key_next": params.limit_key + " "}
+    return conditions, values

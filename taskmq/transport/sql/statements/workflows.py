@@ -1,0 +1,163 @@
+"""The statements about stages of workflows (policy/workflow.py), one text for all engines.
+
+No statement of a plain task is here. A database that was made before there were workflows may lack the table; then only
+these fail, and say what to do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, ClassVar
+
+import msgspec
+
+from taskmq.policy.workflow import Edge, Stage
+from taskmq.state import UNKNOWN
+from taskmq.transport.sql.constants import DUE, READY
+from taskmq.transport.sql.rows import WaitingTask
+from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.fragments import ours
+from taskmq.transport.sql.statements.parked import ParkedLines
+
+COLUMNS = "first, last, size, waits, opens, root"
+_OF = "namespace=:namespace AND workflow=:workflow"
+STAGE_OF = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first<=:number ORDER BY first DESC LIMIT 1"
+STAGES_AT = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first IN #firsts ORDER BY first"
+STAGES = f"SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=0 ORDER BY first"
+STAGES_BETWEEN = f"""
+SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first=0 UNION ALL
+SELECT {COLUMNS} FROM taskmq_stages WHERE {_OF} AND first>=:first AND first<=:last AND last<=:last
+"""
+LEFT = f"SELECT first, last FROM taskmq_stages WHERE {_OF} AND first<0 ORDER BY first DESC LIMIT 1"
+ADD = f"""
+INSERT INTO taskmq_stages(namespace, workflow, {COLUMNS}, look_at)
+VALUES (:namespace, :workflow, :first, :last, :size, :waits, :opens, :root, :look_at)
+"""
+WRITE = f"UPDATE taskmq_stages SET size=:size, waits=:waits WHERE {_OF} AND first=:first"
+LOOK = f"UPDATE taskmq_stages SET look_at=:look_at WHERE {_OF} AND first=0"
+LOOK_SOONER = f"{LOOK} AND look_at>:look_at"
+STALE = """
+SELECT workflow FROM taskmq_stages WHERE namespace=:namespace AND look_at IS NOT NULL AND look_at<=:now AND first=0
+ORDER BY look_at LIMIT :limit
+"""
+DROP = f"DELETE FROM taskmq_stages WHERE {_OF} AND first IN #firsts"
+FORGET = f"DELETE FROM taskmq_stages WHERE {_OF}"
+FORGET_ALL = "DELETE FROM taskmq_stages WHERE namespace=:namespace"
+
+_WAITING = "SELECT t.seq, t.id, t.state, t.lane, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)"
+_IN_WAIT = f"(t.state={DUE} AND t.due_at>={UNKNOWN} OR t.state={READY} AND t.retry_at>={UNKNOWN})"
+WAITING = f"""
+{_WAITING} WHERE t.id>=:first AND t.id<=:last AND t.state={DUE} AND t.due_at>={UNKNOWN} ORDER BY t.id LIMIT :limit
+"""
+ROOT = f"{_WAITING} WHERE t.id=:root AND {ours('t')} AND {_IN_WAIT}"
+_TIMES = ("due_at", "available_at", "retry_at", "expires_at", "deadline_at")
+OPEN = f"""
+UPDATE taskmq_tasks SET
+  {", ".join(f"{name}=CASE WHEN {name}>={UNKNOWN} THEN {name}-{UNKNOWN}+:now ELSE {name} END" for name in _TIMES)}
+WHERE seq IN #seqs AND state={DUE} AND due_at>={UNKNOWN}
+"""
+OPEN_IN_LINE = "UPDATE taskmq_tasks SET retry_at=:now WHERE seq=:seq"
+WRITE_BODY = "UPDATE taskmq_tasks SET body=:body WHERE seq=:seq"
+RELABEL = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, version=:version, body=:body WHERE seq=:seq"
+
+_edges = msgspec.json.Decoder(tuple[Edge, ...]).decode
+
+
+def stage(row: Sequence[Any]) -> Stage:
+    """A stage of its columns."""
+    first, last, size, waits, opens, root = row
+    return Stage(first=first, last=last, size=size, waits=waits, opens=_edges(opens) if opens else (), root=root)
+
+
+class StageStatements(ParkedLines):
+    """A session's stages."""
+
+    dialect: ClassVar[Dialect]
+
+    def stage_of(self, workflow: str, number: int) -> Stage | None:
+        """The stage of a step; not locked, so that only what never changes of it counts."""
+        rows = self._ask(STAGE_OF, namespace=self.namespace, workflow=workflow, number=number)
+        return stage(rows[0]) if rows else None
+
+    def lock_stages(self, workflow: str, firsts: Iterable[int]) -> list[Stage]:
+        """Those that begin with these steps, locked in order."""
+        wanted = {"namespace": self.namespace, "workflow": workflow, "firsts": sorted(set(firsts))}
+        return [stage(row) for row in self._ask(STAGES_AT + self.dialect.lock, **wanted)]
+
+    def add_stages(self, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
+        """Store new ones."""
+        for new in stages:
+            opens = msgspec.json.encode(new.opens).decode() if new.opens else None
+            values = {"first": new.first, "last": new.last, "size": new.size, "waits": new.waits}
+            self._tell(
+                ADD,
+                namespace=self.namespace,
+                workflow=workflow,
+                **values,
+                opens=opens,
+                root=new.root,
+                look_at=None if new.first else look_at,
+            )
+
+    def write_stages(self, workflow: str, stages: Iterable[Stage]) -> None:
+        """Store what changes of them."""
+        for one in stages:
+            values = {"first": one.first, "size": one.size, "waits": one.waits}
+            self._tell(WRITE, namespace=self.namespace, workflow=workflow, **values)
+
+    def look_at_workflow(self, workflow: str, when: int) -> None:
+        """Somebody should look at it then."""
+        self._tell(LOOK, namespace=self.namespace, workflow=workflow, look_at=when)
+
+    def look_sooner(self, workflow: str, when: int) -> None:
+        """Move the next check of a workflow forward to this time, unless it is earlier already."""
+        self._tell(LOOK_SOONER, namespace=self.namespace, workflow=workflow, look_at=when)
+
+    def forget_workflow(self, workflow: str | None) -> None:
+        """Delete the stages of one; None: of all."""
+        if workflow is None:
+            self._tell(FORGET_ALL, namespace=self.namespace)
+        else:
+            self._tell(FORGET, namespace=self.namespace, workflow=workflow)
+
+    # ── what is still to be opened: steps -first to last ──
+
+    def left_to_open(self, workflow: str) -> tuple[int, int] | None:
+        """Steps whose turn has come, and which have not been opened yet."""
+        rows = self._ask(LEFT, namespace=self.namespace, workflow=workflow)
+        return (-rows[0][0], rows[0][1]) if rows else None
+
+    def leave_to_open(self, workflow: str, first: int, last: int) -> None:
+        """Note such steps."""
+        self.add_stages(workflow, [Stage(first=-first, last=last, size=0, waits=0)], 0)
+
+    def take_to_open(self, workflow: str, first: int) -> None:
+        """They are about to be opened."""
+        self._tell(DROP, namespace=self.namespace, workflow=workflow, firsts=[-first])
+
+    # ── tasks ──
+
+    def waiting_steps(self, first: str, last: str, limit: int) -> list[WaitingTask]:
+        """Steps of these ids that wait, in order."""
+        return [WaitingTask(*row) for row in self._ask(WAITING, first=first, last=last, limit=limit)]
+
+    def waiting_root(self, task_id: str) -> WaitingTask | None:
+        """A task that waits for its workflow to end."""
+        rows = self._ask(ROOT, root=task_id, namespace=self.namespace)
+        return WaitingTask(*rows[0]) if rows else None
+
+    def open_tasks(self, seqs: Sequence[int], now: int) -> None:
+        """Tasks that waited are due, each after its own delay."""
+        self._tell(OPEN, seqs=seqs, now=now)
+
+    def open_in_line(self, seq: int, now: int) -> None:
+        """The same of one that stands in line, in an ordered partition that waits with it."""
+        self._tell(OPEN_IN_LINE, seq=seq, now=now)
+
+    def write_body(self, seq: int, body: str) -> None:
+        """What a task carries from now on."""
+        self._tell(WRITE_BODY, seq=seq, body=body)
+
+    def relabel(self, seq: int, lane: int, handler_id: int, version: str | None, body: str) -> None:
+        """A task is of another version of its handler from now on, in the lane of that, and has this body."""
+        self._tell(RELABEL, seq=seq, lane=lane, handler_id=handler_id, version=version, body=body)

@@ -1,0 +1,89 @@
+"""Numbers, times and users' text as people read them."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime, tzinfo
+
+from taskmq._utils.escaping import escape_controls
+from taskmq._utils.text import counted
+from taskmq._utils.urls import mask_secrets
+from taskmq.state import UNKNOWN
+
+SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
+SHOWN = 4096
+"""Characters of a text that a page shows."""
+_MOMENT = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
+_UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
+
+
+def number(value: float | None) -> str:
+    """``10,214``; a dash where nobody knows."""
+    return "–" if value is None else f"{value:,.0f}"
+
+
+count = counted
+
+
+def span(us: float | None) -> str:
+    """A length of time in its largest units: ``0.4 s``, ``3 s``, ``38 s``, ``6 min``, ``1 h 47 min``, ``3 d 2 h``."""
+    if us is None:
+        return "–"
+    us = max(0, int(us))
+    if 0 < us < SECOND // 10:
+        return f"{max(1, us // 1000)} ms"
+    if us < 10 * SECOND:
+        return f"{round(us / SECOND, 1):g} s"
+    if us < MINUTE:
+        return f"{us // SECOND} s"
+    for place, (size, name) in enumerate(_UNITS):
+        if us >= size:
+            rest = us % size // _UNITS[place + 1][0] if place + 1 < len(_UNITS) else 0
+            return f"{us // size} {name}" + (f" {rest} {_UNITS[place + 1][1]}" if rest else "")
+    raise AssertionError(us)
+
+
+def clock(us: int | None, zone: tzinfo, now: int) -> str:
+    """A moment: the time today, else with its date."""
+    if us is None or us >= UNKNOWN:
+        return "–"
+    when, today = datetime.fromtimestamp(us / 1e6, zone), datetime.fromtimestamp(now / 1e6, zone)
+    if when.date() == today.date():
+        return f"{when:%H:%M:%S}"
+    year = "" if when.year == today.year else f" {when.year}"
+    return f"{when.day} {when:%b}{year}, {when:%H:%M}"
+
+
+def iso(us: int, zone: tzinfo) -> str:
+    """A moment for machines."""
+    return datetime.fromtimestamp(us / 1e6, zone).isoformat(timespec="seconds")
+
+
+def zoned(text: str, zone: tzinfo, now: int) -> str:
+    """A sentence of ``why`` with its times as the rest of the page shows them."""
+
+    def local(found: re.Match[str]) -> str:
+        try:
+            us = round(datetime.fromisoformat(found[1]).timestamp() * SECOND)
+        except ValueError:  # users' text that only looks like a time
+            return found[0]
+        return found[0].replace(found[1], clock(us, zone, now))
+
+    return _MOMENT.sub(local, text)
+
+
+def plain(text: object, most: int = SHOWN) -> str:
+    """Return a user's text with secrets masked and control characters escaped, cut to ``most`` characters."""
+    masked = mask_secrets(str(text)[: most + SHOWN])  # before the cut, which could separate a password from its @
+    cut = escape_controls(masked[:most], multiline=True)
+    return cut if len(masked) <= most else f"{cut}…"
+
+
+def sentence(text: str) -> str:
+    """What is said elsewhere in the middle of a line, with a capital letter and a full stop."""
+    return f"{text[:1].upper()}{text[1:].rstrip('.')}."
+
+
+def short_id(task_id: str) -> str:
+    """The two ends of an id, which tell tasks of one page apart."""
+    return task_id if len(task_id) < 20 else f"{task_id[:8]}…{task_id[-6:]}"

@@ -1,0 +1,55 @@
+"""What would let a waiting task run. It follows from the task's rules and the snapshot, and reads nothing more."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from taskmq._diagnostics.explain import Reason
+from taskmq._utils.validation import covers
+from taskmq.state import TaskInfo
+from taskmq.web.context import Look, queue_path
+
+
+class Remedy(NamedTuple):
+    """Something to do, with the page or the command for it."""
+
+    text: str
+    link: str | None = None
+    command: str | None = None
+
+
+def remedies(look: Look, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
+    """One for each rule that holds the task back and that a person can do something about."""
+    holding = [rule.rule for rule in rules if rule.rule is not None]
+    queue = look.url(queue_path(task.queue))
+    partition = look.url("/partitions", queue=task.queue, code=task.partition)
+    start = f"taskmq worker module:app --queues {shlex.quote(task.queue)}"
+    if holding == ["turn"]:
+        return [Remedy(f"A worker for {task.queue} alone", command=start), *_outranked(look, task)]
+    known = {
+        "paused": Remedy(f"Resuming queue {task.queue}", queue),
+        "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
+        "start_rate": Remedy(f"A higher rate for {task.queue}", queue),
+        "partition_paused": Remedy("Resuming its partition", partition),
+        "partition_held": Remedy("Retrying or skipping the dead head of its partition", partition),
+        "no_worker": Remedy(f"A worker for {task.queue}", command=start),
+        "handler_unknown": Remedy(f"A worker whose app defines {task.handler}", command=start),
+        "arguments": Remedy(f"A worker whose version of {task.handler} accepts these arguments"),
+        "application_max_running": Remedy("A higher max_running in its application's quota"),
+        "application_start_rate": Remedy("A higher start rate in its application's quota"),
+    }
+    return [known[rule] for rule in holding if rule in known]
+
+
+def _outranked(look: Look, task: TaskInfo) -> Iterator[Remedy]:
+    """The largest queue whose more urgent tasks take the same workers."""
+    workers = look.snapshot.serving(task.queue)
+    for queue in sorted(look.snapshot.queues, key=lambda queue: -queue.ready):
+        urgent = any(ready and priority > task.priority for priority, ready in queue.by_priority.items())
+        strict = queue.config.order == "strict" and not queue.config.paused
+        if urgent and strict and any(covers(worker.queues, queue.name) for worker in workers):
+            text = f"Sorting {queue.name} by waiting time, so that its urgent tasks do not always go first"
+            yield Remedy(text, look.url(queue_path(queue.name)))
+            return

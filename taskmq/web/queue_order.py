@@ -1,0 +1,76 @@
+"""The order in which queues are served now, and what holds each of them back: the claim rule, applied to a snapshot."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from taskmq.policy.queue_ranking import in_turn
+from taskmq.queue import Rate
+from taskmq.transport.base import QueueStats
+from taskmq.web.snapshot import Snapshot
+
+
+class Served(NamedTuple):
+    """A queue in its place.
+
+    ``band``  the priority with which it competes; None: it does not · ``words``  what holds it back
+    """
+
+    queue: QueueStats
+    band: int | None
+    words: str
+
+
+def order(snapshot: Snapshot) -> list[Served]:
+    """All queues: by band, in each by turn and then what is held back; after them paused ones, and empty ones."""
+    free = sum(max(0, worker.concurrency - worker.running) for worker in snapshot.workers)
+    open_ = {queue.name: queue for queue in snapshot.queues if _competes(queue)}
+    held = {name: _held(queue, snapshot) for name, queue in open_.items()}
+    free_ones = [queue for name, queue in open_.items() if held[name] is None]
+    turns = in_turn((_band(queue), queue.served / queue.config.weight, queue.name) for queue in free_ones)
+    places = {line.name: place for place, line in enumerate(turns)}
+    bands = {name: _band(queue) for name, queue in open_.items()}
+
+    def words(name: str) -> str:
+        return held[name] or _place(places[name], bands[name] == turns[0].band, free)
+
+    names = sorted(open_, key=lambda name: (-bands[name], places.get(name, len(places)), name))
+    idle = [queue for queue in snapshot.queues if queue.name not in open_]
+    idle.sort(key=lambda queue: (not queue.ready, queue.name))
+    served = [Served(open_[name], bands[name], words(name)) for name in names]
+    return served + [Served(queue, None, _idle(queue)) for queue in idle]
+
+
+def _competes(queue: QueueStats) -> bool:
+    return bool(queue.oldest) and not queue.config.paused
+
+
+def _band(queue: QueueStats) -> int:
+    return 0 if queue.config.order == "aging" else max(queue.oldest)
+
+
+def _idle(queue: QueueStats) -> str:
+    if queue.config.paused:
+        return "Paused"
+    return "All that is ready stands in partitions that wait" if queue.ready else "Nothing is ready"
+
+
+def _held(queue: QueueStats, snapshot: Snapshot) -> str | None:
+    config = queue.config
+    if config.max_running is not None and queue.running >= config.max_running:
+        return f"Runs as many as it may ({config.max_running:,})"
+    if isinstance(config.rate, Rate) and queue.next_start_at is not None and queue.next_start_at > snapshot.at:
+        return f"Starts as many as it may ({config.rate})"
+    if not snapshot.serving(queue.name):
+        return "No worker serves it"
+    return None
+
+
+def _place(place: int, first_band: bool, free: int) -> str:
+    if place == 0:
+        return "Next in turn"
+    if free:
+        return "In turn"
+    if not first_band:
+        return "Gets the slots that others leave"
+    return "Next but one" if place == 1 else "In turn"

@@ -1,0 +1,41 @@
+"""The dashboard's own server, uvicorn."""
+
+from __future__ import annotations
+
+import socket
+from types import FrameType
+
+from taskmq._utils.extras import how_to_install
+from taskmq.errors import ConfigError
+from taskmq.web.adapters import Answer, asgi
+
+try:
+    import uvicorn
+except ImportError as error:
+    raise ConfigError(f"taskmq web needs {error.name!r}, which is not installed: {how_to_install('web')}") from error
+
+
+class _Server(uvicorn.Server):
+    """uvicorn, which at its end would send the signal on to this process: to be told to stop is no failure."""
+
+    def handle_exit(self, sig: int, frame: FrameType | None) -> None:
+        self.force_exit = self.should_exit
+        self.should_exit = True
+
+
+def serve(answer: Answer, listening: socket.socket, root: str, tls_cert: str | None, tls_key: str | None) -> None:
+    """Serve on this socket until a signal."""
+    config = uvicorn.Config(
+        asgi(answer),
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        proxy_headers=False,  # who a request comes from decides whether a header with a name is believed
+        lifespan="off",
+        ws="none",
+        root_path=root,
+        ssl_certfile=tls_cert,
+        ssl_keyfile=tls_key,
+        timeout_graceful_shutdown=2,
+    )
+    _Server(config).run(sockets=[listening])

@@ -1,0 +1,1 @@
+"""Real servers, proxies and fault injection for the tests and benchmarks."""
