@@ -19,7 +19,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
-from taskmq._compat import MovedModuleFinder
+from taskmq import _compat
 
 if TYPE_CHECKING:
     from taskmq._config.app_config import Config
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 __version__ = "0.1.0"
 
-sys.meta_path.append(MovedModuleFinder())
+sys.meta_path.append(_compat.MovedModuleFinder())
 
 __all__ = [
     "App",

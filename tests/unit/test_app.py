@@ -45,7 +45,7 @@ def publish(app: App, count: int, **options: Any) -> list[str]:
 def test_public_names_are_those_that_type_checkers_see() -> None:
     """Each is loaded from where the package's own imports, which never run, say that it is."""
     tree = ast.parse(Path(taskmq.__file__).read_text())
-    imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom) and "taskmq" in str(node.module)]
+    imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom) and "taskmq." in str(node.module)]
     named = {name.name: import_module(str(node.module)) for node in imports for name in node.names}
     assert {*named, "__version__"} == {*taskmq.__all__}
     assert all(getattr(taskmq, name) is getattr(module, name) for name, module in named.items())

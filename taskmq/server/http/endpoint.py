@@ -191,6 +191,7 @@ class Route:
     ``library``    for programs of the library: it is not in there, and its body is read as its type says
     """
 
+    operation_id: str
     method: str
     path: str
     handler: Handler

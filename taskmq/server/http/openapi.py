@@ -87,7 +87,7 @@ def _operation(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
         told = "The ETag that was seen: 412 if somebody has changed it since."
         parameters.append({"name": "If-Match", "in": "header", "description": told, "schema": _TEXT})
     operation: dict[str, Any] = {
-        "operationId": route.handler.__module__.rpartition(".")[2] + "." + route.handler.__name__,
+        "operationId": route.operation_id,
         "summary": route.summary,
         "parameters": parameters,
         "responses": _responses(route, schemas),

@@ -40,231 +40,292 @@ _LIST_TASKS = p.table(
 
 ROUTES = (
     Route(
+        operation_id="submit.submit",
         method="POST", path="/v1/tasks", handler=submit.submit, summary="Accept a task", body=b.Submit, needs_key=True,
         answers={201: a.TaskObject, 200: a.TaskObject}, errors=(404,), conflicts=_KEY,
     ),
     Route(
+        operation_id="submit_batch.submit_batch",
         method="POST", path="/v1/tasks:batch", handler=submit_batch.submit_batch, summary="Accept up to 1,000 tasks",
         body=b.Batch, batch=True, answers={200: a.BatchAnswer},
     ),
     Route(
+        operation_id="tasks.list_tasks",
         method="GET", path="/v1/tasks", handler=tasks.list_tasks, summary="List tasks", query=_LIST_TASKS,
         answers={200: a.TaskPage},
     ),
     Route(
+        operation_id="tasks.get",
         method="GET", path="/v1/tasks/{task_id}", handler=tasks.get, summary="A task, now or when it has ended",
         query=p.table(p.integer("wait_ms", 0, 30_000, 0)), answers={200: a.TaskObject}, errors=(404,),
     ),
     Route(
+        operation_id="tasks.why",
         method="GET", path="/v1/tasks/{task_id}/why", handler=tasks.why, summary="What holds a task back",
         answers={200: a.Why}, errors=(404,),
     ),
     Route(
+        operation_id="tasks.cancel",
         method="POST", path="/v1/tasks/{task_id}/cancel", handler=tasks.cancel, summary="Cancel a task", body=b.Cancel,
         body_optional=True, answers={200: a.TaskObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="tasks.replay",
         method="POST", path="/v1/tasks/{task_id}/replay", handler=tasks.replay, summary="Queue an ended task again",
         body=b.Replay, body_optional=True, answers={200: a.TaskObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="tasks.replay_many",
         method="POST", path="/v1/tasks:replay", handler=tasks.replay_many, summary="Queue failed tasks again",
         body=b.ReplayMany, answers={200: a.Replayed}, errors=(404,),
     ),
     Route(
+        operation_id="queues.create",
         method="POST", path="/v1/queues", handler=queues.create, summary="Make a queue", body=b.NewQueue,
         answers={201: a.QueueObject, 200: a.QueueObject}, conflicts=_NAME,
     ),
     Route(
+        operation_id="queues.list_queues",
         method="GET", path="/v1/queues", handler=queues.list_queues, summary="List queues",
         query=p.table(p.matching("name", p.NAME, "a name"), *_PAGE), answers={200: a.QueuePage},
     ),
     Route(
+        operation_id="queues.get",
         method="GET", path="/v1/queues/{queue_id}", handler=queues.get, summary="A queue with its counts",
         answers={200: a.QueueObject}, errors=(404,),
     ),
     Route(
+        operation_id="queues.change",
         method="PATCH", path="/v1/queues/{queue_id}", handler=queues.change, summary="Change a queue's settings",
         body=b.ChangeQueue, answers={200: a.QueueObject}, errors=(404, 412), conflicts=_STATE,
     ),
     Route(
+        operation_id="queues.delete",
         method="DELETE", path="/v1/queues/{queue_id}", handler=queues.delete, summary="Delete a queue",
         answers={200: a.Deleted}, errors=(404, 412), conflicts=_STATE,
     ),
     Route(
+        operation_id="queues.pause",
         method="POST", path="/v1/queues/{queue_id}/pause", handler=queues.pause, summary="Stop claims from a queue",
         body=b.Nothing, body_optional=True, answers={200: a.QueueObject}, errors=(404, 412),
     ),
     Route(
+        operation_id="queues.resume",
         method="POST", path="/v1/queues/{queue_id}/resume", handler=queues.resume, summary="Let claims go on",
         body=b.Nothing, body_optional=True, answers={200: a.QueueObject}, errors=(404, 412),
     ),
     Route(
+        operation_id="queues.purge",
         method="POST", path="/v1/queues/{queue_id}/purge", handler=queues.purge, summary="Cancel what waits",
         body=b.Purge, answers={200: a.Purged}, errors=(404,),
     ),
     Route(
+        operation_id="queues.partitions",
         method="GET", path="/v1/queues/{queue_id}/partitions", handler=queues.partitions, summary="List partitions",
         query=p.table(p.text("partition", 255), p.LIMIT, p.CURSOR), answers={200: a.PartitionPage}, errors=(404,),
     ),
     Route(
+        operation_id="queues.partition_action",
         method="POST", path="/v1/queues/{queue_id}/partitions", handler=queues.partition_action,
         summary="Pause, resume, release, skip or purge a partition", body=b.PartitionAction,
         answers={200: a.PartitionDone}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="schedules.create",
         method="POST", path="/v1/schedules", handler=schedules.create, summary="Make a schedule", body=b.NewSchedule,
         answers={201: a.ScheduleObject, 200: a.ScheduleObject}, errors=(404,), conflicts=_NAME,
     ),
     Route(
+        operation_id="schedules.list_schedules",
         method="GET", path="/v1/schedules", handler=schedules.list_schedules, summary="List schedules",
         query=p.table(p.matching("name", p.NAME, "a name"), p.LIMIT, p.CURSOR), answers={200: a.SchedulePage},
     ),
     Route(
+        operation_id="schedules.preview",
         method="POST", path="/v1/schedules:preview", handler=schedules.preview, summary="When would this fire",
         body=b.Preview, answers={200: a.Times},
     ),
     Route(
+        operation_id="schedules.get",
         method="GET", path="/v1/schedules/{schedule_id}", handler=schedules.get, summary="A schedule",
         answers={200: a.ScheduleObject}, errors=(404,),
     ),
     Route(
+        operation_id="schedules.delete",
         method="DELETE", path="/v1/schedules/{schedule_id}", handler=schedules.delete, summary="Delete a schedule",
         answers={200: a.ScheduleDeleted}, errors=(404, 412),
     ),
     Route(
+        operation_id="schedules.add_version",
         method="POST", path="/v1/schedules/{schedule_id}/versions", handler=schedules.add_version,
         summary="Change what a schedule does", body=b.NewVersion, answers={201: a.VersionObject, 200: a.VersionObject},
         errors=(404, 412), conflicts=_STATE,
     ),
     Route(
+        operation_id="schedules.versions",
         method="GET", path="/v1/schedules/{schedule_id}/versions", handler=schedules.versions,
         summary="The versions that are kept", answers={200: a.VersionList}, errors=(404,),
     ),
     Route(
+        operation_id="schedules.version",
         method="GET", path="/v1/schedules/{schedule_id}/versions/{version}", handler=schedules.version,
         summary="One version", answers={200: a.VersionObject}, errors=(404,),
     ),
     Route(
+        operation_id="schedules.pause",
         method="POST", path="/v1/schedules/{schedule_id}/pause", handler=schedules.pause, summary="Pause a schedule",
         body=b.Nothing, body_optional=True, answers={200: a.ScheduleObject}, errors=(404, 412),
     ),
     Route(
+        operation_id="schedules.resume",
         method="POST", path="/v1/schedules/{schedule_id}/resume", handler=schedules.resume,
         summary="Let a schedule go on from now", body=b.Nothing, body_optional=True, answers={200: a.ScheduleObject},
         errors=(404, 412),
     ),
     Route(
+        operation_id="schedules.run",
         method="POST", path="/v1/schedules/{schedule_id}/run", handler=schedules.run, summary="Run its task now",
         body=b.RunSchedule, body_optional=True, needs_key=True, answers={201: a.TaskObject, 200: a.TaskObject},
         errors=(404,), conflicts=_KEY,
     ),
     Route(
+        operation_id="schedules.next_times",
         method="GET", path="/v1/schedules/{schedule_id}/next", handler=schedules.next_times,
         summary="When its next tasks may start", query=p.table(p.integer("count", 1, 100, 10)), answers={200: a.Times},
         errors=(404,),
     ),
     Route(
+        operation_id="schedules.firings",
         method="GET", path="/v1/schedules/{schedule_id}/firings", handler=schedules.firings,
         summary="What became of its last ticks", answers={200: a.FiringList}, errors=(404,),
     ),
     Route(
+        operation_id="workflows.start",
         method="POST", path="/v1/workflows", handler=workflows.start, summary="Start a workflow", body=b.NewWorkflow,
         batch=True, needs_key=True, answers={201: a.TaskObject, 200: a.TaskObject},
         errors=(404,), conflicts=_KEY + _STATE,
     ),
     Route(
+        operation_id="workflows.steps",
         method="GET", path="/v1/workflows/{task_id}/steps", handler=workflows.steps, summary="The steps of a workflow",
         query=p.table(p.LIMIT, p.CURSOR), answers={200: a.StepPage}, errors=(404,),
     ),
     Route(
+        operation_id="tokens.whoami",
         method="GET", path="/v1/tokens/self", handler=tokens.whoami, summary="Who the caller is",
         answers={200: a.TokenSelf},
     ),
     Route(
+        operation_id="tokens.create",
         method="POST", path="/v1/tokens", handler=tokens.create, summary="Make a token", body=b.NewToken,
         answers={201: a.MadeToken}, errors=(404,),
     ),
     Route(
+        operation_id="tokens.list_tokens",
         method="GET", path="/v1/tokens", handler=tokens.list_tokens, summary="List tokens",
         query=p.table(p.ENVIRONMENT_ID, p.LIMIT, p.CURSOR), answers={200: a.TokenPage}, errors=(404,),
     ),
     Route(
+        operation_id="tokens.get",
         method="GET", path="/v1/tokens/{token_id}", handler=tokens.get, summary="A token without its secret",
         answers={200: a.TokenObject}, errors=(404,),
     ),
     Route(
+        operation_id="tokens.narrow",
         method="PATCH", path="/v1/tokens/{token_id}", handler=tokens.narrow, summary="Take rights from a token",
         body=b.NarrowToken, answers={200: a.TokenObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="tokens.revoke",
         method="DELETE", path="/v1/tokens/{token_id}", handler=tokens.revoke, summary="End a token",
         answers={200: a.TokenRevoked}, errors=(404,),
     ),
     Route(
+        operation_id="tokens.rotate",
         method="POST", path="/v1/tokens/{token_id}/rotate", handler=tokens.rotate, summary="Replace a token",
         body=b.RotateToken, body_optional=True, answers={201: a.MadeToken}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="audit.list_notes",
         method="GET", path="/v1/audit", handler=audit.list_notes, summary="Who has changed what",
         query=p.table(p.ENVIRONMENT_ID, p.LIMIT, p.CURSOR), answers={200: a.AuditPage}, errors=(404,),
     ),
     Route(
+        operation_id="environments.create",
         method="POST", path="/v1/environments", handler=environments.create, summary="Make an environment",
         body=b.NewEnvironment, answers={201: a.EnvironmentObject, 200: a.EnvironmentObject}, conflicts=_NAME,
     ),
     Route(
+        operation_id="environments.list_environments",
         method="GET", path="/v1/environments", handler=environments.list_environments,
         summary="List the application's environments", query=p.table(p.LIMIT, p.CURSOR),
         answers={200: a.EnvironmentPage},
     ),
     Route(
+        operation_id="environments.get",
         method="GET", path="/v1/environments/{environment_id}", handler=environments.get, summary="An environment",
         answers={200: a.EnvironmentObject}, errors=(404,),
     ),
     Route(
+        operation_id="environments.delete",
         method="DELETE", path="/v1/environments/{environment_id}", handler=environments.delete,
         summary="Delete an environment", answers={200: a.EnvironmentDeleted}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="environments.create_namespace",
         method="POST", path="/v1/namespaces", handler=environments.create_namespace, summary="Make a namespace",
         body=b.NewNamespace, answers={201: a.NamespaceObject, 200: a.NamespaceObject}, conflicts=_NAME,
     ),
     Route(
+        operation_id="environments.list_namespaces",
         method="GET", path="/v1/namespaces", handler=environments.list_namespaces,
         summary="List the application's namespaces", query=p.table(p.LIMIT, p.CURSOR), answers={200: a.NamespacePage},
     ),
     Route(
+        operation_id="environments.get_namespace",
         method="GET", path="/v1/namespaces/{namespace_id}", handler=environments.get_namespace, summary="A namespace",
         answers={200: a.NamespaceObject}, errors=(404,),
     ),
     Route(
+        operation_id="environments.delete_namespace",
         method="DELETE", path="/v1/namespaces/{namespace_id}", handler=environments.delete_namespace,
         summary="Delete a namespace without environments", answers={200: a.NamespaceDeleted}, errors=(404,),
         conflicts=_STATE,
     ),
     Route(
+        operation_id="limits.get",
         method="GET", path="/v1/limits", handler=limits.get, summary="The application's quotas, and what is used",
         answers={200: a.Limits}, conflicts=_STATE,
     ),
     Route(
+        operation_id="limits.change",
         method="PUT", path="/v1/limits/application", handler=limits.change, summary="Set the application's quotas",
         body=Quotas, answers={200: a.Limits}, errors=(412,), conflicts=_STATE,
     ),
     Route(
+        operation_id="meta.connect",
         method="GET", path="/v1/workers/connect", handler=meta.connect, summary="A worker's WebSocket",
     ),
     Route(
+        operation_id="meta.healthz",
         method="GET", path="/healthz", handler=meta.healthz, summary="It answers", public=True,
         answers={200: a.Health},
     ),
     Route(
+        operation_id="meta.readyz",
         method="GET", path="/readyz", handler=meta.readyz, summary="It can work", public=True,
         answers={200: a.Ready, 503: a.Ready},
     ),
-    Route(method="GET", path="/metrics", handler=meta.metrics, summary="For Prometheus", public=True, errors=(401,)),
-    Route(method="GET", path="/openapi.json", handler=meta.openapi, summary="This document", public=True),
     Route(
+        operation_id="meta.metrics",
+        method="GET", path="/metrics", handler=meta.metrics, summary="For Prometheus", public=True, errors=(401,),
+    ),
+    Route(
+        operation_id="meta.openapi",
+        method="GET", path="/openapi.json", handler=meta.openapi, summary="This document", public=True,
+    ),
+    Route(
+        operation_id="meta.worker_schema",
         method="GET", path="/v1/schemas/worker.json", handler=meta.worker_schema, summary="Messages of workers",
         public=True,
     ),

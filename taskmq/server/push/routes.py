@@ -158,18 +158,22 @@ _STATE = ("FAILED_PRECONDITION",)
 _PATH = "/v1/queues/{queue_id}/push"
 ROUTES = (
     Route(
+        operation_id="routes.put",
         method="PUT", path=_PATH, handler=put, summary="Deliver a queue's tasks to a URL", body=PushSettings,
         answers={201: MadePush, 200: PushObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="routes.get",
         method="GET", path=_PATH, handler=get, summary="Where a queue's tasks are delivered to",
         answers={200: PushObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="routes.delete",
         method="DELETE", path=_PATH, handler=delete, summary="Deliver a queue's tasks no more",
         answers={200: PushRemoved}, errors=(404,), conflicts=_STATE,
     ),
     Route(
+        operation_id="routes.rotate",
         method="POST", path=f"{_PATH}/rotate", handler=rotate, summary="Replace the secret of a queue's deliveries",
         body=RotateSecret, body_optional=True, answers={201: MadePush}, errors=(404,), conflicts=_STATE,
     ),

@@ -10,33 +10,42 @@ from taskmq.server.http.endpoint import Call, Handler, Reply, Route
 from taskmq.server.store_api import consume, inspect, publish, validation
 
 
-def _route(handler: Handler, body: type[Any], *, batch: bool = False) -> Route:
-    path, summary = f"{store_api.PATH}{handler.__name__}", (handler.__doc__ or "").rstrip(".")
-    validate = validation.VALIDATORS[handler.__name__]
+def _route(name: str, handler: Handler, body: type[Any], *, batch: bool = False) -> Route:
+    path, summary = f"{store_api.PATH}{name}", (handler.__doc__ or "").rstrip(".")
+    validate = validation.VALIDATORS[name]
 
     @wraps(handler)
     async def validated(call: Call) -> Reply:
         await call.by_size(validate, call.body, call.node.settings.max_payload)
         return await handler(call)
 
-    return Route(method="POST", path=path, handler=validated, summary=summary, body=body, batch=batch, library=True)
+    return Route(
+        operation_id=f"store.{name}",
+        method="POST",
+        path=path,
+        handler=validated,
+        summary=summary,
+        body=body,
+        batch=batch,
+        library=True,
+    )
 
 
 ROUTES = (
-    _route(publish.publish, store_api.Publish, batch=True),
-    _route(consume.exchange, store_api.Exchange, batch=True),
-    _route(consume.extend, store_api.Extend),
-    _route(consume.wait, store_api.Wait),
-    _route(consume.heartbeat, store_api.Heartbeat),
-    _route(consume.forget, store_api.Names),
-    _route(inspect.get, store_api.Tasks),
-    _route(inspect.find, store_api.Search),
-    _route(inspect.line, store_api.Listing),
-    _route(inspect.cancel, store_api.Tasks),
-    _route(inspect.replay, store_api.Tasks),
-    _route(inspect.stats, store_api.Names),
-    _route(inspect.partitions, store_api.Partitions),
-    _route(inspect.limits, store_api.Names),
-    _route(inspect.workers, store_api.Nothing),
-    _route(inspect.now, store_api.Nothing),
+    _route("publish", publish.publish, store_api.Publish, batch=True),
+    _route("exchange", consume.exchange, store_api.Exchange, batch=True),
+    _route("extend", consume.extend, store_api.Extend),
+    _route("wait", consume.wait, store_api.Wait),
+    _route("heartbeat", consume.heartbeat, store_api.Heartbeat),
+    _route("forget", consume.forget, store_api.Names),
+    _route("get", inspect.get, store_api.Tasks),
+    _route("find", inspect.find, store_api.Search),
+    _route("line", inspect.line, store_api.Listing),
+    _route("cancel", inspect.cancel, store_api.Tasks),
+    _route("replay", inspect.replay, store_api.Tasks),
+    _route("stats", inspect.stats, store_api.Names),
+    _route("partitions", inspect.partitions, store_api.Partitions),
+    _route("limits", inspect.limits, store_api.Names),
+    _route("workers", inspect.workers, store_api.Nothing),
+    _route("now", inspect.now, store_api.Nothing),
 )

@@ -299,25 +299,30 @@ async def _say(call: Call, kind: str) -> Reply:
 _LOST = ("LEASE_LOST", "ALREADY_SETTLED", "FAILED_PRECONDITION")
 ROUTES = (
     Route(
+        operation_id="polling.claim",
         method="POST", path="/v1/worker/claim", handler=claim, summary="Tasks for a worker without a WebSocket",
         body=WorkerClaim, answers={200: WorkerTasks}, errors=(404,), conflicts=("FAILED_PRECONDITION",),
     ),
     Route(
+        operation_id="polling.start",
         method="POST", path="/v1/worker/start", handler=start, summary="Start claimed tasks",
         body=_body("WorkerStart", messages.Start), answers={200: _answer("WorkerStarted", replies.StartedItem)},
         conflicts=_LOST,
     ),
     Route(
+        operation_id="polling.renew",
         method="POST", path="/v1/worker/renew", handler=renew, summary="Keep claimed tasks",
         body=_body("WorkerRenew", messages.Renew),
         answers={200: msgspec.defstruct("WorkerRenewed", _fields(replies.Renewed))}, conflicts=_LOST[:1],
     ),
     Route(
+        operation_id="polling.finish",
         method="POST", path="/v1/worker/finish", handler=finish, summary="End started tasks",
         body=_body("WorkerFinish", messages.Finish), answers={200: _answer("WorkerFinished", replies.FinishedItem)},
         conflicts=_LOST,
     ),
     Route(
+        operation_id="polling.release",
         method="POST", path="/v1/worker/release", handler=release, summary="Give back tasks that were not started",
         body=_body("WorkerRelease", messages.Release),
         answers={200: msgspec.defstruct("WorkerReleased", _fields(replies.Released))}, conflicts=_LOST[:1],
