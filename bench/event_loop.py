@@ -24,7 +24,7 @@ from taskmq.server.permissions import SCOPES, Grant
 from tests.server.kit import LOOPBACK, Running, Socket, running
 
 PAYLOAD_BYTES = 262_000
-PAYLOADS: dict[str, list[Any]] = {
+PAYLOADS: dict[str, Any] = {
     "integers": [0] * (PAYLOAD_BYTES // 2),
     "floats": [0.5] * (PAYLOAD_BYTES // 4),
     "strings": ["ab"] * (PAYLOAD_BYTES // 5),

@@ -35,7 +35,7 @@ class Encoded(dict[str, Any]):
     """A task's body, whose fields are mutated before it is encoded."""
 
 
-@pytest.fixture(scope="module", params=size(places.KINDS[:2], places.KINDS))
+@pytest.fixture(scope="module", params=size(("postgresql",), places.KINDS))
 def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     path = tmp_path_factory.mktemp("input")
     limits = {"request_rate": 1e6, "request_burst": 10**6, "empty_claims": 10**6, "empty_answers": 0}
