@@ -1,4 +1,4 @@
-"""App: a store's URL, the handlers, and everything that can be asked of them from here."""
+"""The App class, which connects handlers to a store and is the entry point of the library."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ sanitize_own_records()
 
 
 class TaskDecorator(Protocol):
-    """What ``app.task(…)`` with options returns."""
+    """The decorator returned by ``app.task(...)``, ``app.cron(...)`` and ``app.every(...)``."""
 
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
@@ -57,12 +57,25 @@ class TaskDecorator(Protocol):
 
 
 class App:
-    """One store and the handlers whose tasks go through it. Thread-safe.
+    """A set of handlers and the store that holds their tasks.
 
-    ``App()`` takes the URL from ``TASKMQ_URL``, else ``sqlite:///taskmq.db``; ``App(url, lease=…, queues=…)`` is short
-    for ``App(Config(url=url, lease=…, queues=…))``. The store is opened at its first use. Usable as a context manager.
+    An app is thread-safe and opens its store on first use. Use it as a context manager, or call ``close``, to release
+    the store's connections::
 
-    Raises ConfigError, which names every fault.
+        app = App("postgresql://localhost/shop")
+
+        @app.task(queue="mail")
+        def send(address: str) -> None: ...
+
+        send.enqueue("ada@example.com")
+
+    Args:
+        config: A ``Config`` or a store URL. Defaults to ``TASKMQ_URL``, or else ``sqlite:///taskmq.db``.
+        **settings: Fields of ``Config``, such as ``lease`` and ``queues``. Not allowed together with a ``Config``.
+
+    Raises:
+        ConfigError: The settings are invalid. The message lists every problem.
+
     """
 
     def __init__(self, config: Config | str | None = None, /, **settings: Unpack[ConfigSettings]) -> None:
@@ -81,7 +94,7 @@ class App:
 
     def _make_lock(self) -> None:
         self._lock = threading.Lock()
-        self._opening = threading.Lock()  # apart: who closes the app waits for no store that does not answer
+        self._opening = threading.Lock()  # a separate lock, so that close() does not wait for an unresponsive store
 
     def __repr__(self) -> str:
         return f"<App {self.config.safe_url}>"
@@ -96,14 +109,17 @@ class App:
 
     @property
     def store(self) -> Store:
-        """The open store; ``Config.queues`` have seeded its queues.
+        """The store, which is opened on first access and seeded with ``Config.queues``.
 
-        Raises ConfigError for a URL no store knows, TransportError if it cannot be opened or the app is closed.
+        Raises:
+            ConfigError: The URL is not supported.
+            TransportError: The store cannot be opened, or the app is closed.
+
         """
         return self._store or self._open()
 
     def close(self) -> None:
-        """Close the store, if it is open; for good."""
+        """Close the store if it is open. A closed app cannot be used again."""
         with self._lock:
             self._closed = True
             store, self._store = self._store, None
@@ -114,7 +130,7 @@ class App:
 
     @property
     def handlers(self) -> Mapping[str, Task[..., Any]]:
-        """The registered handlers by name, and by the names that they had before."""
+        """The registered handlers, by name and by alias."""
         return MappingProxyType(self._handlers)
 
     @overload
@@ -124,30 +140,64 @@ class App:
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> TaskDecorator: ...
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
-        """Register a function as a handler: ``@app.task`` or ``@app.task(queue=…, …)``, see ``TaskOptions``.
+        """Register a function as a handler.
 
-        Raises InvalidArgument for an option outside its range, ConfigError if another handler has this name.
+        Use it as ``@app.task``, or with options::
+
+            @app.task(queue="mail", retry=Retry(max_attempts=5))
+            def send(address: str) -> None: ...
+
+        Args:
+            function: The function or coroutine function to register.
+            **options: See ``TaskOptions``.
+
+        Returns:
+            A ``Task``, or a decorator that creates one if no function is given.
+
+        Raises:
+            InvalidArgument: An option is unknown or out of range.
+            ConfigError: Another handler has the same name.
+
         """
         if function is not None:
             return self._register(function, options)
         return lambda function: self._register(function, options)
 
     def ref(self, name: str, /, **options: Unpack[PublishOptions]) -> Ref:
-        """A handler by name, for where its code is not at hand; any JSON-like arguments are accepted.
+        """Refer to a handler by name, so that you can enqueue tasks without importing its code.
 
-        Raises InvalidArgument.
+        The signature is not checked, and any JSON-serializable arguments are accepted::
+
+            app.ref("shop.send", queue="mail").enqueue("ada@example.com")
+
+        Args:
+            name: The handler's name.
+            **options: See ``PublishOptions``.
+
+        Raises:
+            InvalidArgument: The name or an option is invalid.
+
         """
         return ref(self, name, options)
 
     def on(self, event: Event) -> Callable[[H], H]:
-        """Call the decorated function at an event; what it raises is logged and changes nothing.
+        """Return a decorator that registers a hook for an event.
 
-        It may be ``async def``: then it is awaited, on the worker's event loop if there is one. The hooks of an attempt
-        and its handler share their context variables, and see those of no other task.
+        Exceptions raised by a hook are logged and do not affect the task. An ``async def`` hook is awaited, on the
+        worker's event loop if there is one. The hooks of an attempt share context variables with its handler and are
+        isolated from other tasks.
 
-        ``worker_start`` and ``worker_stop`` get the Worker, ``before_enqueue`` the Message (of a workflow: that of its
-        root alone), ``before_run`` the Context, ``after_run`` the Context and the Outcome, ``failed`` the Context and
-        the exception of an attempt, ``dead`` the Context and the Outcome. Raises InvalidArgument for an unknown event.
+        The arguments of the hook depend on the event:
+
+        * ``worker_start``, ``worker_stop``: the ``Worker``.
+        * ``before_enqueue``: the ``Message``. For a workflow, only the root's message is passed.
+        * ``before_run``: the ``Context``.
+        * ``after_run``, ``dead``: the ``Context`` and the ``Outcome``.
+        * ``failed``: the ``Context`` and the exception that the attempt raised.
+
+        Raises:
+            InvalidArgument: The event is unknown.
+
         """
 
         def register(hook: H) -> H:
@@ -157,14 +207,23 @@ class App:
         return register
 
     def carry(self, carrier: Carrier) -> Carrier:
-        """Surround each publish with what this function makes of its messages: a context manager of headers.
+        """Register a function that adds headers to every enqueued task.
 
-        These go with each message that has none of them, and are no part of what an idempotency key means::
+        The headers are added to each message that has none of them yet, and do not count as content for idempotency
+        keys::
 
             @app.carry
             @contextmanager
-            def who(messages):
+            def add_user(messages):
                 yield {"user": session.user}
+
+        Args:
+            carrier: A function that takes the messages and returns a context manager, which yields the headers. The
+                messages are stored inside the ``with`` block.
+
+        Returns:
+            ``carrier``, so that the method can be used as a decorator.
+
         """
         self._carriers = (*self._carriers, carrier)
         return carrier
@@ -172,17 +231,38 @@ class App:
     # ── schedules ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def cron(self, expression: str, /, *, tz: str = "UTC", **options: Unpack[DeclareOptions]) -> TaskDecorator:
-        """Run the decorated handler when this cron expression fires in this time zone: ``@app.cron("0 3 * * *")``.
+        """Return a decorator that runs a handler on a cron schedule.
 
-        The schedule runs while a live worker's code declares it. ``args`` and ``kwargs`` are passed to the handler;
-        see ``DeclareOptions`` and model.md §12. ``@app.task`` may go above or below. Raises InvalidArgument.
+        The schedule is active while the code of a live worker declares it (model.md §12). ``@app.task`` is needed only
+        for task options, and may go above or below::
+
+            @app.cron("0 3 * * *", tz="Europe/Warsaw")
+            def nightly() -> None: ...
+
+        Args:
+            expression: A cron expression with five fields, or a shorthand such as ``@daily``.
+            tz: The IANA time zone in which the expression is evaluated.
+            **options: See ``DeclareOptions``. ``args`` and ``kwargs`` are passed to the handler.
+
+        Raises:
+            InvalidArgument: The expression, the time zone or an option is invalid.
+
         """
-        from taskmq.schedules import cron_trigger  # who has no schedules never pays for them
+        from taskmq.schedules import cron_trigger  # imported lazily to keep startup fast
 
         return self._declare(cron_trigger(expression, tz), options)
 
     def every(self, interval: Duration, /, **options: Unpack[DeclareOptions]) -> TaskDecorator:
-        """Run the decorated handler every so often, from 1 second to 365 days: ``@app.every("5m")``; see ``cron``."""
+        """Return a decorator that runs a handler at a fixed interval, as in ``@app.every("5m")``.
+
+        Args:
+            interval: From 1 second to 365 days.
+            **options: See ``DeclareOptions``, and ``cron`` for how declared schedules behave.
+
+        Raises:
+            InvalidArgument: The interval or an option is invalid.
+
+        """
         from taskmq.schedules import interval_trigger
 
         return self._declare(interval_trigger(interval), options)
@@ -202,10 +282,24 @@ class App:
         self, name: str, message: Message, /, *, at: datetime, **options: Unpack[ScheduleOptions]
     ) -> Schedule: ...
     def schedule(self, name: str, message: Message | None = None, /, **options: Any) -> Schedule:
-        """A schedule by its name, to steer it; with a message and ``cron``, ``every`` or ``at``: make it.
+        """Return the schedule with this name, creating or updating it first if a message is given.
 
-        What is made so stays in the store until it is deleted. The same call again changes nothing, other content is a
-        new version. Raises InvalidArgument and TransportError.
+        A schedule created this way stays in the store until it is deleted. Repeating the call changes nothing, and a
+        call with different content creates a new version::
+
+            app.schedule("open-pl", open_shop.message("pl"), cron="0 9 * * *")
+            app.schedule("open-pl").pause()
+
+        Args:
+            name: The schedule's name.
+            message: The task to enqueue at each tick, as returned by ``task.message(...)``.
+            **options: Exactly one of ``cron`` (optionally with ``tz``), ``every`` and ``at``, plus any
+                ``ScheduleOptions``.
+
+        Raises:
+            InvalidArgument: An argument is invalid, or the name belongs to a schedule that is declared in code.
+            TransportError: The store failed.
+
         """
         from taskmq.policy.schedule import Once
         from taskmq.schedules import Schedule, make_definition, put, take_trigger
@@ -226,7 +320,7 @@ class App:
 
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
-        """The schedules that ``cron`` and ``every`` declare: name → what makes its definition."""
+        """The schedules declared with ``cron`` and ``every``, as functions that build their definitions, by name."""
         return MappingProxyType(self._declared)
 
     def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> TaskDecorator:
@@ -250,7 +344,7 @@ class App:
 
     def _add_declaration(self, declaration: Declaration) -> None:
         if declaration.name in self._declared:
-            raise ConfigError(f"two schedules are named {declaration.name!r}: give one of them another name, name=…")
+            raise ConfigError(f"two schedules are named {declaration.name!r}: rename one of them with name=…")
         self._declared[declaration.name] = declaration
 
     def _replace_scheduled(
@@ -274,28 +368,40 @@ class App:
         return task
 
     def _of_a_tick(self, message: Any) -> Any:
-        """A schedule's message without its handler's own key, for each tick is a task."""
+        """Remove the handler's idempotency key from a schedule's message, so that every tick creates a task."""
         task = self._handlers.get(message.handler) if isinstance(message, Message) else None
         return message if task is None else task.keyless(message)
 
     # ── publishing ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
-        """Publish messages (``send.message(…)``), in order, and return a handle for each.
+        """Enqueue several tasks in order.
 
-        Up to 1,000 are stored all or none. More are sent in chunks of 1,000, each of them all or none: if one fails,
-        the chunks before it are stored and the error is raised. On Redis a chunk also ends at 4 MiB of arguments,
-        and through a server at about 6 MiB.
+        Up to 1,000 messages are stored atomically. Larger batches are split into atomic chunks of 1,000. If a chunk
+        fails, its error is raised and the earlier chunks remain stored. A chunk is also limited to 4 MiB of arguments
+        on Redis, and to about 6 MiB through a server::
 
-        ``connection``: publish in the open transaction of this connection to the store's own database (a driver's or
-        SQLAlchemy's), without committing it. The tasks exist if and only if it commits.
+            handles = app.enqueue_many(send.message(address) for address in addresses)
 
-        Raises InvalidArgument for what is not a Message, IdempotencyConflict, QueueFull and TransportError.
+        Args:
+            messages: Messages returned by ``task.message(...)``.
+            connection: A driver or SQLAlchemy connection to the store's own database. The tasks are written in its open
+                transaction, and exist only if you commit that transaction.
+
+        Returns:
+            One handle for each message, in the same order.
+
+        Raises:
+            InvalidArgument: An item is not a ``Message``.
+            IdempotencyConflict: A key is already used by a task with different content.
+            QueueFull: A queue would exceed ``max_queued``.
+            TransportError: The store failed.
+
         """
         batch = list(messages)
         for message in batch:
             if not isinstance(message, Message):
-                raise InvalidArgument(f"{short(message)} is not a message: give what task.message(…) returns")
+                raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
         if self.hooks.before_enqueue:
             for message in batch:
                 self.hooks.fire("before_enqueue", message)
@@ -321,24 +427,36 @@ class App:
                 return store.publish(params)
             if isinstance(store, Transactional):
                 return store.publish_within(params, connection)
-            raise InvalidArgument(
-                f"connection is for stores in a SQL database; {store.name} has no transactions of yours"
-            )
+            raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
 
         published, typed = zip(messages, idempotency.publish(store, messages, send)), self._typed  # noqa: B905  # strict is slow
         return [Handle(store, receipt.id, message.queue, receipt.duplicate, typed) for message, receipt in published]
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
-        """Start the workflow that makes this value: a step, or a list, tuple or dict with steps in it, or empty.
+        """Start a workflow.
 
-        Everything that ``value`` and ``also`` need runs as soon as it can; the handle gives the value. It ends when
-        nothing can run any more, FAILED if a step of the value has not succeeded. ``options``: queue and priority of
-        the workflow itself (default: those of the value's first step), ``key``, ``deadline``, ``retention``, ``tags``,
-        ``headers``, ``connection``.
+        Each step that ``value`` or ``also`` depends on runs as soon as its own dependencies allow. The workflow
+        finishes when no more steps can run, and is FAILED if a step of ``value`` has not succeeded::
 
-        Up to 1,000 steps are stored all or none; of more, the same call with its ``key`` completes what was broken off.
-        The hook ``before_enqueue`` gets the message of the workflow itself, not those of its steps.
-        Raises what ``enqueue_many`` raises, and ConfigError where a worker is too old for it.
+            handle = app.start(add_up.step([resize.step(photo) for photo in photos]))
+
+        Up to 1,000 steps are stored atomically. If the start of a larger workflow is interrupted, repeat the call with
+        the same ``key`` to complete it. The ``before_enqueue`` hook receives the root's message, but not those of the
+        steps.
+
+        Args:
+            value: A step, or a list, tuple or dict that contains steps or is empty.
+            *also: Further steps to run, whose results are not part of the value.
+            **options: Options for the workflow's root: ``queue`` and ``priority`` (by default those of the first step
+                of ``value``), ``key``, ``deadline``, ``retention``, ``tags``, ``headers`` and ``connection``.
+
+        Returns:
+            A handle whose result is ``value`` with each step replaced by its result.
+
+        Raises:
+            ConfigError: A worker is too old to run the workflow.
+            TaskMQError: Any error that ``enqueue_many`` raises.
+
         """
         queues = {task.queue for task in self.handlers.values()} or {DEFAULT_QUEUE}
         plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
@@ -348,18 +466,30 @@ class App:
             self.store, receipt.id, queue, duplicate=receipt.duplicate, typed=lambda info: decode(info.result)
         )
 
-    # ── looking and operating ────────────────────────────────────────────────────────────────────────────────────────
+    # ── inspection and control ───────────────────────────────────────────────────────────────────────────────────────
 
     def handle(self, task_id: str | UUID, /) -> Handle[Any]:
-        """The handle of a task whose id was kept, in a database or a URL; the store is asked when the handle is.
+        """Return a handle for an existing task, without querying the store.
 
-        Its result has the type of the handler's return annotation: ``sent: Handle[str] = app.handle(order.task_id)``.
-        Raises InvalidArgument for what is no id.
+        The result is converted to the type of the handler's return annotation::
+
+            sent: Handle[str] = app.handle(order.task_id)
+
+        Raises:
+            InvalidArgument: ``task_id`` is not a valid task id.
+
         """
         return Handle(self._open_store, check_id(task_id), None, duplicate=False, typed=self._typed)
 
     def get(self, task_id: str | UUID) -> TaskInfo:
-        """The task of this id as it stands; raises TaskNotFound, InvalidArgument, TransportError."""
+        """Return the current record of a task.
+
+        Raises:
+            InvalidArgument: ``task_id`` is not a valid task id.
+            TaskNotFound: The task does not exist, or its record has been deleted.
+            TransportError: The store failed.
+
+        """
         return find_task(self.store, task_id)
 
     def tasks(
@@ -371,61 +501,124 @@ class App:
         partition: str | None = None,
         tag: str | None = None,
     ) -> TaskQuery:
-        """The tasks for which every given condition holds, newest first; raises InvalidArgument."""
+        """Return a lazy query for the tasks that match all the given filters, newest first.
+
+        For example, to retry every failed task of one queue::
+
+            app.tasks(queue="mail", state="failed").retry_all()
+
+        Args:
+            queue: The name of a queue.
+            state: One state, or several of which any may match.
+            handler: The name of a handler.
+            partition: A partition code, including the ``!`` of an ordered partition.
+            tag: A tag that the task must have.
+
+        Raises:
+            InvalidArgument: A filter is invalid.
+
+        """
         return task_query(self._open_store, queue=queue, state=state, handler=handler, partition=partition, tag=tag)
 
     def queue(self, name: str) -> QueueControl:
-        """One queue: pause, resume, stats, configure; raises InvalidArgument for a name that is none."""
+        """Return an object for inspecting, pausing, configuring and purging a queue.
+
+        Raises:
+            InvalidArgument: ``name`` is not a valid queue name.
+
+        """
         return QueueControl(self._open_store, check_name("queue", name))
 
     def partition(self, queue: str, code: str) -> PartitionControl:
-        """One partition: info, pause, resume, release, skip_head, purge; raises InvalidArgument for a wrong code."""
+        """Return an object for inspecting, pausing, releasing and purging a partition.
+
+        Args:
+            queue: The name of the partition's queue.
+            code: The partition code, including the ``!`` of an ordered partition.
+
+        Raises:
+            InvalidArgument: The queue name or the code is invalid.
+
+        """
         return PartitionControl(self._open_store, check_name("queue", queue), check_code(code))
 
     def why(self, task_id: str | UUID) -> str:
-        """Why the task does not run now, in words: what it waits for, who has it, how it ended; raises TaskNotFound."""
+        """Return a sentence that explains what a task is waiting for, which worker runs it, or how it finished.
+
+        Raises:
+            TaskNotFound: The task does not exist, or its record has been deleted.
+
+        """
         return why(self.store, find_task(self.store, task_id))
 
     def doctor(self, *, write: bool = True) -> list[Finding]:
-        """What is wrong with the store, its workers and this app's settings, errors first; empty: nothing was found.
+        """Check the store, its workers and this app's settings for problems.
 
-        A store that cannot be opened is a finding, not an error. ``write=False`` only reads.
+        A store that cannot be opened is reported as a finding and does not raise an exception.
+
+        Args:
+            write: Pass ``False`` to skip the checks that write to the store.
+
+        Returns:
+            The findings, errors first. The list is empty if no problem was found.
+
         """
-        from taskmq._diagnostics.doctor import examine  # for operators: who only publishes never pays for it
+        from taskmq._diagnostics.doctor import examine  # imported lazily to keep startup fast
 
         return examine(self, write)
 
     def dead_letters(self, queue: str) -> DeadLetters:
-        """The tasks of a queue that ended FAILED: list, replay, purge; raises InvalidArgument."""
+        """Return an object for listing, replaying and purging the FAILED tasks of a queue.
+
+        Raises:
+            InvalidArgument: ``queue`` is not a valid queue name.
+
+        """
         return DeadLetters(self._open_store, check_name("queue", queue))
 
-    # ── working ──────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── workers ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def worker(self, **options: Any) -> Worker:
-        """A worker in this process, to be used as a context manager; for the options see ``Worker``."""
-        from taskmq.worker.worker import Worker  # who only publishes never pays for it
+        """Create a worker in this process. Use it as a context manager to start and stop it.
+
+        Args:
+            **options: See ``Worker``.
+
+        Raises:
+            InvalidArgument: An option is unknown or invalid.
+
+        """
+        from taskmq.worker.worker import Worker  # imported lazily to keep startup fast
 
         refuse_unknown("worker option", options, list(inspect.signature(Worker).parameters)[1:])
         return Worker(self, **options)
 
     def run_worker(self, **options: Any) -> int:
-        """Run a worker in this process until a signal tells it to stop; returns the exit code, see ``Worker.run``."""
+        """Run a worker in this process until a signal stops it.
+
+        Args:
+            **options: See ``Worker``.
+
+        Returns:
+            The exit code, as described in ``Worker.run``.
+
+        """
         return self.worker(**options).run()
 
-    # ── inside ───────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _open_store(self) -> Store:
         return self.store
 
     @property
     def _patient_store(self) -> Store:
-        """The store for a publish, which waits for a server that restarts, also if it is the first."""
+        """Return the store for enqueueing. If it is not open yet, wait for a server that is restarting."""
         return self._store or until_back(self._open, RESTART)
 
     def _open(self) -> Store:
         with self._opening:
             if self._closed:
-                raise TransportError("this app is closed: make another one")
+                raise TransportError("this app is closed: create a new App")
             if self._store is not None:
                 return self._store
             _tell_file(self.config.url)
@@ -434,7 +627,7 @@ class App:
                 store.configure_queues(self.config.queues)
                 with self._lock:
                     if self._closed:
-                        raise TransportError("this app was closed while its store was opened")
+                        raise TransportError("this app was closed while its store was being opened")
                     self._store = store
             except BaseException:
                 store.close()
@@ -443,7 +636,7 @@ class App:
 
     def _register(self, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
         if not callable(function):
-            raise InvalidArgument(f"app.task takes a function, not {short(function)}; a name is given as name=…")
+            raise InvalidArgument(f"app.task takes a function, not {short(function)}; pass a name as name=…")
         if self._registered_by_schedule:
             inner = inspect.unwrap(function, stop=lambda one: isinstance(one, Task))
             if isinstance(inner, Task) and inner in self._registered_by_schedule:
@@ -458,11 +651,11 @@ class App:
         if taken is not None:
             raise ConfigError(
                 f"two handlers are named {taken!r}, {_place(self._handlers[taken].function)} and {_place(function)}: "
-                "give one of them another name, @app.task(name=…)"
+                "rename one of them with @app.task(name=…)"
             )
         return task
 
-    # ── for coroutines ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── async variants ───────────────────────────────────────────────────────────────────────────────────────────────
 
     aenqueue_many = twin(enqueue_many)
     astart = twin(start)
@@ -494,7 +687,7 @@ def _as_config(config: Config | str | None, settings: ConfigSettings) -> Config:
 
 
 def _tell_file(url: str) -> None:
-    """Say which file a relative URL means; loudly where no store was named and it is new: the URL may be forgotten."""
+    """Log which file a relative URL resolves to. Warn if the default file is new: the URL may have been forgotten."""
     file = sqlite_file(url)
     if url == DEFAULT_URL and named("url") is None:
         level = logging.INFO if file is not None and file.exists() else logging.WARNING

@@ -1,6 +1,6 @@
-"""What operators do with many tasks at once: lists, queues, dead letters. Each is a thin face of ``Inspect``.
+"""Operations on sets of tasks, queues, partitions and dead letters. These classes are thin wrappers of ``Inspect``.
 
-Every method that waits for the store has a twin for coroutines: ``await app.queue("mail").apause()``.
+Every method that calls the store has an async variant, such as ``await app.queue("mail").apause()``.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from taskmq.transport.base import Find, PartitionInfo, QueueStats, Store
 from taskmq.transport.purge import Emptying
 
 PAGE = 100
-"""How many tasks one call acts on, and how many the first page has."""
+"""The number of tasks that one store call acts on, and the size of the first page."""
 LONGEST_PAGE = 1000
-"""Pages grow so far: a store may have to look at everything for each of them."""
+"""The maximum page size. Pages double up to this size because each may cost the store a full scan."""
 LOOK = 20_000
-"""How many tasks a page looks at, where no index has those that fit: no read is a long one."""
+"""The maximum number of tasks scanned for one page when no index matches the filters. This keeps every read short."""
 _DEAD = TaskState.FAILED
 WAITING = (TaskState.WAITING, TaskState.SCHEDULED, TaskState.QUEUED, TaskState.RETRYING)
 
 
 class TaskQuery(StoreUser):
-    """The tasks that fit some conditions, newest first. Iterating reads page by page, as far as it is iterated.
+    """The tasks that match a set of filters, newest first. Returned by ``app.tasks(...)``.
 
-    In coroutines: ``async for task in app.tasks(queue="mail")``.
+    Iteration is lazy and reads one page at a time. In a coroutine, use ``async for task in app.tasks(queue="mail")``.
     """
 
     def __init__(self, store: Store | Callable[[], Store], find: Find) -> None:
@@ -46,7 +46,7 @@ class TaskQuery(StoreUser):
             yield from page
 
     def pages(self) -> Iterator[list[TaskInfo]]:
-        """The same in pages."""
+        """Iterate over the matching tasks one page at a time."""
         find: Find | None = self._find
         while find is not None:
             found = self._store.find(find)
@@ -81,9 +81,14 @@ class TaskQuery(StoreUser):
         return plain + sum(state is not None for state in cancel_tasks(self._store, of_workflows))
 
     def retry_all(self, queue: str | None = None) -> int:
-        """Queue those that ended FAILED again, each with a new budget, in ``queue`` or their own; returns how many."""
+        """Enqueue the FAILED tasks again, each with a new retry budget, and return how many there were.
+
+        Args:
+            queue: The queue to move them to. By default each task stays in its own queue.
+
+        """
         target = _target(queue)
-        # Pages go by id, so a task that dies again meanwhile is not met a second time.
+        # Pagination is by id, so a task that fails again in the meantime is not retried twice.
         return sum(sum(self._store.replay(ids, target)) for ids in self._ids(lambda task: task.state is _DEAD))
 
     def purge_all(self) -> int:
@@ -109,45 +114,58 @@ class TaskQuery(StoreUser):
 
 
 class QueueControl(StoreUser):
-    """One queue of the store."""
+    """Controls for one queue. Returned by ``app.queue(name)``."""
 
     def __init__(self, store: Store | Callable[[], Store], name: str) -> None:
         super().__init__(store)
         self.name = name
 
     def pause(self) -> None:
-        """Let nothing more be claimed from it. Running tasks go on."""
+        """Stop workers from claiming tasks from the queue. Running tasks continue."""
         self._store.pause_queue(self.name, True)
 
     def resume(self) -> None:
-        """Let it be claimed from again."""
+        """Allow workers to claim tasks from the queue again."""
         self._store.pause_queue(self.name, False)
 
     def stats(self) -> QueueStats:
-        """How it stands: settings, counts, ages."""
+        """Return the queue's settings, task counts and ages."""
         found = self._store.stats([self.name])
         return found[0] if found else QueueStats(name=self.name, config=QueueConfig())
 
     def configure(self, /, **changes: Any) -> QueueConfig:
-        """Change fields of its QueueConfig and return the new one; raises InvalidArgument for unknown or wrong ones."""
+        """Change the queue's settings in the store.
+
+        Args:
+            **changes: Fields of ``QueueConfig``, such as ``max_running=10``.
+
+        Returns:
+            The new settings.
+
+        Raises:
+            InvalidArgument: A setting is unknown or invalid.
+
+        """
         refuse_unknown("queue setting", changes, (field.name for field in dataclasses.fields(QueueConfig)))
         return self._store.change_queue(self.name, changes)
 
     def purge(self) -> int:
-        """Cancel everything that waits in the queue and return how many tasks that was. Running tasks continue.
+        """Cancel all waiting tasks in the queue and return how many there were. Running tasks continue.
 
         Steps that would start because of this (``failed``, ``ended``, ``optional``) are cancelled too, in any queue.
         """
         return _cancel_waiting(self._store, self.name)
 
     def delete(self) -> None:
-        """Delete the queue with its history and keys.
+        """Delete the queue, its finished tasks and their idempotency keys.
 
-        Raises InvalidArgument while it has unfinished tasks, or results that a workflow still needs.
+        Raises:
+            InvalidArgument: The queue has unfinished tasks, or results that a workflow still needs.
+
         """
         check_deletable(self._store, self.name)
         if not self._store.delete_queue(self.name):
-            raise InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it, and let its running ones end")
+            raise InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it and wait for running tasks")
 
     apause = twin(pause)
     aresume = twin(resume)
@@ -158,7 +176,10 @@ class QueueControl(StoreUser):
 
 
 class PartitionControl(StoreUser):
-    """One partition of a queue. ``release`` and ``skip_head`` are for ordered ones."""
+    """Controls for one partition. Returned by ``app.partition(queue, code)``.
+
+    ``release`` and ``skip_head`` apply to ordered partitions only.
+    """
 
     def __init__(self, store: Store | Callable[[], Store], queue: str, code: str) -> None:
         super().__init__(store)
@@ -166,27 +187,37 @@ class PartitionControl(StoreUser):
         self.code = code
 
     def info(self) -> PartitionInfo | None:
-        """How it stands; None when it has nothing in line, running, blocked or stopped."""
+        """Return the partition's status, or None if it has no queued or running tasks and is not blocked or stopped."""
         return next(iter(self._store.partitions(self.queue, [self.code])), None)
 
     def pause(self) -> None:
-        """Let nothing more of it be claimed, now or later. Running tasks go on."""
+        """Stop workers from claiming the partition's current and future tasks. Running tasks continue."""
         self._store.pause_partition(self.queue, self.code, True)
 
     def resume(self) -> None:
-        """Let it be claimed from again."""
+        """Allow workers to claim the partition's tasks again."""
         self._store.pause_partition(self.queue, self.code, False)
 
     def release(self) -> bool:
-        """Try the dead head of a held partition again, in its place and with a new budget; False if none is held."""
+        """Retry the dead task that holds the partition, in its original position and with a new retry budget.
+
+        Returns:
+            False if the partition is not held.
+
+        """
         return self._store.release_partition(self.queue, self.code)
 
     def skip_head(self) -> bool:
-        """Go on without the head: a held one stays dead, a waiting one becomes dead. False if there is none free."""
+        """Let the partition continue without its first task. A dead task stays dead, and a waiting task becomes dead.
+
+        Returns:
+            False if the partition has no first task, or that task is running.
+
+        """
         return self._store.skip_head(self.queue, self.code)
 
     def purge(self) -> int:
-        """Cancel everything that waits in it, and lift a hold; returns how many tasks were cancelled."""
+        """Cancel the partition's waiting tasks, clear any hold, and return how many tasks were cancelled."""
         cancelled = _cancel_waiting(self._store, self.queue, self.code)
         info = self.info()
         if info is not None and info.held_by is not None:
@@ -202,29 +233,38 @@ class PartitionControl(StoreUser):
 
 
 class DeadLetters(StoreUser):
-    """The tasks of one queue that ended FAILED."""
+    """The FAILED tasks of one queue. Returned by ``app.dead_letters(queue)``."""
 
     def __init__(self, store: Store | Callable[[], Store], queue: str) -> None:
         super().__init__(store)
         self._all = task_query(store, queue=queue, state=TaskState.FAILED)
 
     def list(self, limit: int = PAGE) -> list[TaskInfo]:
-        """The newest ``limit`` of them."""
+        """Return up to ``limit`` dead letters, newest first."""
         return [task for task, _ in zip(self._all, range(limit), strict=False)]
 
     def replay(self, *task_ids: str, queue: str | None = None) -> Replayed:
-        """Queue these again with a new budget of attempts, in ``queue`` or their own; False for what is not dead."""
+        """Enqueue dead letters again, each with a new retry budget.
+
+        Args:
+            *task_ids: The tasks to replay.
+            queue: The queue to move them to. By default each task stays in its own queue.
+
+        Returns:
+            For each id, True if the task was replayed and False if it is not a dead letter.
+
+        """
         return self._store.replay([check_id(task_id) for task_id in task_ids], _target(queue))
 
     def replay_all(self, queue: str | None = None) -> int:
-        """Queue all of them again with a new budget; returns how many there were."""
+        """Replay all dead letters, into ``queue`` if given, and return how many there were."""
         return self._all.retry_all(queue)
 
     def purge(self) -> int:
-        """Delete them; returns how many there were."""
+        """Delete all dead letters and return how many there were."""
         return self._all.purge_all()
 
-    alist = twin(list)  # noqa: A003  # the method is meant
+    alist = twin(list)  # noqa: A003  # refers to the method, not the builtin
     areplay = twin(replay)
     areplay_all = twin(replay_all)
     apurge = twin(purge)
@@ -242,7 +282,7 @@ def task_query(
     partition: str | None = None,
     tag: str | None = None,
 ) -> TaskQuery:
-    """The tasks for which every given condition holds; raises InvalidArgument for an unknown state."""
+    """Return a query for the tasks that match all the given filters. Raise InvalidArgument for an invalid filter."""
     states = tuple(state) if isinstance(state, Iterable) and not isinstance(state, str) else (state,)
     return TaskQuery(
         store,
@@ -291,4 +331,4 @@ def _state(value: Any) -> TaskState:
     try:
         return TaskState(value)
     except ValueError:
-        raise InvalidArgument(f"state {short(value)} is none of {', '.join(TaskState)}") from None
+        raise InvalidArgument(f"state {short(value)} is not one of {', '.join(TaskState)}") from None

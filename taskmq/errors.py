@@ -1,23 +1,23 @@
-"""Every error that taskmq raises, in one tree.
+"""Every exception that taskmq raises derives from TaskMQError.
 
 TaskMQError
-├── ConfigError                 an option, URL or file that cannot be used as it is
-├── InvalidArgument             (also ValueError) a value outside what the model allows
-│   └── PayloadTooLarge         arguments, result or headers above their limit
-├── IdempotencyConflict         same key, different content: nothing was stored
-├── QueueFull                   the queue's ``max_queued`` is reached: nothing was stored
-├── UnknownHandler              no handler of that name is registered here
-├── TaskNotFound                no task of that id (never published, or its retention is over)
-├── ScheduleNotFound            no schedule of that name
-├── LeaseLost                   the delivery's lease ended and the task moved on: the settle did nothing
-├── TaskFailed                  ``result()`` of a task that ended without success
-├── ResultTimeout               (also TimeoutError) ``result(timeout=…)`` ran out; the task goes on
-└── TransportError              the store answered with an error
-    ├── TransportUnavailable    the store cannot be reached or is locked: nothing happened, try again
-    ├── OutcomeUnknown          the answer was lost: it may or may not have happened
-    └── StoreFull               no room: disk, memory or quota; nothing was stored
+├── ConfigError                 a setting, URL or file is invalid
+├── InvalidArgument             (also ValueError) an argument is invalid or out of range
+│   └── PayloadTooLarge         the arguments, result or headers exceed their size limit
+├── IdempotencyConflict         the key is used by a task with different content; nothing was stored
+├── QueueFull                   the queue has reached ``max_queued``; nothing was stored
+├── UnknownHandler              this app has no handler with that name
+├── TaskNotFound                the task was never enqueued, or its retention has passed
+├── ScheduleNotFound            no schedule has that name
+├── LeaseLost                   the delivery's lease is no longer valid; nothing was changed
+├── TaskFailed                  ``result()`` was called on a task that finished without success
+├── ResultTimeout               (also TimeoutError) ``result(timeout=…)`` timed out; the task continues
+└── TransportError              the store returned an error
+    ├── TransportUnavailable    the store is unreachable or locked; nothing was changed, so it is safe to retry
+    ├── OutcomeUnknown          the response was lost; the call may or may not have taken effect
+    └── StoreFull               the store is out of disk space, memory or quota; nothing was stored
 
-``retryable`` says whether the same call may succeed later without any change by the caller.
+The ``retryable`` attribute is true if the same call may succeed later without any change by the caller.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ if TYPE_CHECKING:
 
 
 class TaskMQError(Exception):
-    """Root of all errors of taskmq."""
+    """The base class of all taskmq exceptions."""
 
     retryable = False
 
 
 class ConfigError(TaskMQError):
-    """A setting, URL or file cannot be used; the message names it and the way out."""
+    """A setting, URL or file is invalid. The message names it and says how to fix it."""
 
 
 class InvalidArgument(TaskMQError, ValueError):
-    """A value is outside what the model allows; nothing was stored."""
+    """An argument is invalid or out of range. Nothing was stored."""
 
 
 class PayloadTooLarge(InvalidArgument):
-    """Arguments, result or headers are larger than their limit.
+    """The arguments, result or headers exceed their size limit.
 
-    Attributes: ``size`` and ``limit``, both in bytes.
+    The attributes ``size`` and ``limit`` give both sizes in bytes.
     """
 
     def __init__(self, message: str, *, size: int, limit: int) -> None:
@@ -56,12 +56,14 @@ class PayloadTooLarge(InvalidArgument):
 
 
 class IdempotencyConflict(TaskMQError):
-    """The idempotency key is taken by a task with different content; nothing was stored.
+    """The idempotency key is already used by a task with different content. Nothing was stored.
 
-    ``key``, and ``task_id`` of the task that holds it
-    ``differs``   what differs, by name: ``("arguments", "priority")``; empty if that task cannot be read any more
-    ``holders``   of each refused message of the call, by its id: the id of the task that has its key
-    ``stored``    queues whose part of the call was stored all the same, on Redis Cluster
+    * ``key``: The idempotency key.
+    * ``task_id``: The id of the task that holds the key.
+    * ``differs``: The names of the parts that differ, such as ``("arguments", "priority")``. Empty if the existing task
+      can no longer be read.
+    * ``holders``: Maps the id of each rejected message to the id of the task that holds its key.
+    * ``stored``: On Redis Cluster, the queues whose part of the batch was stored despite the conflict.
     """
 
     def __init__(self, message: str, *, key: str, task_id: str, holders: Mapping[str, str] | None = None) -> None:
@@ -71,13 +73,15 @@ class IdempotencyConflict(TaskMQError):
         self.differs: tuple[str, ...] = ()
         self.holders: Mapping[str, str] = holders or {}
         self.stored: Sequence[str] = ()
-        self.tasks: Mapping[str, Any] = {}  # for transport/idempotency.py: those that a user's transaction sees
+        self.tasks: Mapping[str, Any] = {}  # for transport/idempotency.py: the holders visible in the caller's transaction
 
 
 class QueueFull(TaskMQError):
-    """The queue holds ``max_queued`` tasks; nothing was stored.
+    """The queue has reached ``max_queued``. Nothing was stored.
 
-    ``queue``, ``max_queued`` and ``queued``: which one, what it takes, how many tasks wait in it or are due later.
+    * ``queue``: The queue's name.
+    * ``max_queued``: The queue's limit.
+    * ``queued``: The number of tasks in the queue that are waiting or due later.
     """
 
     retryable = True
@@ -94,21 +98,21 @@ class UnknownHandler(TaskMQError):
 
 
 class TaskNotFound(TaskMQError, LookupError):
-    """No task of that id: it was never published, or its retention is over."""
+    """No task has that id: it was never enqueued, or its retention period has passed."""
 
 
 class ScheduleNotFound(TaskMQError, LookupError):
-    """No schedule of that name: it was never made, or it was deleted."""
+    """No schedule has that name: it was never created, or it has been deleted."""
 
 
 class LeaseLost(TaskMQError):
-    """The lease of this delivery is over and the task has moved on; the call changed nothing."""
+    """The delivery's lease has ended and the task has changed state since. The call changed nothing."""
 
 
 class TaskFailed(TaskMQError):
-    """The task ended without success.
+    """The task finished without success.
 
-    Attributes: ``task_id``, ``state`` (FAILED, CANCELLED or EXPIRED), ``reason`` and ``error``.
+    The attributes are ``task_id``, ``state`` (FAILED, CANCELLED or EXPIRED), ``reason`` and ``error``.
     """
 
     def __init__(self, message: str, *, task_id: str, state: str, reason: str | None, error: str | None) -> None:
@@ -120,28 +124,28 @@ class TaskFailed(TaskMQError):
 
 
 class ResultTimeout(TaskMQError, TimeoutError):
-    """The task did not end within the given time; it goes on."""
+    """The task did not finish within the timeout. It has not been cancelled."""
 
     retryable = True
 
 
 class TransportError(TaskMQError):
-    """The store refused or failed."""
+    """The store rejected the call or failed."""
 
 
 class TransportUnavailable(TransportError):
-    """The store cannot be reached now; nothing happened."""
+    """The store is unreachable or locked. The call had no effect and is safe to retry."""
 
     retryable = True
 
 
 class OutcomeUnknown(TransportError):
-    """The store's answer was lost: the call may or may not have taken effect."""
+    """The store's response was lost, so the call may or may not have taken effect."""
 
     retryable = True
 
 
 class StoreFull(TransportError):
-    """The store has no room left; nothing was stored."""
+    """The store is out of disk space, memory or quota. Nothing was stored."""
 
     retryable = True

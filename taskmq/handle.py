@@ -1,4 +1,4 @@
-"""A published task in its publisher's hands: look at it, wait for its result, cancel it."""
+"""The Handle class, for inspecting an enqueued task, waiting for its result and cancelling it."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ LONGEST_PAUSE = 0.250
 _GROWTH = 1.5
 _BLOCKING = ("result()", "write await handle.aresult()")
 WATCH = 5.0
-"""Most seconds in one watch: a driver that blocks in C sees an interrupt at its end, if not earlier."""
+"""The maximum duration of one watch in seconds. A driver that blocks in C may not see an interrupt until it ends."""
 
 
 class Handle(StoreUser, Generic[R]):
-    """One published task.
+    """A reference to an enqueued task, returned by ``enqueue`` and ``app.handle``.
 
-    ``id``         32 lower-case hex digits
-    ``duplicate``  the idempotency key had been published before: this is that first task
+    * ``id``: The task id, as 32 lowercase hexadecimal digits.
+    * ``duplicate``: True if the idempotency key was already in use. The handle then refers to the original task.
 
-    Every method may raise TaskNotFound (the record's retention is over) and TransportError. Each has a twin for
-    coroutines: ``await handle.ainfo()``.
+    Every method may raise ``TaskNotFound``, once the task's retention has passed, and ``TransportError``. Each has an
+    async variant with the prefix ``a``, such as ``await handle.ainfo()``.
     """
 
     __slots__ = ("_queue", "_typed", "duplicate", "id")
@@ -52,7 +52,7 @@ class Handle(StoreUser, Generic[R]):
         decode: Callable[[Any], Any] | None = None,
     ) -> None:
         """Convert the result with ``typed``, which takes the TaskInfo, or ``decode``, which takes the JSON value."""
-        StoreUser.__init__(self, store)  # super() would take as long as all the rest
+        StoreUser.__init__(self, store)  # super() would double the cost of this method
         self._typed = typed if decode is None else _of_result(decode)
         self._queue = queue
         self.id = task_id
@@ -63,7 +63,7 @@ class Handle(StoreUser, Generic[R]):
 
     @property
     def queue(self) -> str:
-        """Where it was published; a handle that was made of an id asks the store."""
+        """The task's queue. A handle created from an id queries the store on first access."""
         if self._queue is None:
             self._queue = self.info().queue
         return self._queue
@@ -73,11 +73,11 @@ class Handle(StoreUser, Generic[R]):
         self._queue = name
 
     def info(self) -> TaskInfo:
-        """The task as it stands now."""
+        """Return the task's current record."""
         return find_task(self._store, self.id)
 
     def _known(self) -> TaskInfo | None:
-        """The same; None while it waits in a store that shows no waiting task."""
+        """Return the task's record, or None while it is waiting in a store that cannot show waiting tasks."""
         store = self._store
         if store.capabilities.waiting:
             return self.info()
@@ -87,13 +87,18 @@ class Handle(StoreUser, Generic[R]):
         return self.info() if info is None else filled(store, info)
 
     def state(self) -> TaskState:
-        """Where the task is in its life now."""
+        """Return the task's current state."""
         return self.info().state
 
     def cancel(self) -> TaskState:
-        """Cancel the task: at once if it waits; if it runs, its handler is asked to stop. Returns its state now.
+        """Cancel the task.
 
-        Of a workflow all steps are cancelled that have not ended.
+        A waiting task is cancelled immediately, and a running task is asked to stop. For a workflow, all unfinished
+        steps are cancelled.
+
+        Returns:
+            The task's state after the request.
+
         """
         state = self._store.cancel([self.id])[0]
         if state is None:
@@ -102,27 +107,39 @@ class Handle(StoreUser, Generic[R]):
         return state
 
     def retry(self) -> bool:
-        """Queue the task again if it has FAILED, with a new budget; False if it has not.
+        """Enqueue a FAILED task again with a new retry budget.
 
-        Of a workflow the steps that failed are queued again, and what waited for them goes on.
+        For a workflow, the failed steps are enqueued again, and the steps that depend on them continue.
+
+        Returns:
+            False if the task was not FAILED, in which case nothing changes.
+
         """
         return self._store.replay([self.id])[0]
 
     def steps(self) -> Iterator[TaskInfo]:
-        """The steps of the workflow that was started, or that its handler returned, in order; none of a plain task."""
+        """Iterate in order over the steps of the workflow, or the steps that the handler returned, if any."""
         return steps_of(self._store, self.info())
 
     def result(self, timeout: Duration | None = None) -> R:
-        """Wait until the task has ended and return what its handler returned; the store wakes it, where it can.
+        """Wait for the task to finish and return its result.
 
-        ``timeout``: seconds, ``"5m"`` or timedelta; None waits as long as it takes. The result has the type of the
-        handler's return annotation if this app knows the handler, else it is plain JSON data.
+        The call survives a restart of the store. It raises ``TransportError`` only when the store has been unreachable
+        for ten seconds.
 
-        Raises TaskFailed if the task ended FAILED, CANCELLED or EXPIRED, and ResultTimeout if the time is over; then
-        the task goes on. In an ``async def`` handler it would stop the worker's event loop: there it raises TaskMQError
-        instead of waiting; write ``await handle.aresult()``.
+        Args:
+            timeout: How long to wait, as seconds, a string such as ``"5m"``, or a timedelta. None waits indefinitely.
 
-        It waits through a restart of the store, and raises its TransportError ten seconds after the first one.
+        Returns:
+            The handler's return value. It has the type of the return annotation if this app knows the handler, and is
+                plain JSON data otherwise.
+
+        Raises:
+            TaskFailed: The task finished as FAILED, CANCELLED or EXPIRED.
+            ResultTimeout: The timeout passed. The task is not cancelled.
+            TaskMQError: The call would block a worker's event loop. In an ``async def`` handler, use ``await
+                handle.aresult()``.
+
         """
         end = _end(timeout)
         outage, pauses = _Outage(self.id, end), _pauses(end)
@@ -134,19 +151,19 @@ class Handle(StoreUser, Generic[R]):
                         raise self._timed_out(timeout)
                     about_to_block(*_BLOCKING)
                     about_to_wait(info.queue if info else self._queue or "")
-                    self._store.watch(self.id, min(left, WATCH))  # it may be woken early, so look again
+                    self._store.watch(self.id, min(left, WATCH))  # may return early, so check the state again
                     outage.over()
                 return self._result(info)
             about_to_block(*_BLOCKING)
             time.sleep(next(pauses, 0.0))
 
-    async def aresult(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # the twin of result(timeout)
-        """``result`` for coroutines; between its looks, every 10 ms at first and 250 ms later, it holds no thread.
+    async def aresult(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # mirrors result(timeout)
+        """Async variant of ``result``.
 
-        It looks rather than watches, because a watch blocks a thread: a thousand waiting coroutines would need a
-        thousand of them.
+        It polls the store, every 10 ms at first and every 250 ms later, and occupies no thread in between. A blocking
+        watch would need one thread for each waiting coroutine.
         """
-        import asyncio  # not at the top: it would cost every import of taskmq 35 ms
+        import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
         caller_waits = under_async_to_sync()
 
@@ -173,7 +190,7 @@ class Handle(StoreUser, Generic[R]):
 
     def _timed_out(self, timeout: Duration | None) -> ResultTimeout:
         waited = timeout if isinstance(timeout, str) else f"{timeout} s"
-        return ResultTimeout(f"task {self.id} has not ended within {waited}; it goes on")
+        return ResultTimeout(f"task {self.id} has not finished within {waited}; it was not cancelled")
 
     def _result(self, info: TaskInfo) -> R:
         if info.state is not TaskState.SUCCEEDED:
@@ -195,7 +212,7 @@ class Handle(StoreUser, Generic[R]):
 
 
 class _Outage:
-    """Swallows the errors of a store that is away, for as long as a restart may take; the first one is logged."""
+    """A context manager that suppresses connection errors for as long as a restart may take, and logs the first."""
 
     def __init__(self, task_id: str, end: float) -> None:
         self._task_id = task_id
@@ -203,7 +220,7 @@ class _Outage:
         self._since: float | None = None
 
     def over(self) -> None:
-        """The store has answered."""
+        """Record that the store is reachable again."""
         self._since = None
 
     def __enter__(self) -> None:
@@ -215,20 +232,20 @@ class _Outage:
             return False
         if self._since is None:
             self._since = now
-            log.warning("still waiting for task %s while its store is away: %s", self._task_id, error)
+            log.warning("still waiting for task %s while its store is unreachable: %s", self._task_id, error)
         return now < self._since + RESTART
 
 
 class Decoding(Protocol):
-    """A handler, as far as its results concern a handle."""
+    """The part of a handler that a handle uses to decode results."""
 
     def decode_result(self, value: Any) -> Any:
-        """A stored result in the type of the handler's return annotation."""
+        """Convert a stored result to the type of the handler's return annotation."""
         ...
 
 
 def typed_by(handlers: Mapping[str, Decoding]) -> Callable[[TaskInfo], Any]:
-    """What gives a task's result the type that its handler is annotated with, if it is one of these."""
+    """Return a function that converts a task's result to its annotated type, if its handler is in ``handlers``."""
 
     def typed(info: TaskInfo) -> Any:
         handler = handlers.get(info.handler)
@@ -242,7 +259,7 @@ def _of_result(decode: Callable[[Any], Any]) -> Callable[[TaskInfo], Any]:
 
 
 def find_task(store: Store, task_id: str | UUID) -> TaskInfo:
-    """The task of this id; raises TaskNotFound, InvalidArgument for what is no id."""
+    """Return the task's record. Raise TaskNotFound if there is none, and InvalidArgument for an invalid id."""
     task_id = check_id(task_id)
     info = store.get([task_id])[0]
     if info is None:
@@ -251,16 +268,16 @@ def find_task(store: Store, task_id: str | UUID) -> TaskInfo:
 
 
 def _not_found(task_id: str) -> NoReturn:
-    raise TaskNotFound(f"there is no task {task_id}: it was never published, or the retention of its record is over")
+    raise TaskNotFound(f"there is no task {task_id}: it was never enqueued, or its retention period has passed")
 
 
 def _end(timeout: Duration | None) -> float:
-    """When the waiting ends, by the monotonic clock; raises InvalidArgument for what is no duration."""
+    """Return the monotonic time at which the timeout ends. Raise InvalidArgument for an invalid duration."""
     return math.inf if timeout is None else time.monotonic() + seconds("timeout", timeout, 0.0, TEN_YEARS)
 
 
 def _pauses(end: float) -> Iterator[float]:
-    """Seconds to wait before each further look, growing; it ends when the time is over."""
+    """Yield increasing poll intervals, in seconds, until the monotonic time ``end``."""
     pause = FIRST_PAUSE
     while (left := end - time.monotonic()) > 0:
         yield min(pause, left)

@@ -1,4 +1,4 @@
-"""The options a task is published with: their names, ranges and how they become fields of a message (defaults.md)."""
+"""Validate enqueue options and convert them to message fields. See defaults.md for their ranges."""
 
 from __future__ import annotations
 
@@ -20,29 +20,38 @@ YEAR = 365 * 86400.0
 SHORTEST_TIMEOUT = 0.001
 MAX_TAGS = 16
 MAX_LABELS = 4096
-"""Bytes that headers and tags may have together."""
+"""The maximum combined size of headers and tags, in bytes."""
 
 
 class PublishOptions(TypedDict, total=False):
-    """What ``using`` takes. Durations are seconds, text like ``"5m"`` or timedelta; moments may be aware datetimes too.
+    """The options of ``task.using(...)``.
 
-    ``queue``       instead of the handler's
-    ``priority``    0 to 9, larger is more urgent
-    ``run_after``   not before this moment (at most ten years ahead; past means now) · ``delay`` the same as a duration
-    ``partition``   ``"!x"`` is ordered, ``"x"`` parallel; or a Partition · ``ordered_by="x"`` is ``partition="!x"``
-    ``key``         idempotency key, 1 to 512 bytes: same key, same content is the same task, whatever its headers, tags
-                    and timeout
-    ``key_ttl``     free the key so long after acceptance (at most 365 days) · ``key_until="finished"``: when it ends
-    ``expires``     not started by then: EXPIRED
-    ``deadline``    not finished by then: EXPIRED
-    ``timeout``     bound of one attempt, at most 7 days
-    ``retry``       numbers instead of the handler's; ``on`` and ``never`` belong to ``@app.task``
-    ``limit``       at most so many tasks of one key run at once, or start in a while
-    ``retention``   keep record and result so long after the end, 0 to 365 days
-    ``headers``     text to text · ``tags`` at most 16; both together at most 4 KiB
-    ``connection``  publish in this connection's open transaction (SQL stores): the task exists iff that commits; an
-                    async one of SQLAlchemy with ``aenqueue``
-    ``after``       of a step: others that must have succeeded before, or ``ended(…)`` or ``failed(…)``
+    A duration is a number of seconds, a string such as ``"5m"``, or a timedelta. ``run_after``, ``expires`` and
+    ``deadline`` take a duration from now or an aware datetime.
+
+    * ``queue``: A queue to use instead of the handler's.
+    * ``priority``: From 0 to 9 (the most urgent).
+    * ``run_after``: The earliest start, at most ten years ahead. A time in the past means now.
+    * ``delay``: The same as ``run_after``, but only as a duration.
+    * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel) or a ``Partition``.
+    * ``ordered_by``: ``ordered_by="x"`` is short for ``partition="!x"``.
+    * ``key``: An idempotency key of 1 to 512 bytes. Enqueueing the same content with the same key again returns the
+      original task. Headers, tags and the timeout do not count as content.
+    * ``key_ttl``: Release the key this long after the task was enqueued, at most 365 days.
+    * ``key_until``: ``"finished"`` releases the key when the task finishes. The default, ``"retention"``, keeps it
+      until the task's record is deleted.
+    * ``expires``: The task becomes EXPIRED if it has not started by then.
+    * ``deadline``: The task becomes EXPIRED if it has not finished by then.
+    * ``timeout``: The time limit for one attempt, at most 7 days.
+    * ``retry``: Attempts and backoff to use instead of the handler's. ``on`` and ``never`` can be set only in
+      ``@app.task``.
+    * ``limit``: A concurrency or rate ``Limit`` shared by all tasks with the same limit key.
+    * ``retention``: How long to keep the record and result of the finished task, from 0 to 365 days.
+    * ``headers``: A mapping of strings to strings.
+    * ``tags``: Up to 16 strings. Headers and tags together are limited to 4 KiB.
+    * ``connection``: Enqueue in this connection's open transaction (SQL stores only). The task exists only if the
+      transaction commits. Use ``aenqueue`` with an async SQLAlchemy connection.
+    * ``after``: For a workflow step, other steps that must succeed first, or ``ended(...)`` or ``failed(...)``.
     """
 
     queue: str
@@ -68,20 +77,21 @@ class PublishOptions(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class Fields:
-    """Checked options: fields of the Message, and fields of the Envelope inside it."""
+    """Validated options, split into fields of the Message and fields of the Envelope inside it."""
 
     message: Mapping[str, Any]
     envelope: Mapping[str, Any]
 
     def over(self, base: Mapping[str, Any]) -> Fields:
-        """These fields, and those of ``base`` where these say nothing."""
+        """Return these fields with defaults filled in from ``base``."""
         return Fields({**base, **self.message}, self.envelope)
 
 
 def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
-    """The options as fields; raises InvalidArgument, with the option's name, for anything outside its range.
+    """Validate options and convert them to fields. Raise InvalidArgument, naming the option, for an invalid value.
 
-    ``keyed``: the task has a key already, which these options may say more about.
+    Pass ``keyed=True`` if the task already has a key, so that ``key_ttl`` and ``key_until`` are allowed without
+    ``key``.
     """
     message: dict[str, Any] = {}
     envelope: dict[str, Any] = {}
@@ -89,7 +99,7 @@ def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
     _refuse_contradictions(given, keyed)
     for name, value in given.items():
         if name in ("connection", "after"):
-            continue  # they say where to publish, and what to wait for: nothing of the message
+            continue  # these two are not stored in the message
         if name in _MESSAGE:
             field, check = _MESSAGE[name]
             message[field] = check(value) if value is not None or name in _NEVER_NONE else None
@@ -100,14 +110,14 @@ def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
 
 
 def check_timeout(value: Any) -> int:
-    """The bound of one attempt in microseconds."""
+    """Validate the time limit for one attempt and return it in microseconds."""
     return microseconds("timeout", value, SHORTEST_TIMEOUT, WEEK)
 
 
 def refuse_unknown(
     what: str, given: Iterable[str], known: Iterable[str], error: type[Exception] = InvalidArgument
 ) -> None:
-    """Raise ``error`` for the first name that is not a known one, with the name that was probably meant."""
+    """Raise ``error`` for the first unknown name, suggesting the closest known name."""
     known = list(known)
     for name in given:
         if name not in known:
@@ -118,18 +128,18 @@ def refuse_unknown(
 def _refuse_contradictions(given: Mapping[str, Any], keyed: bool) -> None:
     for one, other in (("run_after", "delay"), ("partition", "ordered_by")):
         if given.get(one) is not None and given.get(other) is not None:
-            raise InvalidArgument(f"{one} and {other} say the same thing: give one of them")
+            raise InvalidArgument(f"{one} and {other} are mutually exclusive: pass only one of them")
     for name in ("key_ttl", "key_until"):
         if given.get(name) is not None and given.get("key", keyed or None) is None:
             raise InvalidArgument(f"{name} needs key")
 
 
-# ── one check an option ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── validators, one for each option ──────────────────────────────────────────────────────────────────────────────────
 
 
 def _delay(value: Any) -> Moment:
     if isinstance(value, datetime):
-        raise InvalidArgument(f"delay {short(value)} is a moment: give it as run_after")
+        raise InvalidArgument(f"delay {short(value)} is a datetime, not a duration: pass it as run_after")
     return moment("delay", value)
 
 
@@ -139,7 +149,7 @@ def _partition(value: Any) -> Partition:
 
 def _ordered_by(value: Any) -> Partition:
     if not isinstance(value, str):
-        raise InvalidArgument(f"ordered_by {short(value)} is not text")
+        raise InvalidArgument(f"ordered_by {short(value)} is not a string")
     return Partition("!" + check_code(value))
 
 
@@ -177,7 +187,7 @@ def _retry(value: Any, message: dict[str, Any], envelope: dict[str, Any]) -> Non
     if not isinstance(value, Retry):
         raise InvalidArgument(f"retry {short(value)} is not a Retry, e.g. Retry(max_attempts=5)")
     if value.on != (Exception,) or value.never:
-        raise InvalidArgument("retry on and never are classes and cannot be sent: they belong to @app.task(retry=…)")
+        raise InvalidArgument("retry on and never cannot be stored with a task: set them in @app.task(retry=…)")
     message["max_attempts"] = value.max_attempts
     envelope["retry"] = RetryWire(backoff=value.backoff, base=value.base_s, cap=value.cap_s, jitter=value.jitter)
 
@@ -188,7 +198,7 @@ def _timeout(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> 
 
 def _headers(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> None:
     if not isinstance(value, Mapping) or not all(isinstance(text, str) for item in value.items() for text in item):
-        raise InvalidArgument(f"headers must map text to text, not be {short(value)}")
+        raise InvalidArgument(f"headers must map strings to strings, not {short(value)}")
     for text in (text for item in value.items() for text in item):
         if has_control(text):
             raise InvalidArgument(f"headers: {short(text)} has a control character")
@@ -197,9 +207,9 @@ def _headers(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> 
 
 def _tags(value: Any, message: dict[str, Any], envelope: dict[str, Any]) -> None:
     if isinstance(value, str) or not isinstance(value, Sequence):
-        raise InvalidArgument(f"tags must be a list of texts, not {short(value)}")
+        raise InvalidArgument(f"tags must be a list of strings, not {short(value)}")
     if len(value) > MAX_TAGS:
-        raise InvalidArgument(f"{len(value)} tags are more than {MAX_TAGS}")
+        raise InvalidArgument(f"a task can have at most {MAX_TAGS} tags, not {len(value)}")
     envelope["tags"] = [check_key("tag", tag) for tag in value]
     message["tags"] = tuple(value)
 
@@ -213,12 +223,12 @@ _ENVELOPE: dict[str, Callable[[Any, dict[str, Any], dict[str, Any]], None]] = {
 
 
 def check_labels(envelope: Mapping[str, Any]) -> None:
-    """Raise PayloadTooLarge for more headers and tags than a task may have."""
+    """Raise PayloadTooLarge if the headers and tags exceed their combined size limit."""
     texts = [text for item in envelope.get("headers", {}).items() for text in item] + envelope.get("tags", [])
     try:
         size = sum(len(text.encode()) for text in texts)
     except UnicodeEncodeError as error:
-        raise InvalidArgument(f"headers have a text that is none: {error}") from None
+        raise InvalidArgument(f"headers must be valid Unicode: {error}") from None
     if size > MAX_LABELS:
         raise PayloadTooLarge(
             f"headers and tags are {size:,} bytes; {MAX_LABELS:,} are allowed", size=size, limit=MAX_LABELS

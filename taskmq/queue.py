@@ -1,7 +1,7 @@
-"""Queues, partitions and limits as users write them.
+"""Settings for queues, partitions, limits and rates.
 
-Ranges and defaults: design page ``defaults.md``. Everything is checked when it is built, so a wrong value fails
-where it was written, never in the middle of a publish.
+See ``defaults.md`` for ranges and defaults. Each object is validated on construction, so an invalid value raises where
+it is written and not later during an enqueue.
 """
 
 from __future__ import annotations
@@ -41,7 +41,12 @@ class Rate:
 
     @classmethod
     def parse(cls, text: str) -> Rate:
-        """``"100/s"``, ``"5/m"`` or ``"20/h"``; raises InvalidArgument for anything else."""
+        """Parse ``"100/s"``, ``"5/m"`` or ``"20/h"`` as a sliding window.
+
+        Raises:
+            InvalidArgument: The string has any other form.
+
+        """
         count, slash, unit = text.partition("/")
         if not slash or not count.isascii() or not count.isdigit() or len(count) > 9 or unit not in _PERIODS:
             raise InvalidArgument(f'rate {short(text)} is not of the form "N/s", "N/m" or "N/h"')
@@ -75,28 +80,36 @@ class Rate:
 
 
 def _rate(value: Any) -> Rate:
-    """A rate as it may be written."""
+    """Convert a string or Rate to a Rate."""
     if isinstance(value, str):
         return Rate.parse(value)
     if not isinstance(value, Rate):
-        raise InvalidArgument(f'rate {short(value)} is neither text like "100/s" nor a Rate')
+        raise InvalidArgument(f'rate {short(value)} must be a string such as "100/s", or a Rate')
     return value
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueConfig:
-    """Settings of one queue. A change takes effect when the next worker starts, but for what an operator has set since.
+    """The settings of one queue.
 
-    ``weight``       share among queues whose heads have the same priority (1 to 1,000,000)
-    ``order``        ``"strict"``: larger priority first, then first in, first out;
-                     ``"aging"``: each priority level is worth ``aging_step`` of waiting (model.md §4)
-    ``aging_step``   seconds, ``"5m"`` or timedelta, 1 s to 1 h
-    ``max_running``  tasks of the queue in workers' hands at once, over all processes
-    ``max_queued``   a publish above it raises QueueFull
-    ``rate``         ``"100/s"``: at most 100 starts in any second; or a Rate
-    ``paused``       nothing is claimed
-    ``on_dead``      what a dead task does to its ordered partition: ``"continue"`` or ``"hold"``
-    ``lease``        seconds of a delivery's lease; None: the app's
+    A change in code takes effect when the next worker starts, except for settings that an operator has changed since.
+
+    Args:
+        weight: The queue's share of claims among queues whose first tasks have the same priority, from 1 to 1,000,000.
+        order: ``"strict"`` runs higher priorities first, then first in, first out. With ``"aging"``, each priority
+            level counts as ``aging_step`` of waiting time (model.md §4).
+        aging_step: Seconds, a string such as ``"5m"``, or a timedelta, from 1 second to 1 hour.
+        max_running: The maximum number of claimed tasks, across all workers.
+        max_queued: The maximum number of waiting tasks. Enqueueing more raises ``QueueFull``.
+        rate: A ``Rate``, or a string such as ``"100/s"`` for at most 100 starts in any second.
+        paused: Whether workers are stopped from claiming tasks.
+        on_dead: Whether an ordered partition should ``"continue"`` or ``"hold"`` when one of its tasks fails
+            permanently.
+        lease: The lease duration in seconds. None uses the app's setting.
+
+    Raises:
+        InvalidArgument: A setting is out of range.
+
     """
 
     weight: int = 1
@@ -129,24 +142,31 @@ class QueueConfig:
 
     @property
     def aging_us(self) -> int:
-        """Microseconds that one priority level is worth; 0 in a strict queue."""
+        """The waiting time that one priority level counts as, in microseconds. It is 0 for a strict queue."""
         return microseconds("aging_step", self.aging_step, 1.0, 3600.0) if self.order == "aging" else 0
 
     @property
     def lease_us(self) -> int | None:
-        """Microseconds of a lease; None: the app's."""
+        """The lease duration in microseconds, or None to use the app's setting."""
         return None if self.lease is None else microseconds("queue lease", self.lease, 0.2, 3600.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """A keyed flow inside a queue: ordered (one at a time, in order) or parallel (a fair share).
+    """A group of tasks within a queue that gets a fair share of the workers.
 
-    ``code``         1 to 255 bytes of any text without control characters. A code that starts with ``!`` is
-                     an ordered partition: ``"!x"`` and ``"x"`` are two partitions.
-    ``weight``       share among the partitions of the queue; None keeps the partition's (1 at first)
-    ``max_running``  at most so many of a parallel partition's tasks at once
-    ``ordered``      may be given to say what the code says; contradicting it raises InvalidArgument
+    An ordered partition runs its tasks one at a time, in order. A parallel partition runs several at once.
+
+    Args:
+        code: 1 to 255 bytes without control characters. A leading ``!`` makes the partition ordered, so ``"!x"`` and
+            ``"x"`` are different partitions.
+        weight: The partition's share of claims within the queue. None keeps the current weight, which is initially 1.
+        max_running: The maximum number of tasks that run at once. For parallel partitions only.
+        ordered: Optional. If given, it must agree with ``code``.
+
+    Raises:
+        InvalidArgument: An argument is out of range or contradicts ``code``.
+
     """
 
     code: str
@@ -157,7 +177,7 @@ class Partition:
     def __post_init__(self) -> None:
         check_code(self.code)
         if self.code == "!":
-            raise InvalidArgument('partition "!" is an ordered partition without a code: write "!" and a code')
+            raise InvalidArgument('partition "!" is an ordered partition without a code: add one, as in "!acct-42"')
         ordered = self.code.startswith("!")
         if self.ordered is not None and self.ordered is not ordered:
             kind, other = ("ordered", "parallel") if ordered else ("parallel", "ordered")
@@ -177,10 +197,18 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """A bound of all tasks that carry this ``key``, over all queues of the namespace; ``n``, ``rate`` or both.
+    """A concurrency limit, a rate limit or both, shared by all tasks with the same key in any queue of the namespace.
 
-    ``n``     at most so many of them run at once
-    ``rate``  so many of them start in a time: ``"100/m"``, or a Rate; the key has at most 470 bytes then
+    For example, ``Limit("user:7", 2)`` or ``Limit("stripe", rate="100/m")``.
+
+    Args:
+        key: The name of the limited resource. With a rate, it may have at most 470 bytes.
+        n: The maximum number of tasks that run at once.
+        rate: How often tasks may start, as a ``Rate`` or a string such as ``"100/m"``.
+
+    Raises:
+        InvalidArgument: An argument is out of range, or neither ``n`` nor ``rate`` is given.
+
     """
 
     key: str
@@ -190,12 +218,13 @@ class Limit:
     def __post_init__(self) -> None:
         check_key("limit key", self.key)
         if self.n is None and self.rate is None:
-            raise InvalidArgument(f'limit {short(self.key)} bounds nothing: give n, or a rate such as "100/m"')
+            raise InvalidArgument(f'limit {short(self.key)} needs n, a rate such as "100/m", or both')
         if self.n is not None or self.rate is None:
             check_int("limit", self.n, 1, MAX_COUNT)
         if self.rate is not None:
             rate = _rate(self.rate)
-            object.__setattr__(self, "rate", replace(rate, per=rate.per_us / 1e6))  # as every store keeps it
+            # round to the precision that stores keep
+            object.__setattr__(self, "rate", replace(rate, per=rate.per_us / 1e6))
             if len(self.key.encode()) > MAX_RATED_KEY:
                 raise InvalidArgument(
                     f"limit key {short(self.key)} is too long for a rate: {MAX_RATED_KEY} bytes at most"
@@ -203,7 +232,7 @@ class Limit:
 
     @property
     def pace(self) -> Rate | None:
-        """The rate; never text."""
+        """The rate as a ``Rate`` object, or None."""
         return self.rate if isinstance(self.rate, Rate) else None
 
 

@@ -1,4 +1,4 @@
-"""Schedules as users declare, see and steer them. The store's part is in ``_scheduler.py``."""
+"""The public API for declaring, inspecting and controlling schedules. ``_scheduler.py`` runs them."""
 
 from __future__ import annotations
 
@@ -34,14 +34,16 @@ _SCALARS = (str, int, float, bool, type(None))
 
 
 class ScheduleOptions(TypedDict, total=False):
-    """What ``app.cron``, ``app.every`` and ``app.schedule`` take. Durations are seconds, text like ``"5m"``, timedelta.
+    """The options of ``app.cron``, ``app.every`` and ``app.schedule``.
 
-    ``misfire``  what to make up of ticks that nobody decided in time: ``"once"`` the newest, ``"all"`` the newest
-                 1,000, ``"skip"`` what is at most ``grace`` late
-    ``overlap``  when the task of the tick before is unfinished: ``"skip"`` the tick, ``"queue"`` one task behind it,
-                 ``"allow"`` both at once
-    ``jitter``   delay each start by chance, below this, at most an hour
-    ``grace``    at most a day; default: a minute
+    A duration is a number of seconds, a string such as ``"5m"``, or a timedelta.
+
+    * ``misfire``: Which missed ticks to run late. ``"once"`` (the default) runs the newest, ``"all"`` runs the newest
+      1,000, and ``"skip"`` runs only those that are at most ``grace`` late.
+    * ``overlap``: What to do while the previous tick's task is unfinished. ``"skip"`` (the default) skips the tick,
+      ``"queue"`` lets one task wait behind it, and ``"allow"`` runs both at once.
+    * ``jitter``: Delay each start by a random time below this duration, at most an hour.
+    * ``grace``: How late a tick may be under ``misfire="skip"``. Defaults to a minute; at most a day.
     """
 
     misfire: Misfire
@@ -63,31 +65,31 @@ class DeclareOptions(ScheduleOptions, total=False):
     kwargs: Mapping[str, Any]
 
 
-# ── what users write ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── definitions ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def cron_trigger(expression: str, tz: str) -> Cron:
-    """A checked cron expression in a zone; raises InvalidArgument."""
-    from taskmq.policy.cron import check_cron, check_zone  # who has no such schedule never pays for it
+    """Return a cron trigger. Raise InvalidArgument for an invalid expression or time zone."""
+    from taskmq.policy.cron import check_cron, check_zone  # imported lazily to keep startup fast
 
     return Cron(check_cron(expression), check_zone(tz))
 
 
 def interval_trigger(every: Duration) -> Interval:
-    """Every so often; raises InvalidArgument."""
+    """Return an interval trigger. Raise InvalidArgument for an invalid interval."""
     return Interval(microseconds("every", every, 1.0, _YEAR))
 
 
 def moment_trigger(at: datetime) -> Once:
-    """One moment; raises InvalidArgument."""
+    """Return a trigger that fires once. Raise InvalidArgument for an invalid datetime."""
     return Once(_moment("at", at))
 
 
 def take_trigger(options: dict[str, Any]) -> Cron | Interval | Once:
-    """Take ``cron`` and ``tz``, ``every`` or ``at`` out of these options; raises InvalidArgument unless it is one."""
+    """Pop ``cron`` and ``tz``, ``every`` or ``at`` from the options. Raise InvalidArgument unless one is set."""
     given = [name for name in ("cron", "every", "at") if options.get(name) is not None]
     if len(given) != 1 or ("tz" in options and given != ["cron"]):
-        raise InvalidArgument("a schedule takes a message and one of cron= (with tz=), every= and at=")
+        raise InvalidArgument("a schedule takes a message and one of cron= (optionally with tz=), every= or at=")
     value, zone = options.pop(given[0]), options.pop("tz", "UTC")
     if given == ["cron"]:
         return cron_trigger(value, zone)
@@ -95,16 +97,16 @@ def take_trigger(options: dict[str, Any]) -> Cron | Interval | Once:
 
 
 def make_definition(message: Any, trigger: Cron | Interval | Once, options: Mapping[str, Any]) -> Definition:
-    """A checked definition; raises InvalidArgument with what is wrong."""
+    """Validate the message and options and return a definition. Raise InvalidArgument if they are invalid."""
     fields = check_options(options)
     if not isinstance(message, Message):
-        raise InvalidArgument(f"{short(message)} is not a message: give what task.message(…) returns")
+        raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
     _check_message(message, fields["overlap"])
     return Definition(task=replace(message, id=""), trigger=trigger, **fields)
 
 
 def check_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The options as fields of a Definition; raises InvalidArgument."""
+    """Validate the options and return them as fields of a Definition. Raise InvalidArgument if they are invalid."""
     refuse_unknown("option", options, ScheduleOptions.__annotations__)
     return {
         "misfire": _one_of("misfire", options.get("misfire", "once"), Misfire),
@@ -117,20 +119,20 @@ def check_options(options: Mapping[str, Any]) -> dict[str, Any]:
 def _one_of(name: str, value: Any, kind: Any) -> Any:
     known = get_args(kind)
     if value not in known:
-        raise InvalidArgument(f"{name} {short(value)} is none of {', '.join(known)}")
+        raise InvalidArgument(f"{name} {short(value)} is not one of {', '.join(known)}")
     return value
 
 
 def _check_message(message: Message, overlap: str) -> None:
     if message.key is not None:
-        raise InvalidArgument("a schedule's task takes no key: each tick is one task")
+        raise InvalidArgument("a schedule's task takes no key, because every tick creates its own task")
     if message.run_after is not None:
-        raise InvalidArgument("a schedule's task takes no run_after and no delay: the schedule says when it runs")
+        raise InvalidArgument("a schedule's task takes no run_after or delay, because the schedule sets its start time")
     for name, end in (("expires", message.expires), ("deadline", message.deadline)):
         if end is not None and not end.relative:
-            raise InvalidArgument(f"{name} of a schedule's task is a duration, which counts from each tick")
+            raise InvalidArgument(f"{name} of a schedule's task must be a duration, which counts from each tick")
     if overlap == "queue" and message.partition is not None:
-        raise InvalidArgument("a schedule's task takes no partition: overlap='queue' gives it one")
+        raise InvalidArgument("a schedule's task takes no partition with overlap='queue', which assigns its own")
 
 
 def _moment(name: str, value: Any) -> int:
@@ -203,21 +205,25 @@ def _schedule_options(options: DeclareOptions) -> dict[str, Any]:
     return {name: value for name, value in options.items() if name in ScheduleOptions.__annotations__}
 
 
-# ── what users steer ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── inspection and control ───────────────────────────────────────────────────────────────────────────────────────────
 
 
 class ScheduleInfo(Record, frozen=True, kw_only=True):
-    """A schedule as it stands. Times are microseconds since the epoch.
+    """The status of a schedule. Times are microseconds since the epoch.
 
-    ``status``     ``waiting`` for its next tick, ``paused``, ``resting`` (nothing declares it any more) or ``over``
-    ``why``        the same in words, with what to do · ``late``: a tick is overdue and not decided
-    ``revision``   how often somebody has changed it, from 1 up
-    ``version``    the one in force, or that was; ``versions`` all that are kept, the oldest first
-    ``next_at``    when its next task may start
-    ``decisions``  what became of its ticks, the oldest first
-    ``block``      the unfinished task that makes a ``waiting`` schedule skip its ticks, if there is one
-    ``conflict``   a description of the different versions that live workers declare, if they disagree
-    ``removed_from_code``  workers used to create the schedule with ``app.schedule`` on import, and no longer do
+    * ``status``: ``waiting`` for its next tick, ``paused``, ``resting`` (no live worker declares it) or ``over`` (it
+      has no more ticks).
+    * ``why``: A sentence that explains the status and what to do about it.
+    * ``late``: Whether a tick is overdue and has not been processed.
+    * ``revision``: A counter that starts at 1 and increases with every change.
+    * ``version``: The version that is in force, or the newest if none is.
+    * ``versions``: All retained versions, oldest first.
+    * ``next_at``: The earliest start of the next task.
+    * ``decisions``: The outcomes of recent ticks, oldest first.
+    * ``block``: The unfinished task that makes a ``waiting`` schedule skip its ticks, if there is one.
+    * ``conflict``: A description of the different versions that live workers declare, if they disagree.
+    * ``removed_from_code``: Whether workers used to create the schedule with ``app.schedule`` on import, and no longer
+      do.
     """
 
     name: str
@@ -259,13 +265,13 @@ def _info(
     elif version is None:
         status = "resting"
         why = (
-            "no live worker declares it: start one whose code does, or let it be forgotten after 7 days "
+            "no live worker declares it: start a worker that does, or the schedule is deleted after 7 days "
             f"(taskmq schedule delete {schedule.name})"
         )
     elif unknown is not None:
         why = unknown
     elif late := policy.overdue(schedule, known, now):
-        reason = "no worker runs" if state.refused_at is None else "its queue takes nothing more"
+        reason = "no worker is running" if state.refused_at is None else "its queue is full"
         why = f"its tick is overdue: {reason}"
     elif next_at is None:
         status, why = "over", "it has no further ticks"
@@ -297,18 +303,18 @@ def infos_of(store: Store, found: Sequence[Stored]) -> list[ScheduleInfo]:
 
 
 def list_schedules(store: Store) -> list[ScheduleInfo]:
-    """All schedules of the store, ordered by name."""
+    """Return all schedules in the store, ordered by name."""
     return infos_of(store, read_all(store))
 
 
 def version_in_force(store: Store, schedule: policy.Schedule) -> Version:
-    """The version that would fire now; of a schedule that rests the newest."""
+    """Return the version that would fire now, or the newest version if no live worker declares the schedule."""
     declared = declared_by(store.workers()) if schedule.state.declared else {}
     return schedule.in_force(declared.get(schedule.name, ())) or schedule.versions[-1]
 
 
 class SchedulingApp(Publisher, Protocol):
-    """What a schedule needs of the app."""
+    """The part of App that a schedule uses."""
 
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]: ...
@@ -321,9 +327,10 @@ class SchedulingApp(Publisher, Protocol):
 
 
 class Schedule:
-    """One schedule of an app's store. Its methods raise ScheduleNotFound if there is none of its name.
+    """Controls for one schedule. Returned by ``app.schedule(name)``.
 
-    Each has a twin for coroutines: ``await schedule.apause()``.
+    Every method raises ``ScheduleNotFound`` if the schedule does not exist, and has an async variant, such as ``await
+    schedule.apause()``.
     """
 
     def __init__(self, app: SchedulingApp, name: str) -> None:
@@ -334,19 +341,27 @@ class Schedule:
         return f"<Schedule {self.name}>"
 
     def info(self) -> ScheduleInfo:
-        """How it stands, and what became of its last ticks."""
+        """Return the schedule's status and the outcomes of its recent ticks."""
         return infos_of(self._app.store, [self._find()])[0]
 
     def pause(self) -> None:
-        """Decide no ticks of it until it is resumed; those that fall meanwhile are never made up."""
+        """Pause the schedule. Ticks that fall due while it is paused are never run."""
         self._pause(True)
 
     def resume(self) -> None:
-        """Let it go on from now."""
+        """Resume the schedule from the current time."""
         self._pause(False)
 
     def next(self, count: int = 10) -> list[datetime]:
-        """When the tasks of its next ticks may start, in its time zone; also while it is paused. At most 1,000."""
+        """Return the start times of the next ticks in the schedule's time zone, even if the schedule is paused.
+
+        Args:
+            count: How many times to return, from 1 to 1,000.
+
+        Raises:
+            InvalidArgument: ``count`` is out of range.
+
+        """
         if type(count) is not int or not 1 <= count <= policy.MOST:
             raise InvalidArgument(f"count {short(count)} is not an integer from 1 to {policy.MOST:,}")
         schedule = self._find().schedule
@@ -355,9 +370,14 @@ class Schedule:
         return [as_datetime(start, version.definition.zone) for start in starts]
 
     def run(self, at: datetime | None = None) -> Handle[Any]:
-        """Publish its task now, whatever pause and overlap say; returns the task's handle.
+        """Enqueue the schedule's task now, regardless of a pause and of the ``overlap`` option.
 
-        ``at``: make up this past tick. Doing that twice makes one task.
+        Args:
+            at: A past tick to run the task for. Running the same tick twice creates only one task.
+
+        Returns:
+            The task's handle.
+
         """
         store = self._app.store
         schedule = self._find().schedule
@@ -372,14 +392,14 @@ class Schedule:
         return handle
 
     def delete(self) -> None:
-        """Forget it. One that code declares comes back with the next worker that starts."""
+        """Delete the schedule. A schedule that is declared in code is created again when the next worker starts."""
         if not delete(self._app.store, self.name):
             self._not_found()
 
     ainfo = twin(info)
     apause = twin(pause)
     aresume = twin(resume)
-    anext = twin(next)  # noqa: A003  # the method is meant
+    anext = twin(next)  # noqa: A003  # refers to the method, not the builtin
     arun = twin(run)
     adelete = twin(delete)
 
@@ -391,7 +411,7 @@ class Schedule:
         change(self._app.store, self.name, wanted)
 
     def _find(self) -> Stored:
-        """As it is stored; one that this app declares is added if no worker has done so yet."""
+        """Read the schedule. If this app declares it and no worker has stored it yet, store it first."""
         store = self._app.store
         found = read_all(store, [self.name])
         declared = self._app.declared.get(self.name)
@@ -401,23 +421,23 @@ class Schedule:
         return found[0] if found else self._not_found()
 
     def _not_found(self) -> Any:
-        raise ScheduleNotFound(f"there is no schedule {self.name!r}; taskmq schedule list shows those there are")
+        raise ScheduleNotFound(f"there is no schedule {self.name!r}; run taskmq schedule list to see all schedules")
 
 
 def defined(schedule: policy.Schedule | None, name: str, definition: Definition, now: int) -> policy.Schedule | None:
-    """What somebody makes by hand, None where nothing changes; raises InvalidArgument where it would never run."""
+    """Return the schedule with this definition, or None if it is unchanged. Raise InvalidArgument if it cannot fire."""
     changed = policy.define(schedule, name, definition, now)
     if changed is not None and next(policy.ticks(definition, changed.state.at), None) is None:
-        raise InvalidArgument("its last tick is over: it would never run")
+        raise InvalidArgument("the schedule's last tick is in the past, so it would never run")
     return changed
 
 
 def put(store: Store, name: str, definition: Definition) -> None:
-    """Make a schedule by hand, or change it where its content is another one; raises InvalidArgument."""
+    """Create or update a schedule that is not declared in code. Raise InvalidArgument if the name is declared."""
 
     def wanted(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
         if schedule is not None and schedule.state.declared:
-            raise InvalidArgument(f"schedule {name!r} is declared in code: change it there, or take another name")
+            raise InvalidArgument(f"schedule {name!r} is declared in code: change it there, or use another name")
         return defined(schedule, name, definition, now)
 
     change(store, name, wanted)

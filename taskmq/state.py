@@ -1,4 +1,4 @@
-"""What is known of a task: its state, and TaskInfo, the record that users see."""
+"""Task states and TaskInfo, the public record of a task."""
 
 from __future__ import annotations
 
@@ -12,15 +12,16 @@ from taskmq._utils.envelope import Misfit, Place, Returned, Tick
 from taskmq.queue import Limit
 
 UNKNOWN = 8_000_000_000_000_000
-"""The due date of what waits for steps of a workflow: nobody knows when they end, and this is in the year 2223.
+"""The placeholder due time of a task that waits for workflow steps, in the year 2223.
 
-A delay, expiry or deadline that counts from then is added to it."""
+A delay, expiry or deadline that counts from the end of those steps is stored as an offset from this value.
+"""
 
 
 class TaskState(StrEnum):
-    """Where a task is in its life (model.md §2). A terminal state never changes, except by an operator's replay.
+    """The state of a task (model.md §2). A terminal state changes only when an operator replays the task.
 
-    ``TaskState("failed")`` is one, too: in whatever case it is written.
+    Lookup by value is case-insensitive: ``TaskState("failed")`` is ``TaskState.FAILED``.
     """
 
     SCHEDULED = "SCHEDULED"
@@ -39,7 +40,7 @@ class TaskState(StrEnum):
 
     @property
     def terminal(self) -> bool:
-        """Whether a task in this state has ended."""
+        """Whether a task in this state has finished."""
         return self in _TERMINAL
 
 
@@ -47,7 +48,7 @@ _TERMINAL = frozenset({TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLE
 
 
 def state_in_wait(available_at: int, retry_at: int | None, now: int) -> TaskState:
-    """What a task that waits is called: that depends on the time alone, not on when somebody looked."""
+    """Return the state of an unclaimed task. It depends only on the time, not on when the store last updated it."""
     if retry_at is not None and retry_at > now:
         return TaskState.WAITING if retry_at >= UNKNOWN else TaskState.RETRYING
     if available_at > now:
@@ -56,25 +57,25 @@ def state_in_wait(available_at: int, retry_at: int | None, now: int) -> TaskStat
 
 
 class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One execution that ended without success. Times are microseconds since the epoch."""
+    """An attempt that finished without success. Times are microseconds since the epoch."""
 
     attempt: int
     epoch: int
     ended_at: int
     outcome: str
-    """``retry``, ``dead`` or ``lease expired``; behind a server also ``defer``"""
+    """``retry``, ``dead`` or ``lease expired``. A server also records ``defer``."""
     error: str | None = None
     traceback: str | None = None
     worker: str | None = None
     started_at: int | None = None
     again_at: int | None = None
-    """End of the delay before the next one; None: there is no delay, or no next one."""
+    """When the next attempt is due, or None if there is no delay or no next attempt."""
     digest: str | None = None
-    """Of the settle that ended it, where it may be repeated (transport/server_store.py)."""
+    """The digest of the settle request that ended the attempt, used to detect a repeat (transport/server_store.py)."""
 
 
 class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How far a running task says it is: ``done`` of ``total`` (None: unknown), and a note of up to 256 characters."""
+    """A progress report: ``done`` out of ``total`` (None if unknown), with a note of up to 256 characters."""
 
     done: float
     total: float | None = None
@@ -82,11 +83,11 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """What FastAPI routes can return, and pydantic models contain, as it is."""
+    """Base class for records that can be returned from FastAPI routes and used as fields of pydantic models."""
 
     @classmethod
     def __get_pydantic_core_schema__(cls, _source: Any, _handler: Any) -> Any:
-        from pydantic_core import core_schema  # who calls this has it
+        from pydantic_core import core_schema  # only pydantic calls this method
 
         def build(data: Any) -> Any:
             try:
@@ -117,7 +118,7 @@ def _schema_of(kind: Any) -> Any:
 
 
 def _inline(schema: Any, parts: dict[str, Any]) -> Any:
-    """A schema with what it refers to inside it."""
+    """Return the schema with its references inlined."""
     if isinstance(schema, list):
         return [_inline(one, parts) for one in schema]
     if not isinstance(schema, dict):
@@ -128,19 +129,21 @@ def _inline(schema: Any, parts: dict[str, Any]) -> Any:
 
 
 class TaskInfo(Record, frozen=True, kw_only=True):
-    """A task as it stands in the store. Times are microseconds since the epoch; ``when()`` turns one into a datetime.
+    """A snapshot of a stored task. Times are microseconds since the epoch; ``when()`` converts one to a datetime.
 
-    ``attempt``    executions that were started
-    ``epoch``      claims; the fencing token
-    ``reason``     why it is dead: ``failed``, ``max_attempts``, ``poison``, ``arguments``, or the handler's own
-    ``result``     what the handler returned, decoded from JSON
-    ``started_at`` start of the execution that runs, or that ended it; ``worker`` who ran it
-    ``attempts``   the executions that failed, oldest first (long histories keep the first and the last ones)
-    ``progress``   what the execution that runs, or that ended it, last said of itself
-    ``parked``     a claim found its limit's key full: it stands aside until a slot is free
-    ``timeout``    bound of one attempt in microseconds, if it was published with one
-    ``places``     of a step: where in its arguments, which have None there, results of other steps belong
-    ``returned``   the steps that its handler returned, or that it is the root of; their results make its own
+    * ``attempt``: The number of attempts that have started.
+    * ``epoch``: The number of claims, which serves as the fencing token.
+    * ``reason``: Why the task failed: ``failed``, ``max_attempts``, ``poison``, ``arguments``, or a reason given by the
+      handler.
+    * ``result``: The handler's return value, decoded from JSON.
+    * ``started_at``, ``worker``: When and on which worker the current or final attempt started.
+    * ``attempts``: The failed attempts, oldest first. A long history keeps only the first and last entries.
+    * ``progress``: The latest progress report of the current or final attempt.
+    * ``parked``: Whether the task is set aside until its limit key has a free slot.
+    * ``timeout``: The time limit for one attempt in microseconds, if the task was enqueued with one.
+    * ``places``: For a step, the positions in its arguments that receive the results of other steps. The arguments show
+      None there.
+    * ``returned``: The steps that make up the task's result, if it is a workflow root or its handler returned steps.
     """
 
     id: str
@@ -179,17 +182,17 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     replays: int = 0
     progress: Progress | None = None
     tick: Tick | None = None
-    """Of a schedule's task: the tick that it stands for."""
+    """The tick that the task was created for, if a schedule created it."""
     started: bool = True
-    """Of one that runs: whether it is known to be started; a server's reservation is not."""
+    """Whether a RUNNING task is known to have started. False while a server has only reserved it."""
     places: list[Place] = []
     returned: Returned | None = None
     misfit: Misfit | None = None
-    """Why the last worker that could not call its handler with these arguments has left it to others."""
+    """The signature mismatch that last made a worker leave the task to other workers."""
     damaged: bool = False
     """Its stored body cannot be read in full, so ``args`` and ``kwargs`` may be missing."""
 
     @staticmethod
     def when(us: int | None) -> datetime | None:
-        """A stored time as an aware UTC datetime."""
+        """Convert microseconds since the epoch to an aware UTC datetime. None stays None."""
         return None if us is None else datetime.fromtimestamp(us / 1e6, tz=UTC)

@@ -1,4 +1,4 @@
-"""Handlers as callers see them: a Task can be called here and now, or enqueued; a Ref knows only the handler's name."""
+"""Task, a registered handler that can be called or enqueued, and Ref, a handler that is known only by name."""
 
 from __future__ import annotations
 
@@ -38,22 +38,25 @@ DEFAULT_QUEUE = "default"
 
 
 class TaskOptions(TypedDict, total=False):
-    """What ``@app.task`` takes.
+    """The options of ``@app.task``.
 
-    ``name``       the handler's name in the store; default: module.function
-    ``aliases``    names that it had before: tasks that were published under them are its, too
-    ``queue``      default ``"default"`` · ``priority`` 0 to 9, default 0
-    ``retry``      when a failed attempt is tried again; default ``Retry()``
-    ``timeout``    bound of one attempt, at most 7 days
-    ``expires``    a task not started so long after its publish never runs
-    ``retention``  keep record and result so long after the end, 0 to 365 days
-    ``limit``      a bound of all tasks with one key: a Limit, or a function that makes it of the arguments,
-                   ``limit=lambda account, **_: Limit(account, 1)``
-    ``partition``  ``"!x"`` is ordered, ``"x"`` parallel; or a Partition; or a function that makes either
-    ``key``        idempotency key, or a function that makes it; with ``key_ttl`` or ``key_until`` as ``using`` takes
-                   them; without effect on steps of a workflow and ticks of a schedule, each of which is a task
-    ``pool``       the kind of worker pool it needs: ``"threads"``, ``"solo"``, ``"asyncio"`` or ``"processes"``;
-                   another worker warns at its start
+    * ``name``: The handler's name in the store. Defaults to ``module.function``.
+    * ``aliases``: Former names. The handler also runs tasks that were enqueued under them.
+    * ``queue``: The queue for its tasks. Defaults to ``"default"``.
+    * ``priority``: From 0 (the default) to 9 (the most urgent).
+    * ``retry``: When to retry a failed attempt. Defaults to ``Retry()``.
+    * ``timeout``: The time limit for one attempt, at most 7 days.
+    * ``expires``: A task that has not started this long after it was enqueued never runs.
+    * ``retention``: How long to keep the record and result of a finished task, from 0 to 365 days.
+    * ``limit``: A ``Limit`` shared by all tasks with the same limit key, or a function that computes one from the
+      task's arguments, such as ``lambda account, **_: Limit(account, 1)``.
+    * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel), a ``Partition``, or a function that
+      computes either from the arguments.
+    * ``key``: An idempotency key, or a function that computes one from the arguments. It does not apply to workflow
+      steps and schedule ticks, each of which always creates a task.
+    * ``key_ttl``, ``key_until``: When the key is released. See ``PublishOptions``.
+    * ``pool``: The worker pool that the handler needs: ``"threads"``, ``"solo"``, ``"asyncio"`` or ``"processes"``. A
+      worker with a different pool logs a warning when it starts.
     """
 
     name: str
@@ -73,12 +76,12 @@ class TaskOptions(TypedDict, total=False):
 
 
 _PUBLISHED = ("priority", "expires", "retention", "limit", "partition", "key", "key_ttl", "key_until")
-"""Options of a handler that are those of its tasks."""
+"""The handler options that become defaults for its tasks."""
 _OF_KEYS = ("key", "key_ttl", "key_until")
 
 
 class Publisher(Protocol):
-    """What a task needs of the app."""
+    """The part of App that a task uses."""
 
     @property
     def config(self) -> Config:
@@ -86,12 +89,12 @@ class Publisher(Protocol):
         ...
 
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
-        """Publish messages, in this connection's transaction if one is given; a handle for each, in order."""
+        """Enqueue messages, in the transaction of ``connection`` if given, and return their handles in order."""
         ...
 
 
 class BoundTask(Generic[P, R]):
-    """A handler's name with the options that its tasks are published with: all that is needed to enqueue one."""
+    """A handler's name together with the options for enqueueing its tasks."""
 
     def __init__(
         self,
@@ -115,30 +118,51 @@ class BoundTask(Generic[P, R]):
 
     @property
     def queue(self) -> str:
-        """The queue its tasks go to."""
+        """The queue that tasks are enqueued in."""
         return str(self._fields.message["queue"])
 
     @property
     def priority(self) -> int:
-        """The priority its tasks get."""
+        """The priority that tasks are enqueued with."""
         return int(self._fields.message.get("priority", 0))
 
     def using(self, **options: Unpack[PublishOptions]) -> BoundTask[P, R]:
-        """The same with these options, see ``PublishOptions``; raises InvalidArgument for what is outside its range."""
+        """Return a copy that enqueues tasks with different options. The original is unchanged.
+
+        For example::
+
+            send.using(priority=9, delay="5m").enqueue("ada@example.com")
+
+        Args:
+            **options: See ``PublishOptions``.
+
+        Raises:
+            InvalidArgument: An option is unknown or out of range.
+
+        """
         merged: PublishOptions = {**self._options, **options}
         return BoundTask(self._app, self.name, self._get_signature, self._base, merged, self._derived)
 
     def message(self, *args: P.args, **kwargs: P.kwargs) -> Message:
-        """A task for these arguments that is not published yet; give it to ``app.enqueue_many``.
+        """Build a message without enqueueing it, for ``app.enqueue_many`` or ``app.schedule``.
 
-        Raises InvalidArgument if the arguments do not fit the handler, PayloadTooLarge if they are too large.
+        Args:
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Raises:
+            InvalidArgument: The arguments do not match the handler's signature.
+            PayloadTooLarge: The encoded arguments exceed ``max_payload``.
+
         """
         signature = self._get_signature()
         if self._is_bare and not kwargs and (body := signature.body(args)):
             self._check_size(len(body))
             return replace(self._blank, id=new_id(), body=body)
         if "after" in self._options:
-            raise InvalidArgument(f"after is for steps: {self.name}.using(after=…).step(…), and app.start")
+            raise InvalidArgument(
+                f"after is for steps only: pass {self.name}.using(after=…).step(…) to app.start instead of enqueueing"
+            )
         try:
             wire_args, wire_kwargs = signature.encode(args, kwargs)
         except InvalidArgument:
@@ -153,7 +177,7 @@ class BoundTask(Generic[P, R]):
         return replace(self._blank, id=new_id(), body=body, **derived)
 
     def _make_step(self, call: Call) -> None:
-        """Give a step the options that the handler makes of what is known of its arguments, and no key."""
+        """Compute a step's options from the arguments that are already known, and remove its idempotency key."""
         fields = {name: value for name, value in call.fields.message.items() if name not in _OF_KEYS}
         if self._derived:
             arguments = self._get_signature().by_name(call.args, call.kwargs, {gap.path[0] for gap in call.gaps})
@@ -162,11 +186,11 @@ class BoundTask(Generic[P, R]):
 
     @property
     def _keyed(self) -> bool:
-        """Whether the handler gives its tasks keys."""
+        """Whether the handler gives its tasks an idempotency key."""
         return "key" in self._derived or "key" in self._base
 
     def keyless(self, message: Message) -> Message:
-        """The message without the key that this handler gives its tasks, where it does."""
+        """Return the message without its idempotency key if this handler sets one, and otherwise unchanged."""
         return replace(message, key=None) if self._keyed else message
 
     def _check_size(self, size: int) -> None:
@@ -174,23 +198,46 @@ class BoundTask(Generic[P, R]):
         if size > limit:
             raise PayloadTooLarge(
                 f"the arguments of {self.name} are {size:,} bytes; {limit:,} are allowed (max_payload): "
-                "store the data elsewhere and send its address",
+                "store the data elsewhere and pass a reference to it",
                 size=size,
                 limit=limit,
             )
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Publish a task for these arguments and return its handle; when it returns, the task is in the store.
+        """Enqueue a task that calls the handler with these arguments.
 
-        Raises what ``message`` raises, IdempotencyConflict, QueueFull and TransportError.
+        Args:
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            The task's handle. The task is in the store when the call returns.
+
+        Raises:
+            InvalidArgument: The arguments do not match the handler's signature.
+            PayloadTooLarge: The encoded arguments exceed ``max_payload``.
+            IdempotencyConflict: The key is already used by a task with different content.
+            QueueFull: The queue has reached ``max_queued``.
+            TransportError: The store failed.
+
         """
         return self._app.enqueue_many([self.message(*args, **kwargs)], connection=self._options.get("connection"))[0]
 
     def step(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """A step of a workflow, which stands for what the handler will return: give it to others, and to ``app.start``.
+        """Create a workflow step, to be passed to other steps or to ``app.start``.
 
-        Arguments may be steps, also in lists, tuples and dicts; it runs when all of them have succeeded. Raises what
-        ``message`` raises.
+        Arguments may themselves be steps, also inside lists, tuples and dicts. The step runs after all of them have
+        succeeded, and receives their results::
+
+            app.start(ship.step(fetch.step(7)))
+
+        Returns:
+            A placeholder for the handler's result. Type checkers see it as the result itself.
+
+        Raises:
+            InvalidArgument: The arguments do not match the handler's signature.
+            PayloadTooLarge: The encoded arguments exceed ``max_payload``.
+
         """
         call = Call.of(self.name, self._get_signature(), self._fields, self._options, args, kwargs)
         self._check_size(len(call.args) + len(call.kwargs))
@@ -199,7 +246,7 @@ class BoundTask(Generic[P, R]):
         return cast(R, Step(call))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """``enqueue`` for coroutines; the store is used in a thread."""
+        """Async variant of ``enqueue``. The store is called in a thread."""
         connection = self._options.get("connection")
 
         def publish(own: Any) -> Handle[R]:
@@ -209,22 +256,25 @@ class BoundTask(Generic[P, R]):
 
 
 Ref = BoundTask[..., Any]
-"""A handler by name, where its code is not at hand: any JSON-like arguments are accepted."""
+"""A handler that is known only by name. It accepts any JSON-serializable arguments."""
 
 
 def ref(app: Publisher, name: str, options: PublishOptions) -> Ref:
-    """The handler of this name; raises InvalidArgument for names and options outside the allowed."""
+    """Return a reference to the handler with this name. Raise InvalidArgument for an invalid name or option."""
     open_signature = Signature(check_name("handler", name), None)
     return BoundTask(app, name, lambda: open_signature, {"queue": DEFAULT_QUEUE}, options)
 
 
 class Task(BoundTask[P, R]):
-    """A registered handler. Calling it runs the function here and now; ``enqueue`` publishes a task for a worker.
+    """A registered handler. Call it to run the function directly, or use ``enqueue`` to have a worker run it.
 
-    ``function``          what ``@app.task`` was put on · ``aliases`` the names that it had before
-    ``retry``             the retry policy · ``timeout`` microseconds of one attempt, or None · ``pool`` or None
-    ``is_coroutine``      calling it gives a coroutine and does nothing else
-    ``can_be_cancelled``  it is an ``async def``, under whatever decorators: it can be stopped at an ``await``
+    * ``function``: The decorated function.
+    * ``aliases``: The handler's former names.
+    * ``retry``: The retry policy.
+    * ``timeout``: The time limit for one attempt in microseconds, or None.
+    * ``pool``: The worker pool that the handler needs, or None.
+    * ``is_coroutine``: Whether calling the handler only creates a coroutine.
+    * ``can_be_cancelled``: Whether the innermost function is an ``async def``, which can be stopped at an ``await``.
     """
 
     is_coroutine = False
@@ -233,7 +283,8 @@ class Task(BoundTask[P, R]):
         refuse_unknown("option", options, TaskOptions.__annotations__)
         name = check_name("handler", options["name"]) if "name" in options else _checked_default_name(function)
         self.aliases = _check_aliases(name, options.get("aliases", ()))
-        if "name" not in options and _script(function) is not None:  # which was once named without its packages
+        # earlier releases left the packages out of the name
+        if "name" not in options and _script(function) is not None:
             self.aliases = _check_aliases(name, (*self.aliases, ".".join(name.split(".")[-2:])))
         self.function = function
         self._task_options = options
@@ -244,7 +295,7 @@ class Task(BoundTask[P, R]):
         self.timeout = None if timeout is None else check_timeout(timeout)
         self.pool = options.get("pool")
         if self.pool is not None and self.pool not in get_args(Pool):
-            raise InvalidArgument(f"pool {short(self.pool)} is none of {', '.join(get_args(Pool))}")
+            raise InvalidArgument(f"pool {short(self.pool)} is not one of {', '.join(get_args(Pool))}")
         functions = {option: options[option] for option in DERIVED if callable(options.get(option))}  # type: ignore[literal-required]
         derived = {option: Derived(option, made, name, function) for option, made in functions.items()}
         super().__init__(app, name, lambda: self.signature, self._base_fields(options, derived), {}, derived)
@@ -254,7 +305,7 @@ class Task(BoundTask[P, R]):
         self.__wrapped__ = function
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run the function here and now, without any queue."""
+        """Run the function directly, without enqueueing a task."""
         return self.function(*args, **kwargs)  # type: ignore[no-any-return]  # an AsyncTask's R is the awaited type
 
     def __repr__(self) -> str:
@@ -262,17 +313,17 @@ class Task(BoundTask[P, R]):
 
     @cached_property
     def awaits_tasks(self) -> bool:
-        """Whether its code names both ``enqueue…`` and ``result`` or ``aresult``: a guess, for advice."""
+        """Whether the code mentions both an enqueue method and ``result`` or ``aresult``. A heuristic for warnings."""
         names = _names_in(getattr(inspect.unwrap(self.function), "__code__", None))
         return not names.isdisjoint(_PUBLISHING) and not names.isdisjoint(_WAITING)
 
     @cached_property
     def signature(self) -> Signature:
-        """The compiled signature. Made when first needed: annotations may name what is defined further down."""
+        """The compiled signature. It is built lazily because annotations may name types that are defined later."""
         return Signature(self.name, self.function)
 
     def decode_result(self, value: Any) -> Any:
-        """A result as it is stored, decoded from JSON, in the type of the return annotation."""
+        """Convert a stored result, already decoded from JSON, to the type of the return annotation."""
         return self.signature.decode_result(value)
 
     def _base_fields(self, options: TaskOptions, derived: Collection[str]) -> Mapping[str, Any]:
@@ -283,12 +334,12 @@ class Task(BoundTask[P, R]):
 
 
 class AsyncTask(Task[P, R]):
-    """The task of an ``async def`` handler: a plain call gives the coroutine, the handle gives what it returns."""
+    """A registered ``async def`` handler. A direct call returns the coroutine, and a handle returns its result."""
 
     is_coroutine = True
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:  # type: ignore[override]
-        """The coroutine of the function, to be awaited here and now, without any queue."""
+        """Return the function's coroutine, without enqueueing a task."""
         return super().__call__(*args, **kwargs)  # type: ignore[return-value]
 
 
@@ -297,7 +348,7 @@ _WAITING = {"result", "aresult"}
 
 
 def _names_in(code: CodeType | None) -> set[str]:
-    """The attributes and global names that a function uses, those of functions inside it included."""
+    """Return the attribute and global names used by a code object and its nested functions."""
     if code is None:
         return set()
     inner = [_names_in(constant) for constant in code.co_consts if isinstance(constant, CodeType)]
@@ -305,7 +356,7 @@ def _names_in(code: CodeType | None) -> set[str]:
 
 
 def gives_coroutine(function: Callable[..., Any]) -> bool:
-    """Whether this is an ``async def``, a partial of one, or an object whose ``__call__`` is one."""
+    """Return whether this is an ``async def``, a partial of one, or an object whose ``__call__`` is one."""
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(getattr(function, "__call__", None))  # noqa: B004
 
 
@@ -316,16 +367,16 @@ def _check_aliases(name: str, aliases: Any) -> tuple[str, ...]:
 
 
 def _checked_default_name(function: Callable[..., Any]) -> str:
-    """The default name; raises InvalidArgument for one that handlers cannot have: a lambda's, or one with an umlaut."""
+    """Return the default name. Raise InvalidArgument if it is invalid, as for a lambda or a non-ASCII name."""
     name = default_name(function)
     try:
         return check_name("handler", name)
     except InvalidArgument as error:
-        raise InvalidArgument(f'{error}; give it another one: @app.task(name="…")') from None
+        raise InvalidArgument(f'{error}; choose another name with @app.task(name="…")') from None
 
 
 def default_name(function: Callable[..., Any]) -> str:
-    """module.function; a script that is run gets the name it would have when imported, as the worker does."""
+    """Return ``module.function``. For a running script, use the module name under which a worker would import it."""
     module, script = function.__module__, _script(function)
     if script is not None:
         module = script_name(script)
@@ -335,7 +386,7 @@ def default_name(function: Callable[..., Any]) -> str:
 
 
 def _script(function: Callable[..., Any]) -> str | None:
-    """The file of the script that a function is defined in, if it is in one."""
+    """Return the path of the running script if the function is defined in it, and otherwise None."""
     main = sys.modules["__main__"]
     if function.__module__ != "__main__" or getattr(main, "__spec__", None) is not None:
         return None
@@ -344,9 +395,9 @@ def _script(function: Callable[..., Any]) -> str | None:
 
 
 def script_name(file: str) -> str:
-    """The module that a script is for a worker that is started in the same folder: ``shop/tasks.py`` is shop.tasks.
+    """Return the module name under which a worker started in the same directory would import a script.
 
-    Folders count where they are packages.
+    Only directories that are packages are included: ``shop/tasks.py`` becomes ``shop.tasks``.
     """
     path = Path(file).absolute()
     names, folder = [path.stem], path.parent

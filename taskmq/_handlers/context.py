@@ -1,4 +1,4 @@
-"""What a handler can know about its own task: ``current()`` inside a handler."""
+"""The context of a running task, which a handler gets from ``current()``."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ if TYPE_CHECKING:
 _log = logging.getLogger("taskmq.task")
 
 Report = Callable[[Delivery, Progress], None]
-"""Where a handler's progress goes."""
+"""A callback that receives a handler's progress reports."""
 
 
 class Host(Protocol):
-    """The worker that runs a handler, as far as the handler's own calls concern it."""
+    """The part of the worker that calls made inside a handler use."""
 
     worker: str
 
     def may_block(self, call: str, instead: str) -> None:
-        """Raise TaskMQError where a call that blocks would stop other handlers."""
+        """Raise TaskMQError if a blocking call here would stall other handlers."""
         ...
 
     def waits_for(self, context: Context, queue: str) -> None:
-        """Notice that the handler is about to wait for a task of this queue."""
+        """Record that the handler is about to wait for a task in this queue."""
         ...
 
 
 MAX_NOTE = 256
-"""Characters of a note."""
+"""The maximum length of a progress note, in characters."""
 
 
 class Context:
-    """The running task, as its handler sees it."""
+    """Information about the running task. Call ``current()`` inside a handler to get it."""
 
-    # Made for every task, so it copies nothing: the properties read the delivery and the envelope.
+    # One is created for every task, so nothing is copied: the properties read the delivery and the envelope.
     __slots__ = ("_cancel_seen", "_cancelled", "_delivery", "_host", "_log", "_opened", "_report")
 
     def __init__(
@@ -89,22 +89,22 @@ class Context:
 
     @property
     def attempt(self) -> int:
-        """Which execution this is; the first is 1."""
+        """The number of this attempt, starting at 1."""
         return self._delivery.attempt
 
     @property
     def epoch(self) -> int:
-        """The fencing token: greater at every claim. Give it to other systems to refuse writes of a stale run."""
+        """The fencing token, which increases with every claim. Other systems can use it to reject stale writes."""
         return self._delivery.epoch
 
     @property
     def priority(self) -> int:
-        """0 to 9, larger is more urgent."""
+        """The task's priority, from 0 to 9 (the most urgent)."""
         return self._delivery.priority
 
     @property
     def queue(self) -> str:
-        """The name of the queue it came from."""
+        """The name of the task's queue."""
         return self._delivery.queue
 
     @property
@@ -114,12 +114,12 @@ class Context:
 
     @property
     def partition(self) -> str | None:
-        """The partition's code; an ordered one starts with ``!``."""
+        """The task's partition code, or None. The code of an ordered partition starts with ``!``."""
         return self._delivery.partition
 
     @property
     def deadline(self) -> datetime | None:
-        """When it must be finished, by the store's clock, as an aware UTC datetime."""
+        """The task's deadline by the store's clock, as an aware UTC datetime, or None."""
         return _utc(self._delivery.deadline_at)
 
     @property
@@ -129,39 +129,47 @@ class Context:
 
     @property
     def waited_us(self) -> int:
-        """Microseconds from its publish until it was claimed, by the store's clock."""
+        """The time from enqueue to claim in microseconds, by the store's clock."""
         return self._delivery.lease_until - self._delivery.lease - self._delivery.created_at
 
     def tell_trace(self, trace_id: str, span_id: str) -> None:
-        """Have log records name this span, instead of the one that published the task."""
+        """Set the trace and span ids of the task's log records, replacing those of the span that enqueued it."""
         fields = self.log.extra
         if isinstance(fields, dict):
             fields.update(trace_id=trace_id, span_id=span_id)
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers it was published with."""
+        """The headers that the task was enqueued with."""
         return self._envelope.headers
 
     @property
     def tags(self) -> Sequence[str]:
-        """The tags it was published with."""
+        """The tags that the task was enqueued with."""
         return self._envelope.tags
 
     @property
     def tick(self) -> datetime | None:
-        """The time that the task of a schedule stands for, in the schedule's time zone; None: it is of no schedule."""
+        """The scheduled time of this run, in the schedule's time zone, or None if no schedule created the task."""
         tick = self._envelope.tick
         return None if tick is None else as_datetime(tick.at, tick.zone)
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
-        """Say how far the task is: ``done`` of ``total`` (None: unknown), with a note of up to 256 characters.
+        """Report the task's progress.
 
-        Cheap enough for every turn of a loop: only the latest word is kept. About once a second, and when the handler
-        ends, it goes to the store, where ``task show`` and the handle's ``info`` find it.
+        The call is cheap enough for every iteration of a loop, because only the latest report is kept. That report is
+        stored about once a second and when the handler returns, and appears in ``taskmq task show`` and
+        ``Handle.info``.
 
-        Raises InvalidArgument for numbers that are negative, not finite or no numbers, and for a note that is longer
-        or has no UTF-8 form.
+        Args:
+            done: The amount of work completed.
+            total: The total amount of work, or None if it is unknown.
+            note: A description of up to 256 characters.
+
+        Raises:
+            InvalidArgument: An amount is not a finite, non-negative number, or the note is too long or cannot be
+                encoded as UTF-8.
+
         """
         said = Progress(_amount("done", done), None if total is None else _amount("total", total), _note(note))
         if self._report is not None:
@@ -169,9 +177,9 @@ class Context:
 
     @property
     def log(self) -> _Adapter:
-        """A logger whose records carry ``task_id``, ``handler``, ``queue``, ``attempt`` and what ``extra=`` has.
+        """A logger that adds ``task_id``, ``handler``, ``queue`` and ``attempt`` to the ``extra`` of each record.
 
-        Inside a handler all records carry them. This one is for threads that a handler starts itself.
+        Records logged inside a handler have these fields anyway. Use this logger in threads that the handler starts.
         """
         if self._log is None:
             trace = self.headers.get("traceparent", "").split("-")  # version, trace, span, flags
@@ -190,7 +198,7 @@ class Context:
         return self._log
 
 
-class _TaskLog(logging.LoggerAdapter):  # type: ignore[type-arg]  # it cannot be subscripted when it runs
+class _TaskLog(logging.LoggerAdapter):  # type: ignore[type-arg]  # not subscriptable at run time
     def process(self, msg: Any, kwargs: Any) -> tuple[Any, Any]:
         return msg, {**kwargs, "extra": {**(self.extra or {}), **(kwargs.get("extra") or {})}}
 
@@ -202,47 +210,55 @@ killed_after: ContextVar[float | None] = ContextVar("taskmq.killed_after", defau
 
 
 def current() -> Context:
-    """The context of the task that runs here.
+    """Return the context of the running task.
 
-    It follows the handler into coroutines and ``asyncio.to_thread``, not into threads that the handler starts itself.
-    Raises TaskMQError outside a handler.
+    The context is available in the handler, in its coroutines and in ``asyncio.to_thread``, but not in threads that the
+    handler starts itself::
+
+        @app.task
+        def export() -> None:
+            current().progress(0, total=100)
+
+    Raises:
+        TaskMQError: No task is running here.
+
     """
     try:
         return _current.get()
     except LookupError:
         raise TaskMQError(
-            "current() has an answer only inside a handler that a worker runs; a plain call of the function has no "
-            "task. In a thread of your own, pass the context to it"
+            "current() works only inside a handler that a worker runs, not in a direct call of the function. "
+            "If the handler starts a thread, pass the context to that thread"
         ) from None
 
 
 def task_fields() -> Mapping[str, object]:
-    """What log records carry of the task that runs here; nothing outside a handler."""
+    """Return the log record fields of the running task, or an empty mapping outside a handler."""
     context = _current.get(None)
     return {} if context is None else context.log.extra or {}
 
 
 def about_to_block(call: str, instead: str) -> None:
-    """Raise TaskMQError in a coroutine that a worker runs: ``call`` would stop its event loop; ``instead`` says how."""
+    """Raise TaskMQError if ``call`` would block a worker's event loop. ``instead`` describes the alternative."""
     context = _current.get(None)
     if context is not None and context._host is not None:
         context._host.may_block(call, instead)
 
 
 def about_to_wait(queue: str) -> None:
-    """Tell the worker, if one runs the caller, that it waits for a task of this queue."""
+    """Notify the worker, if the caller runs in one, that the caller is about to wait for a task in this queue."""
     context = _current.get(None)
     if context is not None and context._host is not None:
         context._host.waits_for(context, queue)
 
 
 enter = _current.set
-"""Make a context the current one, in a ``contextvars`` context that was made for it."""
+"""Set the current task context. Call it in a ``contextvars`` context that was created for the task."""
 
 
 def _amount(name: str, value: float) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value) or value < 0:
-        raise InvalidArgument(f"{name} {value!r} of a progress is not a finite number from 0 upwards")
+        raise InvalidArgument(f"progress {name} must be a finite, non-negative number, not {value!r}")
     return float(value)
 
 
@@ -251,11 +267,11 @@ def _note(note: str | None) -> str | None:
         return None
     if not isinstance(note, str) or len(note) > MAX_NOTE:
         what = f"{len(note):,} characters long" if isinstance(note, str) else repr(note)
-        raise InvalidArgument(f"the note of a progress is text of at most {MAX_NOTE} characters, not {what}")
+        raise InvalidArgument(f"a progress note must be a string of at most {MAX_NOTE} characters, not {what}")
     try:
-        return note.encode().decode()  # a plain str, whatever subclass it came as
+        return note.encode().decode()  # converts a subclass to a plain str
     except UnicodeEncodeError as error:
-        raise InvalidArgument(f"the note of a progress {note!a} has no UTF-8 form: {error.reason}") from None
+        raise InvalidArgument(f"progress note {note!a} cannot be encoded as UTF-8: {error.reason}") from None
 
 
 def _utc(us: int | None) -> datetime | None:

@@ -125,7 +125,7 @@ REFUSED = [
     Refused("B6 key", using(key="\ud800"), "key .* lone surrogate"),
     Refused("B6 tag", using(tags=["\ud800"]), "tag .* lone surrogate"),
     Refused("B6 limit", lambda _: Limit("\ud800", 1), "limit key .* lone surrogate"),
-    Refused("B6 header", using(headers={"a": "\ud800"}), "headers have a text that is none"),
+    Refused("B6 header", using(headers={"a": "\ud800"}), "headers must be valid Unicode"),
     Refused("B6 id", lambda app: app.get("\ud800"), r"'\\ud800' is no task id"),
     Refused("B6 url", opened("sqlite:///\udcff.db"), "bytes that are not UTF-8", ConfigError),
     Refused("B7 NUL in a queue", using(queue="a\0"), r"queue 'a\\x00' is not"),
@@ -161,7 +161,7 @@ REFUSED = [
     Refused("B13 expires never", using(expires=timedelta.max), "expires .* is not within"),
     Refused("B14 naive", using(run_after=datetime(2030, 1, 1)), "run_after .* has no time zone"),  # noqa: DTZ001
     Refused("B14 a date", using(run_after=date(2030, 1, 1)), "run_after .* is not a duration"),
-    Refused("B14 a moment as delay", using(delay=datetime(2030, 1, 1, tzinfo=UTC)), "give it as run_after"),
+    Refused("B14 a moment as delay", using(delay=datetime(2030, 1, 1, tzinfo=UTC)), "pass it as run_after"),
     Refused("B15 2**70 seconds", using(delay=2**70), "delay .* is not within"),
     Refused("B15 10**400 seconds", using(delay=10**400), "delay .* is not a duration"),
     Refused("B15 NaN seconds", using(delay=math.nan), "delay nan is not a duration"),
@@ -189,9 +189,9 @@ REFUSED = [
     Refused("B37 timeout 0", using(timeout=0), "timeout 0 is not within"),
     Refused("B37 retention 366 days", using(retention="366d"), "retention '366d' is not within 0s to 365d"),
     Refused("B37 limit 0", lambda _: Limit("a", 0), "limit 0 is not an integer"),
-    Refused("a limit of nothing", lambda _: Limit("a"), "limit 'a' bounds nothing: give n, or a rate"),
+    Refused("a limit of nothing", lambda _: Limit("a"), "limit 'a' needs n, a rate"),
     Refused("a limit's rate of another unit", lambda _: Limit("a", rate="1/y"), "rate '1/y' is not of the form"),
-    Refused("a limit's rate that is a number", lambda _: Limit("a", rate=5), "rate 5 is neither text"),  # type: ignore[arg-type]
+    Refused("a limit's rate that is a number", lambda _: Limit("a", rate=5), "rate 5 must be a string"),  # type: ignore[arg-type]
     Refused("a long key with a rate", lambda _: Limit("a" * 471, rate="1/s"), "too long for a rate: 470 bytes"),
     Refused("B37 rate 0", made(QueueConfig, rate="0/s"), "rate count 0 is not"),
     Refused("B37 rate of another unit", made(QueueConfig, rate="1/y"), "rate '1/y' is not of the form"),
@@ -218,17 +218,17 @@ REFUSED = [
     Refused("an id that is none", lambda app: app.get("x"), "'x' is no task id"),
     Refused("an id in capitals", lambda app: app.why("A" * 32), "is no task id"),
     Refused("an id to replay", lambda app: app.dead_letters("q").replay("x"), "'x' is no task id"),
-    Refused("a state that is none", lambda app: app.tasks(state="DONE"), "state 'DONE' is none of SCHEDULED"),
-    Refused("a state that is a number", lambda app: app.tasks(state=5), "state 5 is none of"),  # type: ignore[arg-type]
+    Refused("a state that is none", lambda app: app.tasks(state="DONE"), "state 'DONE' is not one of SCHEDULED"),
+    Refused("a state that is a number", lambda app: app.tasks(state=5), "state 5 is not one of"),  # type: ignore[arg-type]
     Refused("a value that cannot be shown", using(delay=Ugly()), "delay <Ugly> is not a duration"),
     Refused("a limit that is none", using(limit=("a", 1)), "is not a Limit, e.g."),
-    Refused("tags that are text", using(tags="abc"), "tags must be a list of texts"),
-    Refused("17 tags", using(tags=["t"] * 17), "17 tags are more than 16"),
-    Refused("headers of numbers", using(headers={"a": 1}), "headers must map text to text"),
+    Refused("tags that are text", using(tags="abc"), "tags must be a list of strings"),
+    Refused("17 tags", using(tags=["t"] * 17), "at most 16 tags, not 17"),
+    Refused("headers of numbers", using(headers={"a": 1}), "headers must map strings to strings"),
     Refused("headers of 5 KB", using(headers={"a": "x" * 5000}), "headers and tags are 5,001 bytes", PayloadTooLarge),
     Refused("an ordered partition without a code", using(partition="!"), "without a code"),
     Refused(
-        "a lambda without a name", lambda app: app.task(lambda: None), "<lambda>' is not 1 .*give it another one: @"
+        "a lambda without a name", lambda app: app.task(lambda: None), "<lambda>' is not 1 .*choose another name with @"
     ),
     Refused("a parallel code, ordered", made(Partition, code="a", ordered=True), "write '!a' for the ordered one"),
     Refused("an ordered code, parallel", made(Partition, code="!a", ordered=False), "write 'a' for the parallel one"),

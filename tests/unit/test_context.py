@@ -111,7 +111,7 @@ def test_a_note_reaches_the_store_as_plain_text_or_is_refused(tmp_path: Path, po
     with app.worker(pool=pool) as worker:
         assert worker.drain(20)
     assert handles[0].result() == "told"
-    assert "has no UTF-8 form" in str(handles[1].info().error)
+    assert "cannot be encoded as UTF-8" in str(handles[1].info().error)
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])

@@ -173,7 +173,7 @@ def test_it_waits_through_an_outage(clock: FakeTime, caplog: pytest.LogCaptureFi
     """A store that loses an answer, is away and comes back gives the result, after one warning."""
     waited = scripted(OutcomeUnknown("lost"), TransportUnavailable("away"), TaskState.SUCCEEDED, result=7)
     assert (asyncio.run(waited.aresult()) if awaited else waited.result()) == 7
-    assert caplog.text.count("its store is away") == 1
+    assert caplog.text.count("its store is unreachable") == 1
 
 
 @pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 10), (TransportError("closed"), 0)])

@@ -83,7 +83,7 @@ WRONG: dict[str, tuple[Callable[[Shop], Any], str]] = {
     ),
     "after of a plain task": (
         lambda shop: shop.fetch.using(after=shop.fetch.step(1)).enqueue(7),
-        "after is for steps: shop.fetch.using(after=…).step(…), and app.start",
+        "after is for steps only: pass shop.fetch.using(after=…).step(…) to app.start",
     ),
     "the result of a failure": (
         lambda shop: (lambda sent: shop.refund.using(after=failed(sent)).step(sent))(shop.charge.step(1)),

@@ -225,7 +225,7 @@ def test_priorities_that_are_none_are_refused(send: Task[..., Any], priority: An
         ({"run_after": datetime(2026, 3, 1)}, "no time zone"),  # noqa: DTZ001
         ({"expires": datetime(2026, 3, 1)}, "no time zone"),  # noqa: DTZ001
         ({"deadline": datetime(2026, 3, 1)}, "no time zone"),  # noqa: DTZ001
-        ({"delay": datetime(2026, 3, 1, tzinfo=UTC)}, "give it as run_after"),
+        ({"delay": datetime(2026, 3, 1, tzinfo=UTC)}, "pass it as run_after"),
         ({"run_after": 1, "delay": 1}, "run_after and delay"),
         ({"partition": "a", "ordered_by": "b"}, "partition and ordered_by"),
         ({"queue": "two words"}, "queue"),
@@ -236,7 +236,7 @@ def test_priorities_that_are_none_are_refused(send: Task[..., Any], priority: An
         ({"partition": ""}, "partition code"),
         ({"partition": "x" * 256}, "partition code"),
         ({"partition": 7}, "partition code"),
-        ({"ordered_by": 42}, "ordered_by 42 is not text"),
+        ({"ordered_by": 42}, "ordered_by 42 is not a string"),
         ({"key": ""}, "key"),
         ({"key": "k" * 513}, "key"),
         ({"key": "k", "key_ttl": "366d"}, "key_ttl"),
@@ -255,7 +255,7 @@ def test_priorities_that_are_none_are_refused(send: Task[..., Any], priority: An
         ({"tags": "abc"}, "tags"),
         ({"tags": [1]}, "tag"),
         ({"tags": [""]}, "tag"),
-        ({"tags": ["x"] * 17}, "17 tags are more than 16"),
+        ({"tags": ["x"] * 17}, "at most 16 tags, not 17"),
     ],
     ids=ascii,
 )
