@@ -1,6 +1,6 @@
-"""Calls that wait for the store, and their twins for coroutines: ``a`` and the same name.
+"""Create async variants of methods that call the store.
 
-A twin runs the call in a thread, so an event loop goes on meanwhile. ``ainfo = twin(info)`` makes one.
+The variant of ``info`` is called ``ainfo``. It runs ``info`` in a thread, so the event loop is not blocked.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ _END: Any = object()
 
 
 class StoreUser:
-    """What asks a store. A function instead of the store opens it when it is first asked, and so in a twin's thread."""
+    """Base class for objects that call a store.
+
+    The store may be given as a function. It is then opened on first use, which for an async variant is in its thread.
+    """
 
     __slots__ = ("_source",)
 
@@ -34,7 +37,7 @@ class StoreUser:
 
 
 def twin(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
-    """The twin of a method."""
+    """Return the async variant of a method."""
 
     async def in_thread(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
         call, connection = getattr(self, method.__name__), kwargs.get("connection")
@@ -48,11 +51,12 @@ def twin(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], 
 
 
 async def beside(call: Callable[[Any], R], connection: Any) -> R:
-    """Do this beside the event loop, with the connection whose transaction it is for, if any.
+    """Run ``call(connection)`` without blocking the event loop. ``connection`` may be None.
 
-    One of SQLAlchemy's for coroutines stays on its loop: the call gets what it is inside ``run_sync``.
+    An async SQLAlchemy connection must stay on its loop, so the call runs in ``run_sync`` and receives the synchronous
+    connection.
     """
-    import asyncio  # not at the top: it would cost every import of taskmq 35 ms
+    import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
     if hasattr(connection, "run_sync"):
         return cast(R, await connection.run_sync(call))
@@ -70,7 +74,7 @@ def under_async_to_sync() -> bool:
 def twin_of_iterator(
     method: Callable[Concatenate[S, P], Iterator[R]],
 ) -> Callable[Concatenate[S, P], AsyncIterator[R]]:
-    """The twin of a method that yields: for ``async for``."""
+    """Return the async variant of a method that returns an iterator, for use with ``async for``."""
 
     async def in_thread(self: S, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
         items = await beside(lambda _: getattr(self, method.__name__)(*args, **kwargs), None)
@@ -88,5 +92,5 @@ def _named(function: T, method: Callable[..., Any]) -> T:
     function = cast(T, wraps(method)(function))
     function.__name__ = f"a{name}"
     function.__qualname__ = f"{method.__qualname__.removesuffix(name)}a{name}"
-    function.__doc__ = f"``{name}`` for coroutines; the store is used in a thread."
+    function.__doc__ = f"Async variant of ``{name}``. The store is called in a thread."
     return function

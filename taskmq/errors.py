@@ -17,7 +17,7 @@ TaskMQError
     ├── OutcomeUnknown          the response was lost; the call may or may not have taken effect
     └── StoreFull               the store is out of disk space, memory or quota; nothing was stored
 
-The ``retryable`` attribute is true if the same call may succeed later without any change by the caller.
+``retryable`` is true if the same call may succeed later without any change by the caller.
 """
 
 from __future__ import annotations

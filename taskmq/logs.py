@@ -1,8 +1,8 @@
 """Add task fields to log records, and format records without secrets or control characters.
 
-A record that is made while a handler runs has the task's fields as attributes, whichever logger it came from. They are
-set when the record is made, so every handler and formatter finds them, also in another thread. A worker sees to it when
-it starts; the record factory that the program has chosen goes on to make the records.
+A record created while a handler runs has the task's fields as attributes, whichever logger it came from. The fields are
+set on creation, so every log handler and formatter sees them, even in another thread. A worker enables this when it
+starts, by wrapping the record factory that the program has installed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LOGGERS = ("taskmq", *(f"taskmq.{name}" for name in _CHILDREN))
 
 
 class _Marking:
-    """A record factory that adds the fields of the running task to what another one makes."""
+    """A record factory that wraps another and adds the fields of the running task."""
 
     def __init__(self, make: Callable[..., logging.LogRecord]) -> None:
         self._make = make
@@ -45,14 +45,14 @@ class _Marking:
 
 
 def mark_records() -> None:
-    """Have all records of this process carry the fields of the task whose handler makes them."""
+    """Add the running task's fields to every log record that this process creates inside a handler."""
     make = logging.getLogRecordFactory()
     if not isinstance(make, _Marking):
         logging.setLogRecordFactory(_Marking(make))
 
 
 def _extra() -> Collection[str]:
-    """Names that the record will get from ``extra=``: logging refuses to replace what a record has already."""
+    """Return the names that the record will get from ``extra=``. logging raises if the record already has one."""
     frame = sys._getframe(2)
     while frame.f_code is not _MAKE_RECORD:
         if frame.f_back is None:
@@ -102,12 +102,14 @@ class TextFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """An object a line: ``time``, ``level``, ``logger``, ``message``, the fields of the running task and those of
-    ``extra=``, and of an exception ``error.type``, ``error.message`` and ``error.stack``.
+    """A formatter that writes each record as a JSON object on one line.
+
+    The object has ``time``, ``level``, ``logger``, ``message``, the fields of the running task and those of ``extra=``.
+    An exception adds ``error.type``, ``error.message`` and ``error.stack``.
     """
 
     def format(self, record: logging.LogRecord) -> str:
-        """The record as one line of JSON."""
+        """Format the record as one line of JSON."""
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         line: dict[str, Any] = {
             "time": f"{moment}.{int(record.msecs):03d}Z",
@@ -136,7 +138,7 @@ def _masked(value: Any) -> Any:
 def _text(error: BaseException | None) -> str:
     try:
         return str(error)
-    except Exception:  # the traceback, which can always be made, is there all the same
+    except Exception:  # the record still has the traceback
         return ""
 
 

@@ -1,11 +1,13 @@
-"""What workers, publishers and stores have to say to Prometheus.
+"""Prometheus metrics for workers, publishers and stores.
+
+To export a worker's metrics from your own process::
 
     from prometheus_client import REGISTRY
     REGISTRY.register(taskmq.metrics.of_worker(worker))
 
-``taskmq worker --metrics 127.0.0.1:9464`` serves a worker's own, ``taskmq web`` those of a store. A worker counts where
-outcomes are settled, so children of the pool ``processes`` have nothing to export. Nothing that grows without bound is
-a label: no ids, partitions, keys or error texts.
+``taskmq worker --metrics 127.0.0.1:9464`` serves a worker's metrics, and ``taskmq web`` serves a store's. Attempts are
+counted where they are settled, so the children of the ``processes`` pool have nothing to export. Labels are bounded:
+ids, partitions, keys and error messages are never used.
 """
 
 from __future__ import annotations
@@ -45,24 +47,24 @@ STATES = ("scheduled", "ready", "running", "retrying", "dead")
 
 
 def of_worker(worker: Worker) -> Collector:
-    """A collector for a worker of this process: attempts, how long they ran and had waited, slots."""
+    """Return a collector for a worker in this process. It reports attempts, run times, wait times and slots."""
     return _Read(lambda: _worker(worker))
 
 
 def of_store(
     queues: Sequence[QueueStats], workers: Sequence[WorkerInfo], findings: Iterable[Finding], at: int
 ) -> Iterator[Metric]:
-    """What lies in a store; to be exported once, not by each process that uses it."""
+    """Yield the metrics of a store. Export them from one process only, not from every process that uses the store."""
     tasks = GaugeMetricFamily("taskmq_queue_tasks", "tasks of a queue", labels=("queue", "state"))
-    oldest = GaugeMetricFamily("taskmq_queue_oldest_seconds", "longest wait now", labels=("queue", "priority"))
-    paused = GaugeMetricFamily("taskmq_queue_paused", "1 while nothing is claimed from it", labels=("queue",))
+    oldest = GaugeMetricFamily("taskmq_queue_oldest_seconds", "longest current wait", labels=("queue", "priority"))
+    paused = GaugeMetricFamily("taskmq_queue_paused", "1 if the queue is paused", labels=("queue",))
     for queue in queues:
         for state in STATES:
             tasks.add_metric((queue.name, state), getattr(queue, state))
         for priority, age in queue.oldest.items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
-    found = GaugeMetricFamily("taskmq_findings", "what taskmq doctor has found", labels=("check", "level"))
+    found = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
     kinds = [(finding.check, finding.level) for finding in findings]
     for kind in sorted(set(kinds)):
         found.add_metric(kind, kinds.count(kind))
@@ -72,45 +74,45 @@ def of_store(
 
 
 def count_published(app: App, registry: CollectorRegistry = REGISTRY) -> None:
-    """Count what this process publishes, as ``taskmq_published_total``."""
+    """Count the tasks that this process enqueues through ``app``, as ``taskmq_published_total``."""
     published = Counter("taskmq_published_total", "published tasks", ("queue", "handler"), registry=registry)
 
     @contextmanager
     def count(messages: Sequence[Message]) -> Iterator[Mapping[str, str]]:
         yield {}
-        for message in messages:  # what the store has refused, or could not take, is not published
+        for message in messages:  # not reached if the store rejected the messages or failed
             published.labels(message.queue, message.handler).inc()
 
     app.carry(count)
 
 
 def as_text(metrics: Iterable[Metric]) -> tuple[str, bytes]:
-    """Content type and text, as Prometheus reads it."""
+    """Return the content type and the body in Prometheus text format."""
     registry = CollectorRegistry()
     registry.register(_Read(lambda: metrics))
     return CONTENT_TYPE_LATEST, generate_latest(registry)
 
 
 class _Read(Collector):
-    """What a function reads when somebody looks."""
+    """A collector that calls a function on every scrape."""
 
     def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:
         self._read = read
 
     def collect(self) -> Iterable[Metric]:
-        """The metrics as they stand."""
+        """Return the current metrics."""
         return self._read()
 
 
 def _worker(worker: Worker) -> Iterator[Metric]:
     meter = worker.meter
     pair = ("queue", "handler")
-    attempts = CounterMetricFamily("taskmq_attempts", "attempts by how they ended", labels=(*pair, "outcome"))
+    attempts = CounterMetricFamily("taskmq_attempts", "attempts by outcome", labels=(*pair, "outcome"))
     ran = HistogramMetricFamily("taskmq_attempt_duration_seconds", "how long attempts ran", labels=pair)
     waited = HistogramMetricFamily("taskmq_wait_seconds", "from due until started", labels=("queue", "priority"))
     counted = meter.handlers.copy()
-    # From the start, as 0: else the first death would be no increase, and no alert.
-    for task in dict.fromkeys(worker.app.handlers.values()):  # one with aliases is there several times
+    # Export zeros from the start. Otherwise the first failure would not show as an increase, and raise no alert.
+    for task in dict.fromkeys(worker.app.handlers.values()):  # a handler with aliases appears several times
         for end in ENDS if (task.queue, task.name) not in counted else ():
             attempts.add_metric((task.queue, task.name, end), 0)
     for names, counts in counted.items():
@@ -121,16 +123,16 @@ def _worker(worker: Worker) -> Iterator[Metric]:
     for (queue, priority), waits in meter.waits.copy().items():
         waited.add_metric((queue or "other", str(priority)), _buckets(BOUNDS, waits.counts), waits.microseconds / 1e6)
     yield from (attempts, ran, waited)
-    yield GaugeMetricFamily("taskmq_worker_slots", "tasks that it runs at once", worker.options.concurrency)
-    yield GaugeMetricFamily("taskmq_worker_running", "tasks that run", worker.running)
-    yield CounterMetricFamily("taskmq_worker_store_errors", "exchanges with the store that failed", worker.store_errors)
-    build = GaugeMetricFamily("taskmq_build_info", "what runs here", labels=("version", "store"))
+    yield GaugeMetricFamily("taskmq_worker_slots", "maximum concurrent tasks", worker.options.concurrency)
+    yield GaugeMetricFamily("taskmq_worker_running", "running tasks", worker.running)
+    yield CounterMetricFamily("taskmq_worker_store_errors", "failed store calls", worker.store_errors)
+    build = GaugeMetricFamily("taskmq_build_info", "taskmq version and store type", labels=("version", "store"))
     build.add_metric((__version__, worker.app.store.name), 1)
     yield build
 
 
 def _buckets(bounds: Sequence[float], counts: Sequence[int]) -> list[tuple[str, float]]:
-    """As Prometheus has them: each with all that is below it."""
+    """Return cumulative histogram buckets, as Prometheus expects them."""
     names = [*(f"{bound:g}" for bound in bounds), "+Inf"]
     return list(zip(names, accumulate(counts), strict=True))
 

@@ -1,7 +1,8 @@
-"""What a settle is given: how one delivery ended. One class an outcome; the store does exactly what it says.
+"""The outcomes with which a delivery is settled. Each class tells the store exactly what to do with the task.
 
-Reasons, errors and tracebacks may come from any exception in the world, and a settle that a store refuses would leave
-the task running: so what is no text everywhere – a lone surrogate, a NUL on PostgreSQL – becomes a question mark.
+Reasons, errors and tracebacks can come from any exception, and a settle that the store rejects would leave the task
+running. Characters that some store cannot hold (lone surrogates, and NUL on PostgreSQL) are therefore replaced with a
+question mark.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from msgspec.structs import force_setattr
 from taskmq._utils.envelope import Misfit
 
 MAX_REASON = 2000
-"""Characters of the reason of a dead letter."""
+"""The maximum length of a dead letter's reason, in characters."""
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
@@ -22,9 +23,9 @@ class Ack(msgspec.Struct, frozen=True, tag="ack"):
 
 
 class Retry(msgspec.Struct, frozen=True, tag="retry"):
-    """Run again after ``delay`` microseconds, in place. Consumes an attempt.
+    """Run the task again after ``delay`` microseconds, keeping its position. This consumes an attempt.
 
-    ``partition``: block a parallel partition as a whole until then (an ordered one always is).
+    ``partition`` blocks the task's whole parallel partition during the delay. An ordered partition is always blocked.
     """
 
     delay: int
@@ -37,16 +38,17 @@ class Retry(msgspec.Struct, frozen=True, tag="retry"):
 
 
 class Defer(msgspec.Struct, frozen=True, tag="defer"):
-    """The handler asks to be run later. Like Retry, but no attempt is consumed."""
+    """Run the task again later, like ``Retry``, but without consuming an attempt."""
 
     delay: int
     partition: bool = False
 
 
 class Await(Defer, frozen=True, tag="await"):
-    """The handler returned steps of this workflow, which are in the store: let go those that wait for nothing.
+    """Wait for the workflow steps that the handler returned. They are already stored.
 
-    The task has this body from now on, and is due once nothing of the workflow can run any more, whatever ``delay`` is.
+    The store releases the steps that have no dependencies and replaces the task's body with ``body``. The task becomes
+    due when no step of the workflow can run any more, regardless of ``delay``.
     """
 
     workflow: str = ""
@@ -54,18 +56,17 @@ class Await(Defer, frozen=True, tag="await"):
 
 
 class Yield(msgspec.Struct, frozen=True, tag="yield"):
-    """Hand a never started delivery back to its place; it is available at once and nothing is consumed.
+    """Return a delivery that was never started. The task is available immediately, in its original position.
 
-    In a run, everything behind it in the run goes back with it.
+    No attempt is consumed. If the delivery is part of a run, the rest of the run is returned with it.
     """
 
 
 class Leave(Yield, frozen=True, tag="leave"):
-    """Hand back what the worker cannot run, for one that can.
+    """Return a task that this worker cannot run, so that another worker can claim it.
 
-    The task has this body, and is of this version of its handler, from now on: so claims can leave it out.
-
-    ``misfit``  for the worker: why; None when it does not know the handler
+    The store replaces the task's body and handler version, which lets later claims exclude it. ``misfit`` describes the
+    signature mismatch for the worker's own use, and is None if the handler is unknown.
     """
 
     version: str
@@ -90,7 +91,7 @@ Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave
 
 
 def blocked_by(outcome: Outcome, partition: str | None) -> bool:
-    """Whether the handler holds back the rest of its task's partition, too."""
+    """Return whether the outcome also blocks the rest of the task's partition."""
     return partition is not None and isinstance(outcome, Retry | Defer) and outcome.partition
 
 
@@ -102,5 +103,5 @@ def _make_storable(outcome: Retry | Dead, *fields: str) -> None:
 
 
 def storable(text: str) -> str:
-    """Text that every store takes."""
+    """Return the string with characters that some store cannot hold replaced by question marks."""
     return text.encode("utf-8", "replace").decode().replace("\0", "?")

@@ -1,9 +1,8 @@
-"""Dead tasks as events of Sentry.
+"""Report failed tasks to Sentry.
 
-    taskmq.sentry.instrument(app)
-
-One event when a task is dead, with the exception of its last attempt, and none for attempts that are tried again.
-Each attempt has its own isolation scope, so its user, tags and breadcrumbs never appear in another task's event.
+Call ``taskmq.sentry.instrument(app)`` once. A task that fails permanently sends one event, with the exception of its
+last attempt. Attempts that are retried send none. Each attempt has its own isolation scope, so its user, tags and
+breadcrumbs never appear in another task's event.
 """
 
 from __future__ import annotations
@@ -29,7 +28,13 @@ _failed: ContextVar[BaseException] = ContextVar("taskmq.failed")
 
 
 def instrument(app: App, *, every_attempt: bool = False) -> None:
-    """Send dead tasks to Sentry, which ``sentry_sdk.init`` has set up; ``every_attempt``: all failed attempts."""
+    """Send permanently failed tasks to Sentry. Configure Sentry itself with ``sentry_sdk.init``.
+
+    Args:
+        app: The app whose tasks are reported.
+        every_attempt: Whether to report every failed attempt, and not only the last.
+
+    """
     # The worker logs the same exception, which would be a second event. sentry-sdk 3 has renamed the function.
     getattr(sentry_logging, "ignore_logger_for_events", sentry_logging.ignore_logger)("taskmq.worker")
 

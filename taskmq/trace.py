@@ -1,11 +1,9 @@
-"""Traces from enqueue to run, by OpenTelemetry's conventions for messaging.
+"""OpenTelemetry tracing from enqueue to execution, following the semantic conventions for messaging.
 
-    taskmq.trace.instrument(app)
-
-A publish is a span ``enqueue QUEUE``, whose context goes along in headers, by the configured propagator; an
-attempt is a span ``run HANDLER``, in every pool. It always links to the publish. It is its child, too, where it belongs
-to the same moment: collectors wait for about half a minute before they decide which traces they keep, so later starts
-and retries begin traces of their own.
+Call ``taskmq.trace.instrument(app)`` once. Each enqueue creates an ``enqueue QUEUE`` span, whose context the configured
+propagator writes to the task's headers. Each attempt, in any pool, creates a ``run HANDLER`` span that links to the
+enqueue span. A first attempt that starts promptly is also its child. Later starts and retries begin new traces, because
+collectors wait only about half a minute before they decide which traces to keep.
 """
 
 from __future__ import annotations
@@ -39,15 +37,19 @@ if TYPE_CHECKING:
 
 Parent = Literal["soon", "always", "never"]
 SOON = 30_000_000
-"""Microseconds after the publish in which a first attempt belongs to its trace."""
+"""The time after an enqueue, in microseconds, within which a first attempt joins its trace."""
 _running: ContextVar[Span] = ContextVar("taskmq.span")
 
 
 def instrument(app: App, *, tracer_provider: TracerProvider | None = None, parent: Parent = "soon") -> None:
-    """Make spans of what this app publishes and runs; to be called once, where the app is made.
+    """Create spans for the tasks that an app enqueues and runs. Call this once, where the app is created.
 
-    ``parent``  when an attempt is a child of its publish: ``"soon"`` a first one that starts within 30 seconds,
-                ``"always"`` or ``"never"``; it links to it in any case
+    Args:
+        app: The app to instrument.
+        tracer_provider: The provider to use instead of the global one.
+        parent: When an attempt's span is a child of the enqueue span: ``"always"``, ``"never"``, or ``"soon"`` for a
+            first attempt that starts within 30 seconds. The spans are linked in every case.
+
     """
     tracer = trace.get_tracer("taskmq", __version__, tracer_provider)
 
@@ -88,7 +90,7 @@ def instrument(app: App, *, tracer_provider: TracerProvider | None = None, paren
             start_time=start_time,
         )
         _running.set(span)
-        contexts.attach(trace.set_span_in_context(span, publisher))  # the attempt's context ends with it
+        contexts.attach(trace.set_span_in_context(span, publisher))  # never detached: the context ends with the attempt
         here = span.get_span_context()
         if here.is_valid:  # without a tracer provider there is no trace
             context.tell_trace(trace.format_trace_id(here.trace_id), trace.format_span_id(here.span_id))

@@ -1,4 +1,4 @@
-"""The settings of an app: frozen, checked when they are built, all faults reported at once."""
+"""An app's settings. They are immutable and validated on construction, and all errors are reported together."""
 
 from __future__ import annotations
 
@@ -39,21 +39,30 @@ class ConfigSettings(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
 class Config:
-    """Settings of an app. What is not given comes from the environment (``TASKMQ_URL``, ``TASKMQ_LEASE``…), else from
-    ``[tool.taskmq]`` of ./pyproject.toml, else it has its default.
+    """The settings of an app.
 
-    ``url``          where the store is; default ``sqlite:///taskmq.db``
-    ``credentials``  for a server's URL, ``https://…``: a file, or ``taskmq.client.Credentials``; else the file that
-                     TASKMQ_CREDENTIALS_FILE names
-    ``namespace``    apps of different namespaces in one store do not see each other; 1 to 64 characters
-    ``lease``        how long a worker may be silent before its tasks go to others: 0.2 s to 1 h, default 30 s
-    ``queues``       the queues' settings by name; outside of code: ``[tool.taskmq.queue.NAME]``, JSON in TASKMQ_QUEUE
-    ``max_payload``  bytes of a task's arguments, ``max_result`` of its result: at most 900 KiB, default 256 KiB
-    ``grace``        how long running tasks may go on at shutdown: 0 to 24 h, default 25 s
-    ``misfit_wait``  how long a task whose arguments a worker's handler does not take waits for another version of it
-                     before it is dead: 0 to 7 days, default 1 h
+    A setting that is not passed is read from the environment (``TASKMQ_URL``, ``TASKMQ_LEASE`` and so on), then from
+    ``[tool.taskmq]`` in ./pyproject.toml, and otherwise takes its default.
 
-    Raises ConfigError, which names every fault.
+    Args:
+        url: The store's URL. Defaults to ``sqlite:///taskmq.db``.
+        namespace: A name of 1 to 64 characters. Apps with different namespaces can share a store without seeing each
+            other's tasks.
+        lease: How long a worker may go without a heartbeat before other workers can claim its tasks. From 0.2 seconds
+            to 1 hour; defaults to 30 seconds.
+        queues: A ``QueueConfig`` for each queue name. Outside of code, use ``[tool.taskmq.queue.NAME]`` or JSON in
+            ``TASKMQ_QUEUE``.
+        max_payload: The size limit of a task's arguments in bytes. At most 900 KiB; defaults to 256 KiB.
+        max_result: The size limit of a task's result, with the same range and default.
+        grace: How long running tasks may continue during a shutdown. From 0 to 24 hours; defaults to 25 seconds.
+        misfit_wait: How long a task whose arguments do not match a worker's handler waits for a compatible worker
+            before it fails. From 0 to 7 days; defaults to 1 hour.
+        credentials: For a server URL (``https://…``), the path of a credentials file or a
+            ``taskmq.client.Credentials``. Defaults to the file named by ``TASKMQ_CREDENTIALS_FILE``.
+
+    Raises:
+        ConfigError: The settings are invalid. The message lists every problem.
+
     """
 
     url: str = field(default_factory=partial(find, "url"))
@@ -78,9 +87,9 @@ class Config:
             lambda: check_int("max_result", self.max_result, 1, MAX_BODY),
             lambda: _check_queues(self.queues),
         )
-        faults = [fault for fault in map(_fault, checks) if fault is not None]
-        if faults:
-            raise ConfigError("; ".join(faults))
+        errors = [error for error in map(_fault, checks) if error is not None]
+        if errors:
+            raise ConfigError("; ".join(errors))
         object.__setattr__(self, "lease", self.lease_s)
         object.__setattr__(self, "grace", self.grace_s)
         object.__setattr__(self, "misfit_wait", self.misfit_wait_s)
@@ -125,18 +134,18 @@ def _check_url(url: Any) -> None:
     if not is_parsable(url):
         check_url(url)
     if any(0xD800 <= ord(character) <= 0xDFFF for character in url):
-        raise InvalidArgument(f"url {without_secrets(url)!r} is not text: it has bytes that are not UTF-8")
+        raise InvalidArgument(f"url {without_secrets(url)!r} contains bytes that are not UTF-8")
 
 
 def _check_credentials(credentials: Any, url: Any) -> None:
     if credentials is None:
         return
-    from taskmq._protocol.credentials import Credentials  # for those who have a server
+    from taskmq._protocol.credentials import Credentials  # imported lazily: only needed with a server
 
     if scheme_of(str(url)) not in SERVERS:
         raise InvalidArgument(f"credentials are for a server, https://…, and not for {without_secrets(str(url))!r}")
     if not isinstance(credentials, (str, PathLike, Credentials)):
-        raise InvalidArgument(f"credentials must be a file's name or Credentials, not {type(credentials).__name__}")
+        raise InvalidArgument(f"credentials must be a file path or Credentials, not {type(credentials).__name__}")
 
 
 def _check_namespace(namespace: Any) -> None:
@@ -146,7 +155,7 @@ def _check_namespace(namespace: Any) -> None:
 
 def _check_queues(queues: Any) -> None:
     if not isinstance(queues, Mapping):
-        raise InvalidArgument(f"queues must map names to QueueConfig, not be {short(queues)}")
+        raise InvalidArgument(f"queues must map names to QueueConfig, not {short(queues)}")
     for name, config in queues.items():
         check_name("queue", name)
         if not isinstance(config, QueueConfig):

@@ -1,7 +1,8 @@
-"""Settings from around the program. One table: what is not given as an argument comes from the environment
-(``TASKMQ_LEASE``), else from ``[tool.taskmq]`` of ./pyproject.toml (``lease``), else it has its default.
+"""Read settings from the environment and pyproject.toml.
 
-Ranges are checked by those who use the values (``Config``, ``worker/options.py``); here a text becomes a value.
+A setting that is not passed as an argument comes from the environment (``TASKMQ_LEASE``), then from ``[tool.taskmq]``
+in ./pyproject.toml (``lease``), and otherwise takes its default. This module only parses values. ``Config`` and
+``worker/options.py`` check their ranges.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ PREFIX = "TASKMQ_"
 SECTION = "[tool.taskmq]"
 
 
-# ── how a value is read: each takes the text of a variable, and what TOML has ────────────────────────────────────────
+# ── parsers: each accepts the string from an environment variable or a TOML value ────────────────────────────────────
 
 
 def _wrong(value: Any, what: str) -> InvalidArgument:
@@ -34,13 +35,13 @@ def _wrong(value: Any, what: str) -> InvalidArgument:
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise _wrong(value, "is not text")
+        raise _wrong(value, "is not a string")
     return value
 
 
 def _duration(value: Any) -> float | str:
     if isinstance(value, bool) or not isinstance(value, int | float | str):
-        raise _wrong(value, 'is no duration, e.g. 30 or "5m"')
+        raise _wrong(value, 'is not a duration such as 30 or "5m"')
     return value
 
 
@@ -78,7 +79,7 @@ def _queues(value: Any) -> dict[str, QueueConfig]:
         except ValueError:
             raise _wrong(value, 'is not JSON such as {"mail": {"max_running": 5}}') from None
     if not isinstance(value, dict) or not all(isinstance(settings, dict) for settings in value.values()):
-        raise _wrong(value, "does not map names of queues to their settings")
+        raise _wrong(value, "does not map queue names to their settings")
     for settings in value.values():
         refuse_unknown("queue setting", settings, (field.name for field in fields(QueueConfig)))
     return {name: QueueConfig(**settings) for name, settings in value.items()}
@@ -87,7 +88,7 @@ def _queues(value: Any) -> dict[str, QueueConfig]:
 def _one_of(*words: str) -> Callable[[Any], str]:
     def read(value: Any) -> str:
         if value not in words:
-            raise _wrong(value, f"is none of {', '.join(words)}")
+            raise _wrong(value, f"is not one of {', '.join(words)}")
         return str(value)
 
     return read
@@ -97,7 +98,7 @@ def _one_of(*words: str) -> Callable[[Any], str]:
 
 
 class Setting(NamedTuple):
-    """How it is read, and what it is when nobody names it."""
+    """A setting's parser and default value."""
 
     read: Callable[[Any], Any]
     default: Any = None
@@ -128,27 +129,27 @@ WORKER = {
     "max_memory_per_child": Setting(_number),
     "import_as": Setting(_text),
 }
-"""The options of ``Worker``, whose ``grace`` is the app's."""
+"""The options of ``Worker``, except ``grace``, which it shares with the app."""
 COMMANDS = {
     "app": Setting(_text),
     "metrics": Setting(_text),
     "log_level": Setting(_one_of(*LOG_LEVELS)),
     "log_format": Setting(_one_of(*LOG_FORMATS)),
 }
-"""What only commands need."""
+"""The settings that only the command line uses."""
 SETTINGS = APP | WORKER | COMMANDS
 
 
 def find(name: str) -> Any:
-    """The value of a setting that was not given as an argument; raises ConfigError for one that cannot be read."""
+    """Return a setting's configured value or its default. Raise ConfigError if the value cannot be parsed."""
     found = named(name)
     return SETTINGS[name].default if found is None else found
 
 
 def named(name: str) -> Any:
-    """The same without the default: None when nobody names it."""
+    """Return a setting's configured value, or None if it is not configured."""
     variable = PREFIX + name.upper()
-    section, path = _project()  # always: a key that means nothing is refused, whatever is asked for
+    section, path = _project()  # always read, so that an unknown key is rejected on any lookup
     if text := os.environ.get(variable):
         return _read(name, text, variable)
     _refuse_misspelled(variable)
@@ -156,7 +157,7 @@ def named(name: str) -> Any:
 
 
 def complete(**given: Any) -> dict[str, Any]:
-    """These arguments, and for each that is None what ``find`` says."""
+    """Return the arguments with each None replaced by the result of ``find``."""
     return {name: find(name) if value is None else value for name, value in given.items()}
 
 
@@ -171,34 +172,34 @@ def _read(name: str, value: Any, place: str) -> Any:
 
 
 def _refuse_misspelled(missing: str) -> None:
-    """Raise ConfigError for a variable that was surely meant to be this one, before another value is used instead.
+    """Raise ConfigError if the environment has a likely misspelling of this variable, instead of using a fallback.
 
-    Only for near misses: others may belong to programs around us, as TASKMQ_PORT, which Kubernetes sets for a service
-    called taskmq.
+    Only close matches count. Other variables may belong to other programs: Kubernetes, for example, sets TASKMQ_PORT
+    for a service called taskmq.
     """
     others = [name for name in os.environ if "MQ" in name and name.removeprefix(PREFIX).lower() not in SETTINGS]
     near = difflib.get_close_matches(missing, others, n=1, cutoff=0.9)
     if near:
-        raise ConfigError(f"the environment has {near[0]}, which means nothing: did you mean {missing}?")
+        raise ConfigError(f"the environment variable {near[0]} is not a setting: did you mean {missing}?")
 
 
 # ── the project ──
 
 
 def _project() -> tuple[Mapping[str, Any], Path]:
-    """The section of ./pyproject.toml, and the file's path."""
+    """Return the ``[tool.taskmq]`` section of ./pyproject.toml and the file's path."""
     path = Path("pyproject.toml").absolute()
     try:
         state = path.stat()
         return _section(path, state.st_mtime_ns, state.st_size), path
-    except OSError:  # there is none, or none for us
+    except OSError:  # the file is missing or unreadable
         return {}, path
 
 
 @lru_cache(1)
 def _section(path: Path, _changed: int, _size: int) -> Mapping[str, Any]:
     text = path.read_bytes()
-    if b"taskmq" not in text:  # most projects': nothing of it is our affair
+    if b"taskmq" not in text:  # skip parsing for projects that do not mention taskmq
         return {}
     import tomllib
 

@@ -1,8 +1,8 @@
 """Find out what a stored workflow is waiting for.
 
-Stores count the ends of steps and open a stage when all its edges are satisfied (policy/workflow.py). This module reads
-the states of the steps for the questions that those counts cannot answer: which steps can never run, which step is to
-blame, whether a start was interrupted, and whether ordered partitions wait for each other. It changes nothing.
+Stores count finished steps and open a stage when all its edges are satisfied (policy/workflow.py). This module reads
+the states of the steps for the questions that those counts cannot answer: which steps can never run, which step caused
+a failure, whether a start was interrupted, and whether ordered partitions wait for each other. It changes nothing.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ class WorkflowView:
             return "pending"
         return "succeeded" if task.state is TaskState.SUCCEEDED else "failed"
 
-    # ── blame ──
+    # ── causes ──
 
     def blocker(self, number: int) -> Blocker | None:
         """Return a step that has not done what this step waits for, or None if there is none."""

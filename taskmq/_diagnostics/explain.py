@@ -1,7 +1,7 @@
-"""Why does this task not run now? Each rule that a claim asks, in words, and what would change it.
+"""Explain why a task is not running, and what would change that.
 
-One list for everybody: ``reasons`` goes through the rules in the order in which a task meets them and says of each how
-it stands. ``why`` is the first that holds the task back, a server's API gives all that do, a dashboard shows the rest.
+``reasons`` evaluates the rules of a claim in the order in which they apply to the task. ``why`` returns the first rule
+that blocks the task, the server's API returns all that do, and the dashboard also shows those that do not.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ MAX_NESTING = 20
 
 
 class Reason(NamedTuple):
-    """How one rule stands for a task.
+    """The result of evaluating one rule for a task.
 
-    ``about``    what it asks: ``state`` ``due`` ``queue`` ``partition`` ``handler`` ``limit`` ``workers``
-                 ``application`` or ``turn``
-    ``text``     how that stands, in words
-    ``rule``     the name of the rule that holds the task back; None: this one lets it go
-    ``until``    when it will let it go, if that is known, in microseconds
-    ``running``  how many tasks the rule counts
+    * ``about``: The rule's subject: ``state``, ``due``, ``queue``, ``partition``, ``handler``, ``limit``, ``workers``,
+      ``application`` or ``turn``.
+    * ``text``: The explanation shown to the user.
+    * ``rule``: The rule's name if it blocks the task, and otherwise None.
+    * ``until``: When the rule stops blocking the task, in microseconds, if that is known.
+    * ``running``: The number of running tasks that the rule counts.
     """
 
     about: str
@@ -45,31 +45,31 @@ class Reason(NamedTuple):
 
 
 def why(store: Store, task: TaskInfo) -> str:
-    """One sentence about a task as it stands: how it ended, who runs it, or what it waits for."""
+    """Return one sentence that says how a task finished, which worker runs it, or what it is waiting for."""
     return next(reason.text for reason in _reasons(store, task) if reason.rule is not None)
 
 
 def reasons(store: Store, task: TaskInfo) -> list[Reason]:
-    """Each rule that decides when this task runs, in the order in which it meets them.
+    """Evaluate each rule that decides when the task runs, in the order in which the rules apply.
 
-    Of a task that has ended, runs, or waits for steps of its workflow, this is the only one.
+    A task that is finished, running or waiting for workflow steps has only one reason.
     """
     return list(_reasons(store, task))
 
 
 def standing(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
-    """One sentence about a queue: what holds it back, or how busy its workers are."""
+    """Return one sentence that says what blocks a queue, or how busy its workers are."""
     for reason in (_open(queue), *_room(queue)):
         if reason.rule is not None:
             return reason.text
     if not queue.ready:
-        return "nothing is ready in it"
-    mine = [worker for worker in workers if covers(worker.queues, queue.name)]
-    if not mine:
+        return "it has no ready tasks"
+    subscribed = [worker for worker in workers if covers(worker.queues, queue.name)]
+    if not subscribed:
         return f"no worker subscribes to queue {queue.name}"
-    free = sum(max(0, worker.concurrency - worker.running) for worker in mine)
+    free = sum(max(0, worker.concurrency - worker.running) for worker in subscribed)
     if not free:
-        return f"all slots of its workers are busy: {sum(worker.concurrency for worker in mine)}"
+        return f"all slots of its workers are busy: {sum(worker.concurrency for worker in subscribed)}"
     return f"free slots of its workers: {free}"
 
 
@@ -87,7 +87,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if task.state is TaskState.SCHEDULED:
         yield Reason("due", f"it is not due before {due}", "not_due", task.available_at)
     elif task.state is TaskState.QUEUED:
-        yield Reason("due", f"it is due since {due}")
+        yield Reason("due", f"it has been due since {due}")
     (queue,) = store.stats([task.queue])
     yield _open(queue)
     partition = next(iter(store.partitions(task.queue, [task.partition])), None) if task.partition else None
@@ -107,7 +107,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     elif task.misfit is not None and task.misfit.epoch == task.epoch:
         yield Reason("workers", _misfit(task), "arguments", task.misfit.until)
     if partition is not None and (first := _first(store, task, partition, queue.config.aging_us)) is not None:
-        text = f"it stands behind task {first} in its ordered partition {partition.code}: ask why of that one"
+        text = f"it is behind task {first} in its ordered partition {partition.code}: run why on that task"
         yield Reason("turn", text, "behind")
     yield Reason("turn", _turn(task, queue, partition, workers), "turn")
 
@@ -139,7 +139,7 @@ def _holder(store: Store, partition: PartitionInfo) -> str:
     if holder is None:
         return ""
     cycle = find_deadlock(store, holder)
-    return f", in a deadlock: {describe_deadlock(cycle)}" if cycle else f": ask why of task {holder.id}"
+    return f", in a deadlock: {describe_deadlock(cycle)}" if cycle else f": run why on task {holder.id}"
 
 
 def _ended(task: TaskInfo) -> str:
@@ -149,9 +149,9 @@ def _ended(task: TaskInfo) -> str:
 
 
 def _runs(task: TaskInfo) -> str:
-    asked = ", and is asked to stop" if task.cancel_requested else ""
-    lost = f"if that worker is not heard of by {_time(task.lease_until)}, its lease ends and another one may start it"
-    return f"it runs on worker {task.worker}{asked}; {lost}"
+    asked = " and has been asked to stop" if task.cancel_requested else ""
+    lost = f"unless that worker renews its lease by {_time(task.lease_until)}, another worker may start it"
+    return f"it is running on worker {task.worker}{asked}; {lost}"
 
 
 def _open(queue: QueueStats) -> Reason:
@@ -161,27 +161,29 @@ def _open(queue: QueueStats) -> Reason:
 
 
 def _room(queue: QueueStats) -> Iterator[Reason]:
-    """Whether as many tasks of the queue as may run at once, or start in a while, do so."""
-    most, rate = queue.config.max_running, queue.config.rate
-    if most is not None and queue.running >= most:
-        text = f"its queue {queue.name} runs {counted(queue.running, 'task')}, as many as it may (max_running={most})"
+    """Evaluate the queue's concurrency and rate limits."""
+    limit, rate = queue.config.max_running, queue.config.rate
+    if limit is not None and queue.running >= limit:
+        text = (
+            f"its queue {queue.name} is at its limit of {counted(queue.running, 'running task')} (max_running={limit})"
+        )
         yield Reason("queue", text, "max_running", running=queue.running)
-    elif most is not None:
+    elif limit is not None:
         yield Reason(
-            "queue", f"its queue {queue.name} runs {queue.running} of {counted(most, 'task')}", running=queue.running
+            "queue", f"its queue {queue.name} runs {queue.running} of {counted(limit, 'task')}", running=queue.running
         )
     if isinstance(rate, Rate) and queue.next_start_at is not None:
         text = (
-            f"its queue {queue.name} has started as many tasks as its rate allows, {rate}; "
+            f"its queue {queue.name} has reached its rate limit of {rate}; "
             f"the next one may start at {_time(queue.next_start_at)}"
         )
         yield Reason("queue", text, "start_rate", queue.next_start_at)
     elif isinstance(rate, Rate):
-        yield Reason("queue", f"its queue {queue.name} may start another task by its rate, {rate}")
+        yield Reason("queue", f"its queue {queue.name} is within its rate limit of {rate}")
 
 
 def _quota(store: Store) -> Iterator[Reason]:
-    """Whether the application of a server's environment has as many tasks running, or started, as it may."""
+    """Evaluate the concurrency and rate quotas of the application that owns a server environment."""
     if not hasattr(store, "allowances"):
         return
     starts: Allowance
@@ -191,7 +193,7 @@ def _quota(store: Store) -> Iterator[Reason]:
         return
     running, opens_at = starts.current, starts.opens_at(store.now())
     if starts.most is not None and running >= starts.most:
-        text = f"its application runs {counted(running, 'task')}, as many as it may: "
+        text = f"its application is at its limit of {counted(running, 'running task')}: "
         text += f"its quota is max_running={starts.most}"
         yield Reason("application", text, "application_max_running", running=running)
     elif starts.most is not None:
@@ -200,16 +202,15 @@ def _quota(store: Store) -> Iterator[Reason]:
         )
     if opens_at is not None:
         text = (
-            f"its application has started as many tasks as its quota allows, {starts.rate}; the next one may start at "
-            f"{_time(opens_at)}"
+            f"its application has reached its rate quota of {starts.rate}; the next one may start at {_time(opens_at)}"
         )
         yield Reason("application", text, "application_start_rate", opens_at)
 
 
 def _stopped(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason]:
-    """Whether its partition does not go on at all."""
+    """Evaluate whether the task's partition is paused, held, blocked or busy."""
     if partition is None:
-        text = "it has no partition" if task.partition is None else f"nothing stops its partition {task.partition}"
+        text = "it has no partition" if task.partition is None else f"its partition {task.partition} is not blocked"
         yield Reason("partition", text)
         return
     what = f"its partition {partition.code}"
@@ -230,11 +231,11 @@ def _stopped(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> I
         text = f"{what} is ordered and held by worker {partition.worker}, with {partition.running} of its tasks"
         yield Reason("partition", text, "partition_busy", running=partition.running)
     elif not held and partition.blocked_until is None:
-        yield Reason("partition", f"nothing stops {what}")
+        yield Reason("partition", f"{what} is not blocked")
 
 
 def _known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
-    """Whether one of the workers of its queue can run it, whatever became of it before."""
+    """Evaluate whether any worker of the task's queue has its handler, regardless of earlier attempts."""
     if any(not worker.handlers or task.handler in worker.handlers for worker in workers):
         return Reason("handler", f"a worker of its queue knows the handler {task.handler}")
     names = ", ".join(worker.id for worker in workers)
@@ -244,22 +245,22 @@ def _known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
 
 def _retried(task: TaskInfo) -> str:
     if not task.attempts or task.attempts[-1].attempt != task.attempt or task.attempts[-1].epoch != task.epoch:
-        return f"its handler asked to be run later; it is next at {_time(task.available_at)}"
-    return f"its attempt {task.attempt} failed; it is tried again at {_time(task.available_at)}"
+        return f"its handler deferred it until {_time(task.available_at)}"
+    return f"its attempt {task.attempt} failed; it will be retried at {_time(task.available_at)}"
 
 
 def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
-    """Whether as many tasks as may run at once, or start in a while, have its limit's key."""
+    """Evaluate the concurrency and rate limits of the task's limit key."""
     if task.limit is None:
         return
-    key, most, rate = task.limit.key, task.limit.n, task.limit.pace
+    key, limit, rate = task.limit.key, task.limit.n, task.limit.pace
     info = next(iter(store.limits([key])), None)
     running, parked = (0, 0) if info is None else (info.running, info.parked)
-    full = most is not None and running >= most
+    full = limit is not None and running >= limit
     if full:
         text = (
             f"its limit {key} is reached: {counted(running, 'task with this key runs', 'tasks with this key run')} "
-            f"and it lets {most} run at once; {counted(parked, 'is parked', 'are parked')} until one of them ends"
+            f"and the maximum is {limit}; {counted(parked, 'is parked', 'are parked')} until one of them finishes"
         )
         yield Reason("limit", text, "resource_key", running=running)
     opens_at = (
@@ -269,37 +270,41 @@ def _limited(store: Store, task: TaskInfo) -> Iterator[Reason]:
     )
     if opens_at is not None:
         text = (
-            f"its limit {key} has let as many tasks start as its rate allows, {rate}; the next one may start at "
+            f"its limit {key} has reached its rate of {rate}; the next one may start at "
             f"{_time(opens_at)}, and {counted(parked, 'is parked', 'are parked')} until then"
         )
         yield Reason("limit", text, "resource_rate", opens_at)
     elif task.parked and not full:
-        terms = rate if most is None else f"n={most}"
-        text = f"it was parked because its limit {key} ({terms}) was reached; a slot is free, it returns in its turn"
+        terms = rate if limit is None else f"n={limit}"
+        text = f"it was parked because its limit {key} ({terms}) was reached; a slot is free, and it waits its turn"
         yield Reason("limit", text, "parked")
     elif not full:
-        text = f"its limit {key} has room: {counted(running, 'task with this key runs', 'tasks with this key run')}"
+        text = (
+            f"its limit {key} is not reached: {counted(running, 'task with this key runs', 'tasks with this key run')}"
+        )
         yield Reason("limit", text, running=running)
 
 
 def _full_partition(partition: PartitionInfo) -> Reason:
-    what, most = f"its partition {partition.code} runs", partition.max_running
-    if most is not None and partition.running >= most:
-        text = f"{what} {counted(partition.running, 'task')}, as many as it may (max_running={most})"
+    what, limit = f"its partition {partition.code} runs", partition.max_running
+    if limit is not None and partition.running >= limit:
+        text = f"{what} {counted(partition.running, 'task')}, which is its limit (max_running={limit})"
         return Reason("partition", text, "partition_full", running=partition.running)
-    return Reason("partition", f"{what} {partition.running} of {counted(most or 0, 'task')}", running=partition.running)
+    return Reason(
+        "partition", f"{what} {partition.running} of {counted(limit or 0, 'task')}", running=partition.running
+    )
 
 
 def _misfit(task: TaskInfo) -> str:
     assert task.misfit is not None
     return (
         f"worker {task.misfit.worker} cannot call {task.handler} with its arguments; it waits for one that can "
-        f"until {_time(task.misfit.until)}, and is dead then: {task.misfit.error}"
+        f"until {_time(task.misfit.until)}, and then fails: {task.misfit.error}"
     )
 
 
 def _first(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us: int) -> str | None:
-    """The task that is before this one in its ordered partition, and waits like it."""
+    """Return the id of a waiting task that is ahead of this one in its ordered partition, or None."""
     if not partition.ordered or partition.head in (None, task.id):
         return None
     if partition.running or partition.held_by is not None:
@@ -310,31 +315,31 @@ def _first(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us: int
 
 
 def _key(task: TaskInfo, aging_us: int) -> Key:
-    """Its place in line, which a retry does not change, though its ``available_at`` does."""
+    """Return the task's sort key, which a retry leaves unchanged even though it changes ``available_at``."""
     return sort_key(aging_us, task.priority, task.dispatch_at + task.priority * aging_us, task.seq)
 
 
 def _turn(task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None, workers: Sequence[WorkerInfo]) -> str:
-    """Nothing holds it; it waits for its turn."""
+    """Describe the position of a task that no rule blocks."""
     above = sum(count for priority, count in queue.by_priority.items() if priority > task.priority)
     same = queue.by_priority.get(task.priority, 0)
     busy, slots = sum(worker.running for worker in workers), sum(worker.concurrency for worker in workers)
-    beside = ""
+    suffix = ""
     if partition is not None and partition.waiting > 1:
-        beside = f"; {counted(partition.waiting - 1, 'other waits', 'others wait')} in its partition {partition.code}"
+        suffix = f"; {counted(partition.waiting - 1, 'other waits', 'others wait')} in its partition {partition.code}"
     return (
         f"it waits for its turn: queue {task.queue} has {counted(above, 'ready task')} of higher priority "
         f"and {counted(max(0, same - 1), 'other')} of the same; "
         f"{counted(len(workers), 'worker subscribes', 'workers subscribe')}, "
-        f"with {busy:,} of {counted(slots, 'slot')} busy at the last report{beside}"
+        f"with {busy:,} of {counted(slots, 'slot')} busy at the last report{suffix}"
     )
 
 
 def _namesakes(handler: str, workers: Sequence[WorkerInfo]) -> str:
-    """The same function's name in other modules: a module may have been run, or imported, under two names."""
+    """Name known handlers with the same function name, because a module may have been loaded under two names."""
     function = handler.rpartition(".")[2]
     known = sorted({name for worker in workers for name in worker.handlers if name.rpartition(".")[2] == function})
-    return f"; known is {', '.join(known)}: one module under two names?" if known else ""
+    return f"; they do know {', '.join(known)}: is one module imported under two names?" if known else ""
 
 
 def _time(us: int | None) -> str:

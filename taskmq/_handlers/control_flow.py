@@ -1,7 +1,7 @@
-"""What a handler raises to say how its task goes on. These are answers, not errors: no attempt has failed.
+"""Exceptions that a handler raises to control what happens to its task. They do not report errors.
 
-They are kept apart from the error tree, so that ``except TaskMQError`` in a handler never catches one. An
-``except Exception`` does: raise them outside of it.
+They do not derive from TaskMQError, so ``except TaskMQError`` never catches them. ``except Exception`` does, so raise
+them outside such a block.
 """
 
 from __future__ import annotations
@@ -11,16 +11,20 @@ from taskmq.errors import InvalidArgument
 
 
 class Signal(Exception):
-    """Root of the three signals."""
+    """The base class of ``RetryLater``, ``Defer`` and ``Dead``."""
 
 
 class RetryLater(Signal):
-    """Run this task again after ``delay``; consumes an attempt.
+    """Raise this in a handler to retry the task after a delay. It consumes an attempt.
 
-    ``delay``      seconds, ``"5m"`` or timedelta, at most ten years
-    ``partition``  block the task's parallel partition as a whole until then (an ordered one always is)
+    Args:
+        delay: Seconds, a string such as ``"5m"``, or a timedelta. At most ten years.
+        partition: Whether to block the task's whole parallel partition during the delay. An ordered partition is always
+            blocked.
 
-    Raises InvalidArgument for a delay that is not a duration.
+    Raises:
+        InvalidArgument: ``delay`` is not a valid duration.
+
     """
 
     def __init__(self, delay: Duration, partition: bool = False) -> None:
@@ -30,12 +34,16 @@ class RetryLater(Signal):
 
 
 class Defer(Signal):
-    """Run this task later, after ``delay``; consumes no attempt.
+    """Raise this in a handler to run the task again after a delay, without consuming an attempt.
 
-    ``delay``      seconds, ``"5m"`` or timedelta, at most ten years
-    ``partition``  block the task's parallel partition as a whole until then (an ordered one always is)
+    Args:
+        delay: Seconds, a string such as ``"5m"``, or a timedelta. At most ten years.
+        partition: Whether to block the task's whole parallel partition during the delay. An ordered partition is always
+            blocked.
 
-    Raises InvalidArgument for a delay that is not a duration.
+    Raises:
+        InvalidArgument: ``delay`` is not a valid duration.
+
     """
 
     def __init__(self, delay: Duration, partition: bool = False) -> None:
@@ -45,13 +53,18 @@ class Defer(Signal):
 
 
 class Dead(Signal):
-    """Give this task up: it goes to the dead letters with ``reason``, whatever attempts are left.
+    """Raise this in a handler to fail the task permanently, even if it has attempts left.
 
-    Raises InvalidArgument for a reason that is not text or is empty.
+    Args:
+        reason: The explanation that is stored with the dead letter.
+
+    Raises:
+        InvalidArgument: ``reason`` is empty or not a string.
+
     """
 
     def __init__(self, reason: str) -> None:
         if not isinstance(reason, str) or not reason:
-            raise InvalidArgument(f"the reason of Dead must be text that says why, not {reason!r}")
+            raise InvalidArgument(f"the reason of Dead must be a non-empty string, not {reason!r}")
         super().__init__(reason)
         self.reason = reason

@@ -1,7 +1,7 @@
-"""Functions of the user that are called when something happens. A hook watches: its exceptions are logged, no more.
+"""User callbacks for worker and task events. Hooks only observe: their exceptions are logged and otherwise ignored.
 
-What a hook returns is awaited, if it can be, before the next one is called: hooks may be ``async def``. On which event
-loop is a matter of who calls them: that of the worker, or one of their own.
+A hook may be ``async def``. An awaitable result is awaited before the next hook is called. The caller chooses the event
+loop: the worker's, or a temporary one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _log = logging.getLogger("taskmq.hooks")
 
 
 class Hooks:
-    """The registered hooks, one tuple an event. Code on the hot path asks for the tuple before it builds anything."""
+    """The registered hooks, as one tuple per event. Hot paths test the tuple before they build any arguments."""
 
     __slots__ = get_args(Event)
 
@@ -39,30 +39,30 @@ class Hooks:
             setattr(self, event, ())
 
     def add(self, event: str, hook: Hook) -> None:
-        """Call ``hook`` at ``event``, after the ones added before; raises InvalidArgument for an unknown event."""
+        """Register ``hook`` for ``event``, after any earlier hooks. Raise InvalidArgument for an unknown event."""
         if event not in get_args(Event):
-            raise InvalidArgument(f"there is no event {event!r}; there are {', '.join(get_args(Event))}")
+            raise InvalidArgument(f"there is no event {event!r}; use one of {', '.join(get_args(Event))}")
         setattr(self, event, (*getattr(self, event), hook))
 
     def fire(self, event: Event, *args: Any, run: Callable[[Rest], object] | None = None) -> None:
-        """Call the hooks of an event, in order. What they raise is logged, a SystemExit too; only Ctrl-C goes on.
+        """Call an event's hooks in order. Log their exceptions, including SystemExit; only Ctrl-C propagates.
 
-        ``run`` has a coroutine run to its end on an event loop; None: a new one, in a thread of its own.
+        ``run`` runs a coroutine to completion on an event loop. By default a new loop is started in a separate thread.
         """
         rest = self.call((event, *args))
         if rest is not None:
             (run or run_alone)(rest)
 
     def call(self, *events: tuple[Any, ...]) -> Rest | None:
-        """Call the hooks of these events, each given with its arguments, until one returns something to be awaited.
+        """Call the hooks of these events, each a tuple of name and arguments, until one returns an awaitable.
 
-        Then the answer is the rest: a coroutine that awaits it and calls the others.
+        Return a coroutine that awaits it and calls the remaining hooks, or None if all hooks have finished.
         """
         calls = iter([(event, hook, args) for event, *args in events for hook in getattr(self, event)])
         for event, hook, args in calls:
-            waits = _call(event, hook, args)
-            if waits is not None:
-                return _rest(event, hook, waits, calls)
+            awaitable = _call(event, hook, args)
+            if awaitable is not None:
+                return _rest(event, hook, awaitable, calls)
         return None
 
 
@@ -70,26 +70,28 @@ Rest = Coroutine[Any, Any, None]
 
 
 def _call(event: str, hook: Hook, args: list[Any]) -> Awaitable[Any] | None:
-    """Call a hook; what it returns if that is to be awaited."""
+    """Call a hook and return its result if that is awaitable, and otherwise None."""
     try:
-        made = hook(*args)
-        return made if made is not None and isawaitable(made) else None
+        result = hook(*args)
+        return result if result is not None and isawaitable(result) else None
     except BaseException as error:
         _log_failure(event, hook, error)
         return None
 
 
-async def _rest(event: str, hook: Hook, waits: Awaitable[Any], calls: Iterator[tuple[str, Hook, list[Any]]]) -> None:
-    await _finish(event, hook, waits)
+async def _rest(
+    event: str, hook: Hook, awaitable: Awaitable[Any], calls: Iterator[tuple[str, Hook, list[Any]]]
+) -> None:
+    await _finish(event, hook, awaitable)
     for event, hook, args in calls:
         more = _call(event, hook, args)
         if more is not None:
             await _finish(event, hook, more)
 
 
-async def _finish(event: str, hook: Hook, waits: Awaitable[Any]) -> None:
+async def _finish(event: str, hook: Hook, awaitable: Awaitable[Any]) -> None:
     try:
-        await waits
+        await awaitable
     except BaseException as error:
         _log_failure(event, hook, error)
 
@@ -101,8 +103,8 @@ def _log_failure(event: str, hook: Hook, error: BaseException) -> None:
 
 
 def run_alone(rest: Rest) -> None:
-    """Run it to its end on an event loop of its own, in a thread: the caller may be on a loop itself."""
-    import asyncio  # not at the top: it would cost every import of taskmq 35 ms
+    """Run a coroutine to completion on a new event loop. A thread is used because the caller may be on a loop."""
+    import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
     thread = threading.Thread(target=copy_context().run, args=(asyncio.run, rest), name="taskmq-hook")
     thread.start()

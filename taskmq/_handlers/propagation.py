@@ -1,6 +1,6 @@
-"""Headers that go along with whatever is published: where a trace has begun, who asked.
+"""Propagate headers, such as a trace context or a user id, to every enqueued task.
 
-They are labels: an idempotency key takes no notice of them (``Message.digests``).
+The headers do not count as content for idempotency keys (``Message.digests``).
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from taskmq.message import Message
 from taskmq.options import check_labels
 
 Carrier = Callable[[Sequence[Message]], AbstractContextManager[Mapping[str, str]]]
-"""Makes what surrounds a publish, and gives the headers that go with each of its messages."""
+"""A function that returns a context manager around an enqueue, which yields the headers for its messages."""
 
 
 @contextmanager
 def carried(carriers: Sequence[Carrier], messages: Sequence[Message]) -> Iterator[Mapping[str, str]]:
-    """The headers of all carriers, for as long as these are published."""
+    """Enter all carriers for these messages and yield their merged headers."""
     with ExitStack() as stack:
         headers: dict[str, str] = {}
         for carrier in carriers:
@@ -30,7 +30,7 @@ def carried(carriers: Sequence[Carrier], messages: Sequence[Message]) -> Iterato
 
 
 def with_headers(message: Message, headers: Mapping[str, str]) -> Message:
-    """The message with these, unless it has one of them already, or they are too long for it."""
+    """Return the message with these headers added, unless it already has one of them or would exceed the size limit."""
     if not headers:
         return message
     envelope = codec.decode(message.body)

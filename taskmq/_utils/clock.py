@@ -1,7 +1,7 @@
-"""Time comes in through a Clock, so that tests can say what time it is.
+"""The Clock interface, which lets tests control the time.
 
-Wall time is integer microseconds since the epoch (model.md §9). Durations inside a process never decide what the store
-does; those of leases are measured with ``monotonic``.
+Wall time is an integer number of microseconds since the epoch (model.md §9). Durations measured inside a process never
+decide what the store does. Lease durations are measured with ``monotonic``.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ SECOND = 1_000_000
 
 
 monotonic = partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
-"""Seconds that only grow, also while the machine sleeps: leases end meanwhile. Linux stops ``time.monotonic`` then."""
+"""Monotonic seconds, including time spent suspended, when leases still expire but ``time.monotonic`` stops on Linux."""
 
 
 class Clock(Protocol):
-    """Where "now" comes from."""
+    """A source of the current time."""
 
     def now(self) -> int:
-        """Microseconds since the epoch."""
+        """Return the microseconds since the epoch."""
         ...
 
 

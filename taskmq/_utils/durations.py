@@ -1,4 +1,4 @@
-"""Durations and moments as users write them: seconds, ``"5m"``, ``timedelta``, or an aware datetime."""
+"""Parse durations and points in time: seconds, strings such as ``"5m"``, timedeltas and aware datetimes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
 
 Duration = float | int | str | timedelta
-"""Seconds, text like ``"30s"``, ``"5m"``, ``"2h"``, ``"1d"``, ``"250ms"``, or a timedelta."""
+"""Seconds, a timedelta, or a string such as ``"250ms"``, ``"30s"``, ``"5m"``, ``"2h"`` or ``"1d"``."""
 
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0, "w": 604800.0}
 _TEXT = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d|w)?\Z", re.ASCII)
@@ -21,18 +21,18 @@ TEN_YEARS = 3653 * 86400.0
 
 
 class Moment(NamedTuple):
-    """A point in time that the store's clock resolves: absolute, or so many microseconds from its now."""
+    """A point in time in microseconds, either absolute or relative to the store's current time."""
 
     us: int
     relative: bool
 
     def at(self, now: int) -> int:
-        """Microseconds since the epoch, given the store's now."""
+        """Return the microseconds since the epoch, given the store's current time."""
         return now + self.us if self.relative else self.us
 
 
 def seconds(what: str, value: Any, low: float, high: float) -> float:
-    """A duration in seconds within a range; raises InvalidArgument and names ``what``."""
+    """Convert a duration to seconds. Raise InvalidArgument, naming ``what``, if it is invalid or out of range."""
     number = _as_seconds(what, value)
     if not low <= number <= high:
         raise InvalidArgument(f"{what} {short(value)} is not within {_human(low)} to {_human(high)}")
@@ -40,12 +40,12 @@ def seconds(what: str, value: Any, low: float, high: float) -> float:
 
 
 def microseconds(what: str, value: Any, low: float, high: float) -> int:
-    """A duration in whole microseconds within a range given in seconds; raises InvalidArgument."""
+    """Convert a duration to whole microseconds. The range is given in seconds, as for ``seconds``."""
     return round(seconds(what, value, low, high) * 1e6)
 
 
 def moment(what: str, value: Any) -> Moment:
-    """A duration from now or an aware datetime, at most ten years ahead; raises InvalidArgument."""
+    """Convert a duration or aware datetime to a Moment. Raise InvalidArgument if invalid or over ten years ahead."""
     if isinstance(value, datetime):
         if value.tzinfo is None or value.utcoffset() is None:
             raise InvalidArgument(
@@ -58,8 +58,8 @@ def moment(what: str, value: Any) -> Moment:
 
 
 def as_datetime(us: int, zone: str) -> datetime:
-    """A stored time as an aware datetime in a time zone, or in UTC where this machine does not know the zone."""
-    from zoneinfo import ZoneInfo  # who has no schedules never pays for it
+    """Convert a stored time to an aware datetime in a time zone, or in UTC if this machine does not know the zone."""
+    from zoneinfo import ZoneInfo  # imported lazily to keep startup fast
 
     moment = datetime.fromtimestamp(us // 1_000_000, UTC).replace(microsecond=us % 1_000_000)
     try:
@@ -83,7 +83,7 @@ def _as_seconds(what: str, value: Any) -> float:
         if math.isfinite(number):
             return number
     raise InvalidArgument(
-        f'{what} {short(value)} is not a duration: give seconds, text like "30s" or "5m", or a timedelta'
+        f'{what} {short(value)} is not a duration: use seconds, a string such as "30s" or "5m", or a timedelta'
     )
 
 

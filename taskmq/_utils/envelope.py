@@ -1,8 +1,8 @@
-"""The wire form of a task: one JSON document, the Envelope, which stores carry without looking inside.
+"""The serialized form of a task: the Envelope, a JSON document that is opaque to stores.
 
-JSON, because other languages, ``task show`` and a database's own shell can read it; never pickle. Arguments and
-results are encoded by msgspec: datetime, UUID, Decimal, bytes and dataclasses become text or objects, and come back
-as what the handler's annotations say.
+The format is JSON and never pickle, so that other languages, ``task show`` and a database shell can read it. msgspec
+encodes arguments and results. Datetimes, UUIDs, decimals, bytes and dataclasses become strings or objects, and are
+restored from the handler's annotations.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ EMPTY_KWARGS = msgspec.Raw(b"{}")
 
 
 class RetryWire(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The numbers of a retry policy that was given at the enqueue. Durations in seconds."""
+    """The numeric settings of a retry policy that was passed at enqueue time. Durations are seconds."""
 
     backoff: str = "exponential"
     base: float = 1.0
@@ -28,9 +28,10 @@ class RetryWire(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Tick(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The tick that a task of a schedule stands for: ``at``, by a version that thinks in ``zone``.
+    """The schedule tick that a task was created for.
 
-    ``start``: when it may start, and its durations begin, if that is not ``at``.
+    ``at`` is the tick's time and ``zone`` the time zone of the schedule version. ``start`` is set if the task's
+    earliest start, from which its durations count, differs from ``at``.
     """
 
     schedule: str
@@ -41,17 +42,18 @@ class Tick(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True):
-    """Where results of steps belong in a value that was sent before they were known.
+    """A position in a stored value that receives the results of steps.
 
-    ``path``   through lists and objects; of arguments it begins with a position or a name
-    ``steps``  a step's number: its result. Or a list, first, last, first, last …: a list of the results of all these
+    * ``path``: The indexes and keys that lead to the position. In arguments, it starts with a position or a name.
+    * ``steps``: A step number for that step's result, or a flat list of ranges (first, last, first, last, …) for a list
+      of results.
     """
 
     path: list[int | str]
     steps: int | list[int]
 
     def numbers(self) -> list[int]:
-        """The steps whose results are wanted, in order."""
+        """Return the numbers of the steps whose results are needed, in order."""
         steps = self.steps
         if isinstance(steps, int):
             return [steps]
@@ -59,11 +61,11 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Returned(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A value that steps of a workflow make: what a handler returned, or what a workflow was started for.
+    """A value built from the results of workflow steps: a handler's return value, or the value passed to ``start``.
 
-    ``replays``   how often its task had been replayed when it last began to wait for them
-    ``optional``  the positions in ``places`` whose steps need not succeed
-    ``unblocked`` the first and last of the steps that its task unblocked at its last turn
+    * ``replays``: The task's replay count when it last began to wait for the steps.
+    * ``optional``: The indexes in ``places`` whose steps need not succeed.
+    * ``unblocked``: The first and last of the steps that the task unblocked in its latest delivery.
     """
 
     workflow: str
@@ -80,10 +82,10 @@ class Returned(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Misfit(msgspec.Struct, frozen=True):
-    """A worker's handler does not take the arguments; another version of it may.
+    """A mismatch between a task's arguments and a worker's handler. Another version of the handler may accept them.
 
-    ``until``  when the task stops waiting for a worker with such a version, by the store's clock
-    ``epoch``  of the delivery that showed it: once the task has been claimed again, this is the past
+    * ``until``: When the task stops waiting for a compatible worker, by the store's clock.
+    * ``epoch``: The epoch of the delivery that found the mismatch. The record is stale after a later claim.
     """
 
     worker: str
@@ -93,25 +95,25 @@ class Misfit(msgspec.Struct, frozen=True):
 
 
 class Envelope(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a handler is called with. Fields that are not known here are dropped, so newer writers are understood."""
+    """A task's arguments and execution options. Unknown fields are ignored, for compatibility with newer writers."""
 
     args: msgspec.Raw = EMPTY_ARGS
     kwargs: msgspec.Raw = EMPTY_KWARGS
     timeout: int | None = None
-    """Microseconds for one attempt."""
+    """The time limit for one attempt, in microseconds."""
     retry: RetryWire | None = None
     headers: dict[str, str] = {}
     tags: list[str] = []
     tick: Tick | None = None
     places: list[Place] = []
-    """Of a step: where in the arguments results of others belong."""
+    """For a step, the positions in its arguments that receive the results of other steps."""
     returned: Returned | None = None
-    """What its steps will make of it; then the handler is not called any more."""
+    """The value to build from the task's steps. Once this is set, the handler is not called again."""
     misfit: Misfit | None = None
     optional: tuple[int, ...] = ()
     """The positions in ``places`` whose steps need not succeed."""
     guards: tuple[str, ...] = ()
-    """Of a step: the ids of the enclosing tasks that have a deadline. The step does not start once one has expired."""
+    """For a step, the ids of the enclosing tasks that have a deadline. It does not start once one has expired."""
 
     @property
     def needs_store(self) -> bool:
@@ -125,12 +127,12 @@ _decoder = msgspec.json.Decoder(Envelope)
 
 
 def encode(envelope: Envelope) -> bytes:
-    """The envelope as UTF-8 JSON."""
+    """Encode the envelope as UTF-8 JSON."""
     return _encoder.encode(envelope)
 
 
 def decode(body: bytes | str) -> Envelope:
-    """The envelope of a stored body; raises InvalidArgument when the body is not one."""
+    """Decode a stored body. Raise InvalidArgument if it is not a valid envelope."""
     try:
         return _decoder.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -138,7 +140,9 @@ def decode(body: bytes | str) -> Envelope:
 
 
 def decode_value(text: str | bytes | msgspec.Raw) -> Any:
-    """Any JSON, with every digit: msgspec counts the sign of an integer among the 4,300 digits that it takes."""
+    """Decode any JSON, falling back to ``json`` because msgspec counts an integer's sign toward the 4,300-digit
+    limit.
+    """
     try:
         return msgspec.json.decode(text)
     except msgspec.DecodeError:

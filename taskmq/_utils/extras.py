@@ -1,7 +1,7 @@
-"""What the extras of this distribution bring, for messages that say what to install.
+"""The requirements of each optional extra, for messages that say what to install.
 
-They name the drivers themselves, because an extra is installed by way of whatever this distribution came from: a
-wheel, a checkout or an index. A test holds the table to ``pyproject.toml``.
+The messages name the packages and not the extra, because the command for installing an extra depends on whether taskmq
+came from a wheel, a checkout or an index. A test checks the table against ``pyproject.toml``.
 """
 
 from __future__ import annotations
@@ -32,5 +32,5 @@ EXTRAS = {
 
 
 def how_to_install(extra: str) -> str:
-    """The command that installs what this extra brings, to be pasted into a shell."""
+    """Return the shell command that installs the requirements of an extra."""
     return " ".join(["pip install", *(f"'{requirement}'" for requirement in EXTRAS[extra])])

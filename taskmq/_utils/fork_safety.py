@@ -1,4 +1,4 @@
-"""Locks in a forked process: a thread of its parent may hold them there for ever, for it did not come along."""
+"""Recreate locks after fork(), which can leave them held by threads that no longer exist."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _renewals: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
 
 
 def renew_in_forks(owner: T, renew: Callable[[T], None]) -> None:
-    """Call ``renew(owner)`` now, and in every process that this one forks: it makes the owner's locks."""
+    """Call ``renew(owner)`` now and in every forked child process. It should create the owner's locks."""
     renew(owner)
     _renewals[owner] = renew
 

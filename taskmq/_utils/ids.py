@@ -1,10 +1,10 @@
-"""Task ids: UUIDv7 (RFC 9562), as 32 lower-case hex digits; of steps of workflows UUIDv8.
+"""Task ids: UUIDv7 (RFC 9562) as 32 lowercase hex digits, and UUIDv8 for workflow steps.
 
-Time-ordered, so an index on them grows at one end. Ids of one process are strictly increasing: within a
-millisecond the last 32 of the 74 random bits are counted upwards from a fresh random start (RFC 9562 §6.2, method 2).
+Ids are time-ordered, so an index on them grows at one end. The ids of one process increase strictly: within a
+millisecond, the last 32 of the 74 random bits count up from a random start (RFC 9562 §6.2, method 2).
 
-The first 26 digits of a step's id are its workflow, the last six its number in it, 0 for the root. So whether a task
-belongs to a workflow costs one comparison, and a workflow's tasks are a range of ids.
+The first 26 digits of a step's id identify its workflow. The last six are the step's number, which is 0 for the root.
+One comparison therefore shows whether a task belongs to a workflow, and a workflow's tasks form a range of ids.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _counter = 0
 
 
 def new_id() -> str:
-    """A new task id, greater than every earlier one of this process."""
+    """Return a new task id that is greater than all earlier ids of this process."""
     global _last_ms, _stem, _counter
     with _lock:
         now_ms = time.time_ns() // 1_000_000
@@ -31,44 +31,45 @@ def new_id() -> str:
             ms, chance = max(now_ms, _last_ms + 1), os.urandom(11)
             digits = chance.hex()
             stem = f"{ms.to_bytes(6).hex()}7{digits[:3]}{'89ab'[chance[6] & 3]}{digits[3:10]}"
-            _last_ms, _stem, _counter = ms, stem, int.from_bytes(chance[7:]) >> 1  # top bit free: room to count
+            # clear the top bit to leave room for counting
+            _last_ms, _stem, _counter = ms, stem, int.from_bytes(chance[7:]) >> 1
         _counter += 1
         return _stem + _counter.to_bytes(4).hex()
 
 
 _NUMBER = 26
-"""Where a step's number begins."""
+"""The offset of the step number in a step's id."""
 
 
 def new_workflow() -> str:
-    """What the ids of a new workflow's steps begin with: 48 bits of time and 50 of chance."""
-    chance = int.from_bytes(os.urandom(7), "big")
+    """Return the id prefix for a new workflow's steps: 48 bits of time and 50 random bits."""
+    entropy = int.from_bytes(os.urandom(7), "big")
     time_ms = time.time_ns() // 1_000_000
-    return f"{time_ms:012x}8{chance >> 44 & 0xFFF:03x}{8 | chance >> 42 & 3:x}{chance & (1 << 36) - 1:09x}"
+    return f"{time_ms:012x}8{entropy >> 44 & 0xFFF:03x}{8 | entropy >> 42 & 3:x}{entropy & (1 << 36) - 1:09x}"
 
 
 def step_id(workflow: str, number: int) -> str:
-    """The id of a workflow's step."""
+    """Return the id of a workflow's step."""
     return f"{workflow}{number:06x}"
 
 
 def is_step(task_id: str) -> bool:
-    """Whether a task is a step of a workflow, or the root of one."""
+    """Return whether a task is a workflow step or root."""
     return task_id[12] == "8"
 
 
 def workflow_of(task_id: str) -> str:
-    """The workflow of a step."""
+    """Return the workflow prefix of a step's id."""
     return task_id[:_NUMBER]
 
 
 def number_of(task_id: str) -> int:
-    """A step's number in its workflow; 0: it is the root."""
+    """Return a step's number within its workflow. The root has number 0."""
     return int(task_id[_NUMBER:], 16)
 
 
 def _forget_after_fork() -> None:
-    """A forked child must not repeat its parent's counter."""
+    """Reset the generator, so that a forked child does not repeat its parent's counter."""
     global _lock, _last_ms
     _lock = threading.Lock()
     _last_ms = 0

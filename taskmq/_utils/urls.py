@@ -147,11 +147,11 @@ def check_files(shown: str, options: Mapping[str, str], names: Iterable[str]) ->
     """Raise ConfigError unless this process can read the files that these options of a URL name."""
     for name in names:
         if name in options and not os.access(options[name], os.R_OK):
-            raise ConfigError(f"{shown}: {name}={options[name]}: there is no such file, or you may not read it")
+            raise ConfigError(f"{shown}: {name}={options[name]}: there is no such file, or it is not readable")
 
 
 def sqlite_file(url: str) -> Path | None:
-    """The file that a URL of SQLite means here; None for other stores."""
+    """Return the absolute path of a SQLite URL's file, or None for other stores."""
     if scheme_of(url) != "sqlite":
         return None
     check_url(url)
@@ -165,7 +165,7 @@ def scheme_of(url: str) -> str:
 
 
 def address_of(text: str) -> tuple[str, int]:
-    """The host and port of ``127.0.0.1:8080`` or ``[::1]:8080``; raises ConfigError."""
+    """Split ``127.0.0.1:8080`` or ``[::1]:8080`` into host and port. Raise ConfigError for any other form."""
     host, colon, port = text.rpartition(":")
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
         raise ConfigError(f"the address {text!r} is not of the form host:port")
@@ -173,7 +173,7 @@ def address_of(text: str) -> tuple[str, int]:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the host, or ask from there."""
+    """Return whether the host is ``localhost`` or a loopback address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

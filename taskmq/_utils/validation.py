@@ -1,4 +1,4 @@
-"""What names, keys and small integers may be (model.md §3, §8)."""
+"""Validate names, keys, ids and integers (model.md §3, §8)."""
 
 from __future__ import annotations
 
@@ -20,42 +20,42 @@ MAX_KEY_BYTES = 512
 
 
 def check_name(what: str, value: Any) -> str:
-    """A queue's or handler's name; raises InvalidArgument."""
+    """Return a valid queue or handler name, or raise InvalidArgument."""
     if not isinstance(value, str) or not _NAME.match(value):
         raise InvalidArgument(f"{what} {short(value)} is not 1 to 128 characters of A-Za-z0-9_.:/{{}}-")
     return value
 
 
 def check_queues(value: Any) -> str:
-    """A queue's name, or a pattern in which ``*`` stands for any text, also for none; raises InvalidArgument."""
+    """Return a valid queue name or pattern, or raise InvalidArgument. ``*`` matches zero or more characters."""
     if not isinstance(value, str) or not _NAME.match(value.replace("*", "-")):
         raise InvalidArgument(
-            f"queue {short(value)} is not 1 to 128 characters of A-Za-z0-9_.:/{{}}-, with * for any text"
+            f"queue {short(value)} is not 1 to 128 characters of A-Za-z0-9_.:/{{}}-, with * as a wildcard"
         )
     return value
 
 
 def covers(queues: Iterable[str], queue: str) -> bool:
-    """Whether one of these names and patterns means this queue."""
+    """Return whether any of these names and patterns matches the queue."""
     return any(fnmatchcase(queue, one) if "*" in one else queue == one for one in queues)
 
 
 def check_code(value: Any) -> str:
-    """A partition's code; raises InvalidArgument."""
+    """Return a valid partition code, or raise InvalidArgument."""
     return _check_text("partition code", value, MAX_CODE_BYTES)
 
 
 def check_key(what: str, value: Any) -> str:
-    """An idempotency or limit key; raises InvalidArgument."""
+    """Return a valid idempotency or limit key, or raise InvalidArgument."""
     return _check_text(what, value, MAX_KEY_BYTES)
 
 
 def check_id(value: Any) -> str:
-    """A task's id: 32 lower-case hex digits, or the UUID that a database makes of them; raises InvalidArgument."""
+    """Return a task id as 32 lowercase hex digits, or raise InvalidArgument. A UUID object is also accepted."""
     if isinstance(value, UUID):
         return value.hex
     if not isinstance(value, str) or not _ID.match(value):
-        raise InvalidArgument(f"{short(value)} is no task id: 32 hex digits, as taskmq task list shows them")
+        raise InvalidArgument(f"{short(value)} is not a task id: expected 32 hex digits, as shown by taskmq task list")
     return value
 
 
@@ -67,7 +67,7 @@ def check_priority(value: Any) -> int:
 
 
 def check_int(what: str, value: Any, low: int, high: int) -> int:
-    """A plain int within a range; raises InvalidArgument."""
+    """Return a plain int that is within the range, or raise InvalidArgument."""
     if type(value) is not int or not low <= value <= high:
         if isinstance(value, int) and type(value) not in (int, bool):
             raise InvalidArgument(f"{what} {short(value)} has the type {type(value).__name__}: convert it with int()")
@@ -77,11 +77,11 @@ def check_int(what: str, value: Any, low: int, high: int) -> int:
 
 def _check_text(what: str, value: Any, max_bytes: int) -> str:
     if not isinstance(value, str):
-        raise InvalidArgument(f"{what} {short(value)} is not text")
+        raise InvalidArgument(f"{what} {short(value)} is not a string")
     try:
         size = len(value.encode())
     except UnicodeEncodeError:
-        raise InvalidArgument(f"{what} {short(value)} has a lone surrogate, which is not text") from None
+        raise InvalidArgument(f"{what} {short(value)} has a lone surrogate, which is not valid Unicode") from None
     if not 1 <= size <= max_bytes:
         raise InvalidArgument(f"{what} {short(value)} is {size} bytes long; 1 to {max_bytes} are allowed")
     if has_control(value):
@@ -90,14 +90,14 @@ def _check_text(what: str, value: Any, max_bytes: int) -> str:
 
 
 def has_control(text: str) -> bool:
-    """Whether text has a control character in it: NUL, line ends, terminal escapes."""
+    """Return whether the string contains a control character, such as NUL, a newline or a terminal escape."""
     return _CONTROL.search(text) is not None
 
 
 def short(value: Any) -> str:
-    """A wrong value for a message: at most 60 characters of its repr, which may be huge or fail itself."""
+    """Return a value's repr for an error message, cut to 60 characters and with secrets masked. Never raises."""
     try:
         text = mask_secrets(repr(value)[:1000])
-    except Exception:  # an int of more digits than Python turns into text; a class whose repr raises
+    except Exception:  # an int with too many digits, or a __repr__ that raises
         text = f"<{type(value).__name__}>"
     return text if len(text) <= 60 else text[:57] + "..."

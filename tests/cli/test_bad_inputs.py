@@ -48,7 +48,7 @@ ROWS = [
     Refused("B6 bytes in a named one", sent("--kwargs", '{"\udcff": 1}'), "--kwargs is not JSON"),
     Refused("B6 bytes in a handler", ("enqueue", "\udcff", *AT), r"handler '\udcff' is not 1 to 128"),
     Refused("B6 bytes in a key", sent("--key", "\udcff"), r"key '\udcff' has a lone surrogate"),
-    Refused("B6 bytes in an id", ("task", "show", "\udcff", *AT), r"'\udcff' is no task id"),
+    Refused("B6 bytes in an id", ("task", "show", "\udcff", *AT), r"'\udcff' is not a task id"),
     Refused("B6 bytes in a tag", ("task", "list", *AT, "--tag", "\udcff"), "lone surrogate"),
     Refused("B6 bytes in a path", ("status", "--url", "sqlite:///\udcff.db"), "bytes that are not UTF-8"),
     Refused("B6 bytes in an app", ("status", "--app", "\udcff"), r"'\udcff' does not name an app"),
@@ -91,7 +91,9 @@ ROWS = [
     Refused("B40 no option", ("status", "--watsh"), "No such option"),
     Refused("B40 no command", ("statsu",), "No such command 'statsu'"),
     *[
-        Refused(f"an id that is none, {' '.join(words)}", (*words, "x", *AT), "'x' is no task id: 32 hex digits")
+        Refused(
+            f"an id that is none, {' '.join(words)}", (*words, "x", *AT), "'x' is not a task id: expected 32 hex digits"
+        )
         for words in (
             ("task", "show"),
             ("task", "cancel"),
@@ -188,7 +190,7 @@ def test_a_misspelled_variable_is_told(
     monkeypatch.setenv(name, "sqlite:///secret-hunter2.db")
     ran = taskmq("enqueue", "h")
     assert (ran.code, ran.out) == (2, "")
-    assert f"{name}, which means nothing: did you mean TASKMQ_" in ran.err
+    assert f"{name} is not a setting: did you mean TASKMQ_" in ran.err
     assert "hunter2" not in ran.err
     assert os.listdir() == []
 

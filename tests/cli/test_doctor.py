@@ -380,14 +380,14 @@ class Fault(NamedTuple):
 
 
 FAULTS = [
-    Fault(nothing, "error", "store", "'nonsense' is not a store's URL", "correct what it names", "nonsense"),
-    Fault(nothing, "error", "store", "the scheme must be one of", "correct what it names", "ftp://x"),
-    Fault(nothing, "error", "store", "no module 'nosuch'", "correct what it names", "app nosuch"),
+    Fault(nothing, "error", "store", "'nonsense' is not a store's URL", "correct the configuration", "nonsense"),
+    Fault(nothing, "error", "store", "the scheme must be one of", "correct the configuration", "ftp://x"),
+    Fault(nothing, "error", "store", "no module 'nosuch'", "correct the configuration", "app nosuch"),
     Fault(newer_schema, "error", "store", "has schema 99, made by a newer taskmq", "correct"),
     Fault(no_database, "error", "store", "not a SQLite database", "correct"),
     Fault(no_directory, "error", "store", "directory of .* does not exist", "correct", "sqlite:///no/x.db"),
     Fault(old_library, "error", "store", "is too old; taskmq needs 3.37", "correct"),
-    Fault(locked, "error", "store", "is locked: .* holds it", "end what locks it", f"{URL}?timeout=0"),
+    Fault(locked, "error", "store", "is locked: .* holds it", "stop the process that locks it", f"{URL}?timeout=0"),
     Fault(
         nothing, "warning", "durability", "a power cut may lose the last", "leave .* out", f"{URL}?synchronous=normal"
     ),
@@ -399,10 +399,16 @@ FAULTS = [
     Fault(no_room, "error", "disk", "has 1 MiB left", "make room"),
     Fault(big_log, "warning", "wal", "shop.db-wal has 0 MiB", "end its transaction"),
     Fault(damaged_pages, "error", "integrity", "shop.db is damaged", "restore a backup"),
-    Fault(wrong_clock_here, "warning", "clock", "this machine is 60 s ahead of", "set it by NTP"),
-    Fault(wrong_clock_of_a_worker, "warning", "clock", "clock of worker w1 on h1 is 60 s behind", "set it by NTP"),
-    Fault(wrong_clock_of_a_publisher, "warning", "clock", "the publisher of task 0.* was 60 s ahead", "by NTP"),
-    Fault(store_clock_set_back, "error", "clock", "published 3,600 s in the future", "set the store's clock right"),
+    Fault(wrong_clock_here, "warning", "clock", "this machine is 60 s ahead of", "synchronize it with NTP"),
+    Fault(
+        wrong_clock_of_a_worker,
+        "warning",
+        "clock",
+        "clock of worker w1 on h1 is 60 s behind",
+        "synchronize it with NTP",
+    ),
+    Fault(wrong_clock_of_a_publisher, "warning", "clock", "the publisher of task 0.* was 60 s ahead", "with NTP"),
+    Fault(store_clock_set_back, "error", "clock", "enqueued 3,600 s in the future", "correct the store's clock"),
     Fault(unknown_handler, "error", "handlers", "2 unfinished .* shop.send, which no live worker", "deploy code"),
     Fault(
         another_version, "warning", "misfits", r"worker w1 on h1 cannot call shop.send .*: shop.send\(to\)", "defaults"
@@ -444,24 +450,28 @@ FAULTS = [
         block_that_is_over,
         "error",
         "housekeeping",
-        "!x of queue mail is still .* although the time is over",
+        "!x of queue mail is still .* although the delay has passed",
         "the workers' logs",
     ),
     Fault(lease_that_is_over, "error", "housekeeping", "1 task counts as running", "start a worker"),
     Fault(due_and_not_in_line, "warning", "housekeeping", "1 task fell due up to 3,[0-9]+ s ago", "workers' logs"),
-    Fault(dead_letters, "warning", "dead-letters", "100 dead letters lie in queue mail", "dead list --queue mail"),
+    Fault(dead_letters, "warning", "dead-letters", "100 dead letters are in queue mail", "dead list --queue mail"),
     Fault(
-        resting_schedule, "warning", "schedules", "schedule nightly rests: no live worker", "schedule delete nightly"
+        resting_schedule,
+        "warning",
+        "schedules",
+        "schedule nightly is inactive: no live worker",
+        "schedule delete nightly",
     ),
     Fault(
-        broken_start, "error", "workflows", "was not stored to its end", "start it once more with its key k, or taskmq"
+        broken_start, "error", "workflows", "was not stored completely", "start it once more with its key k, or taskmq"
     ),
     Fault(overdue_schedule, "error", "schedules", "tick of schedule hourly is overdue", "start a worker"),
     Fault(settings_drift, "warning", "settings", "mail: weight is 7 in the store and 3 in the app", "configure", None),
     Fault(short_lease_of_a_queue, "warning", "lease", "lease of queue mail is 1 s", "at least 5 s"),
     Fault(timeout_in_threads, "warning", "timeout", "shop.send has a timeout .* pool threads", "async def", None),
     Fault(two_versions, "warning", "versions", "different versions of taskmq: 1, 2", "upgrade"),
-    Fault(silent_worker, "warning", "heartbeat", "w1 on h1 was last seen 2[1-9] s ago", "hangs"),
+    Fault(silent_worker, "warning", "heartbeat", "w1 on h1 was last seen 2[1-9] s ago", "is hung"),
     *[
         Fault(tampered(column, value), "error", "content", "1 unfinished tasks have been changed", "mend the rows")
         for column, value in (

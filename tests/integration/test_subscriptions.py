@@ -96,5 +96,5 @@ def test_a_star_stands_for_any_text(pattern: str, yes: list[str], no: list[str])
 def test_other_patterns_are_refused(app: App, queues: str) -> None:
     """What other tools know as a pattern is told to be none."""
     refuse: Callable[..., Any] = app.worker
-    with pytest.raises(ValueError, match=r"with \* for any text"):
+    with pytest.raises(ValueError, match=r"with \* as a wildcard"):
         refuse(queues=queues)

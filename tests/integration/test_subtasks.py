@@ -101,7 +101,7 @@ def test_doctor_finds_places_that_all_wait(site: MakeSite) -> None:
         found = [finding for finding in app.doctor() if finding.check == "waits"]
     assert [finding.level for finding in found] == ["error"]
     assert found[0].text.startswith(
-        "2 tasks wait in queue default, and every place of its workers is taken by a handler"
+        "2 tasks wait in queue default, and every slot of its workers is taken by a handler"
     )
     assert "(parent)" in found[0].text
     assert [finding for finding in app.doctor() if finding.check == "waits"] == []

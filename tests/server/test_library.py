@@ -279,7 +279,7 @@ TOKEN = "tmq_" + "0" * 16 + "_" + "a" * 43
         ("http://tasks.example", {"credentials": Credentials(token=TOKEN)}, "unencrypted"),
         ("https://tasks.example?retries=3", {"credentials": Credentials(token=TOKEN)}, "no option .* 'retries'"),
         ("https://tasks.example", {"credentials": Credentials(token=TOKEN), "namespace": "n"}, "namespace"),
-        ("https://tasks.example", {"credentials": 7}, "file's name or Credentials"),
+        ("https://tasks.example", {"credentials": 7}, "file path or Credentials"),
         ("sqlite:///q.db", {"credentials": "file"}, "credentials are for a server"),
     ],
     ids=["nobody", "plain", "option", "namespace", "kind", "store"],

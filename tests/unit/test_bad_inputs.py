@@ -126,7 +126,7 @@ REFUSED = [
     Refused("B6 tag", using(tags=["\ud800"]), "tag .* lone surrogate"),
     Refused("B6 limit", lambda _: Limit("\ud800", 1), "limit key .* lone surrogate"),
     Refused("B6 header", using(headers={"a": "\ud800"}), "headers must be valid Unicode"),
-    Refused("B6 id", lambda app: app.get("\ud800"), r"'\\ud800' is no task id"),
+    Refused("B6 id", lambda app: app.get("\ud800"), r"'\\ud800' is not a task id"),
     Refused("B6 url", opened("sqlite:///\udcff.db"), "bytes that are not UTF-8", ConfigError),
     Refused("B7 NUL in a queue", using(queue="a\0"), r"queue 'a\\x00' is not"),
     Refused("B7 line end after a queue", using(queue="a\n"), r"queue 'a\\n' is not"),
@@ -175,7 +175,7 @@ REFUSED = [
     Refused("B32 bytes without annotation", sent(b"x"), "bytes would not arrive as one"),
     Refused("B35 empty key", using(key=""), "key '' is 0 bytes long; 1 to 512"),
     Refused("B35 key of 10 kB", using(key="k" * 10_000), "is 10000 bytes long; 1 to 512"),
-    Refused("B35 key that is a number", using(key=5), "key 5 is not text"),
+    Refused("B35 key that is a number", using(key=5), "key 5 is not a string"),
     Refused("B35 key with other content", conflict, "key 'k' of queue 'default' is taken by task", IdempotencyConflict),
     Refused("B36 arguments above the limit", sent("x" * 300_000), "300,013 bytes; 262,144", PayloadTooLarge),
     Refused("B37 lease 0", made(QueueConfig, lease=0), "queue lease 0 is not within 0.2s to 1h"),
@@ -215,9 +215,9 @@ REFUSED = [
     Refused("B40 option of a worker", lambda app: app.worker(concurency=1), "'concurency': did you mean 'concurrency'"),
     Refused("B40 setting of a queue", lambda app: app.queue("q").configure(wieght=1), "did you mean 'weight'"),
     Refused("B40 one name twice", twice_named, "two handlers are named 'one'", ConfigError),
-    Refused("an id that is none", lambda app: app.get("x"), "'x' is no task id"),
-    Refused("an id in capitals", lambda app: app.why("A" * 32), "is no task id"),
-    Refused("an id to replay", lambda app: app.dead_letters("q").replay("x"), "'x' is no task id"),
+    Refused("an id that is none", lambda app: app.get("x"), "'x' is not a task id"),
+    Refused("an id in capitals", lambda app: app.why("A" * 32), "is not a task id"),
+    Refused("an id to replay", lambda app: app.dead_letters("q").replay("x"), "'x' is not a task id"),
     Refused("a state that is none", lambda app: app.tasks(state="DONE"), "state 'DONE' is not one of SCHEDULED"),
     Refused("a state that is a number", lambda app: app.tasks(state=5), "state 5 is not one of"),  # type: ignore[arg-type]
     Refused("a value that cannot be shown", using(delay=Ugly()), "delay <Ugly> is not a duration"),
@@ -388,7 +388,7 @@ def test_a_misspelled_variable_is_told(name: str, monkeypatch: pytest.MonkeyPatc
     """B40: a variable that was surely meant to be TASKMQ_URL is told, before another store is used instead."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv(name, "redis://:hunter2@h/0")
-    with pytest.raises(ConfigError, match=f"{name}, which means nothing: did you mean TASKMQ_URL") as caught:
+    with pytest.raises(ConfigError, match=f"{name} is not a setting: did you mean TASKMQ_URL") as caught:
         App()
     assert "hunter2" not in str(caught.value)
     monkeypatch.setenv("TASKMQ_URL", "memory://")

@@ -134,10 +134,10 @@ def test_a_store_that_refuses_writes_is_found(monkeypatch: pytest.MonkeyPatch) -
     """A store that can be read and not written is an error; a check that fails does not stop the others."""
     monkeypatch.setattr("taskmq.app.open_store", lambda *_, **__: Refusing())
     with App("memory://") as app:
-        found = [(one.check, one.text, one.fix[:9]) for one in examine(app) if one.level == "error"]
+        found = [(one.check, one.text, one.fix[:13]) for one in examine(app) if one.level == "error"]
     assert found == [
-        ("content", "something in the store cannot be read: ValueError: surprise", "find the "),
-        ("store", "no room", "make room"),
+        ("content", "something in the store cannot be read: ValueError: surprise", "find the reco"),
+        ("store", "no room", "free up space"),
     ]
 
 

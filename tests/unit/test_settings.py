@@ -92,13 +92,13 @@ def test_arguments_go_before_all(project: Path, monkeypatch: pytest.MonkeyPatch)
         ("ulr = 'memory://'", "'ulr': did you mean 'url'?"),
         ("concurrency = 'many'", "concurrency in .*: 'many' is not a whole number"),
         ("apply_config = 'perhaps'", "neither true nor false"),
-        ("log_level = 'loud'", "none of debug, info"),
-        ("lease = true", "True is no duration"),
+        ("log_level = 'loud'", "not one of debug, info"),
+        ("lease = true", "True is not a duration"),
         ("queues = {mail = {weight = 3}}", r"go into \[tool.taskmq.queue.NAME\]"),
         ("queue = {mail = {wieght = 3}}", "'wieght': did you mean 'weight'"),
         ("queue = {mail = {weight = 0}}", "queue weight"),
         ("queue = 'mail'", "is not JSON such as"),
-        ("queue = {mail = 3}", "does not map names"),
+        ("queue = {mail = 3}", "does not map queue names"),
     ],
 )
 def test_what_means_nothing_is_refused(project: Path, section: str, told: str) -> None:

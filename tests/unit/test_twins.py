@@ -95,7 +95,7 @@ def test_a_handle_needs_an_id_and_no_store() -> None:
     app = App("sqlite:////nowhere/at/all/q.db")
     assert repr(app.handle("0" * 32)) == f"<Handle of task {'0' * 32}>"
     for wrong in ("17", "0" * 31 + "G", 17, None):
-        with pytest.raises(InvalidArgument, match="is no task id"):
+        with pytest.raises(InvalidArgument, match="is not a task id"):
             app.handle(wrong)  # type: ignore[arg-type]
 
 
@@ -104,5 +104,5 @@ def test_states_may_be_written_in_any_case(app: App) -> None:
     message: Message = app.ref("x").message()
     app.enqueue_many([message])
     assert [task.id for task in app.tasks(state=["queued", "Failed"])] == [message.id]
-    with pytest.raises(InvalidArgument, match="none of SCHEDULED"):
+    with pytest.raises(InvalidArgument, match="not one of SCHEDULED"):
         app.tasks(state="queue")

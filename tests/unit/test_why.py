@@ -154,7 +154,7 @@ def behind_others(app: App) -> str:
     ("situation", "words"),
     [
         (not_due, "not due before"),
-        (running, "runs on worker w1; if that worker is not heard of by"),
+        (running, "is running on worker w1; unless that worker renews its lease by"),
         (cancelled_while_running, "asked to stop"),
         (succeeded, "ended SUCCEEDED"),
         (dead, r"ended FAILED at .* \(failed\): E: boom"),
@@ -163,10 +163,10 @@ def behind_others(app: App) -> str:
         (partition_held, "held by the dead task"),
         (partition_blocked, "partition !x is blocked until"),
         (partition_busy, "ordered and held by worker w1"),
-        (retrying, "attempt 1 failed; it is tried again at"),
-        (queue_full, r"queue q runs 1 task, as many as it may \(max_running=1\)"),
+        (retrying, "attempt 1 failed; it will be retried at"),
+        (queue_full, r"queue q is at its limit of 1 running task \(max_running=1\)"),
         (no_worker, "no worker subscribes to its queue q"),
-        (handler_unknown, "knows the handler h: w9; known is shop.h"),
+        (handler_unknown, "knows the handler h: w9; they do know shop.h"),
         (handler_unknown_once_claimed, "knows the handler h: w9"),
         (misfit, r"w7 cannot call h with its arguments; .* until 2100-01-01T12:00:00.000Z, .*: h\(n\) cannot"),
         (
@@ -231,16 +231,16 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
 @pytest.mark.parametrize(
     ("task", "gates", "words"),
     [
-        (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* lets 2 .* 5 are parked"),
-        (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* lets 2 .* 0 are parked"),
-        (PARKED, Gates(limit=limit(1, 5)), "a slot is free, it returns in its turn"),
+        (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 are parked"),
+        (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 are parked"),
+        (PARKED, Gates(limit=limit(1, 5)), "a slot is free, and it waits its turn"),
         (PARKED, Gates(), "a slot is free"),
         (
             PACED,
             Gates(limit=limit(1, 5, NOW + 57_000_000)),
-            "limit user:7 .* its rate allows, 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 are",
+            "limit user:7 .* rate of 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 are",
         ),
-        (PACED, Gates(limit=limit(2, 5, NOW + 57_000_000)), "2 tasks with this key run and it lets 2 run"),
+        (PACED, Gates(limit=limit(2, 5, NOW + 57_000_000)), "2 tasks with this key run and the maximum is 2"),
         (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000)), "a slot is free"),
         (LIMITED, Gates(limit=limit(1, 0)), "no worker subscribes"),
         (
@@ -250,12 +250,12 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
                     queue="q", code="p", ordered=False, weight=1, waiting=4, running=20, max_running=20
                 )
             ),
-            r"its partition p runs 20 tasks, as many as it may \(max_running=20\)",
+            r"its partition p runs 20 tasks, which is its limit \(max_running=20\)",
         ),
         (
             waiting(),
             Gates(QueueStats(name="q", config=RATED, next_start_at=1_700_000_000_500_000)),
-            "its rate allows, 100 in 60 s; the next one may start at 2023-11-14T22:13:20.500Z",
+            "its rate limit of 100 in 60 s; the next one may start at 2023-11-14T22:13:20.500Z",
         ),
         (waiting(), Gates(QueueStats(name="q", config=RATED)), "no worker subscribes"),
     ],
@@ -290,10 +290,10 @@ def test_reasons_go_through_all_rules_in_order() -> None:
         (QueueStats(name="q", config=QueueConfig(paused=True), ready=1), "is paused"),
         (
             QueueStats(name="q", config=QueueConfig(max_running=3), ready=1, running=3),
-            "runs 3 tasks, as many as it may",
+            "is at its limit of 3 running tasks",
         ),
-        (QueueStats(name="q", config=RATED, ready=1, next_start_at=NOW), "as many tasks as its rate allows"),
-        (QueueStats(name="q", config=RATED, running=3), "nothing is ready"),
+        (QueueStats(name="q", config=RATED, ready=1, next_start_at=NOW), "has reached its rate limit"),
+        (QueueStats(name="q", config=RATED, running=3), "it has no ready tasks"),
         (QueueStats(name="other", config=RATED, ready=1), "no worker subscribes to queue other"),
         (QueueStats(name="q", config=QueueConfig(), ready=1), "free slots of its workers: 3"),
         (QueueStats(name="busy", config=QueueConfig(), ready=1), "all slots of its workers are busy: 4"),

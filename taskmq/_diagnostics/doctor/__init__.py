@@ -1,9 +1,9 @@
-"""What is wrong with a store, its workers and an app's settings, and what to do about each.
+"""Find problems with a store, its workers and an app's settings, and suggest a fix for each.
 
-``examine`` reads a snapshot once (facts.py), then each check is a small function from that to findings (checks.py).
-What only a store can know about itself – its files, its durability settings – it says itself, in ``Store.checkup``.
-Every read is bounded, so that it can be run against a busy store; nothing is changed but a named lease that is taken
-and given back, which shows whether the store can be written at all.
+``examine`` reads one snapshot (facts.py) and passes it to each check, a small function that yields findings
+(checks.py). Store-specific checks, such as those of files and durability settings, are in ``Store.checkup``. Every read
+is bounded, so it is safe to run against a busy store. The only write is a named lease that is acquired and released to
+test whether the store is writable.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ from taskmq.transport.reconnect import check_writable
 
 
 def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Finding]:
-    """Everything found wrong, errors first. Never raises for a fault of the store: that is a finding, too.
+    """Return all findings, errors first. A store failure is reported as a finding and not raised.
 
-    ``write=False`` changes nothing at all, and so cannot tell whether the store takes anything.
-    ``quick`` is for those who ask again and again: it does not search a whole SQLite file for damage, nor all
-    waiting steps for workflows that cannot continue.
+    ``write=False`` skips the write test. ``quick`` is for callers that poll: it skips the integrity check of a whole
+    SQLite file, and does not scan all waiting steps for stalled workflows.
     """
     try:
         store = app.store
@@ -37,7 +36,8 @@ def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Findi
     found += chain.from_iterable(check(facts) for check in CHECKS)
     if any(finding.check == "housekeeping" for finding in found):  # the cause of the wait, with the better fix
         found = [finding for finding in found if finding.check != "backlog"]
-    return sorted(dict.fromkeys(found), key=lambda finding: finding.level != "error")  # stable: in order of the checks
+    # a stable sort keeps the order of the checks
+    return sorted(dict.fromkeys(found), key=lambda finding: finding.level != "error")
 
 
 def find_blocked_queues(store: Store) -> list[Finding]:

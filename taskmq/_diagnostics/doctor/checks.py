@@ -1,4 +1,4 @@
-"""One small function a check: from the facts to what is wrong in them, and what to do about it."""
+"""The checks of ``taskmq doctor``. Each is a function that takes the facts and yields findings."""
 
 from __future__ import annotations
 
@@ -17,33 +17,33 @@ from taskmq.transport.queue_config import config_drift
 
 SECOND = 1_000_000
 SKEW = 5 * SECOND
-"""Two clocks that differ by less are taken for equal."""
+"""The largest difference between two clocks that is not reported."""
 LONG_BLOCK = 600 * SECOND
 LONG_WAIT = 600 * SECOND
 LAG = 10 * SECOND
-"""How much later than it should housekeeping may be done, while a worker lives that does it once a second."""
+"""How long maintenance may be overdue before it is reported. A live worker runs it once a second."""
 DEAD_LETTERS = 100
 SHORTEST_LEASE = 5.0
-"""Seconds; below it a pause of the process, or of the store, is enough to lose leases (defaults.md)."""
+"""The shortest lease, in seconds, that survives a brief pause of the process or the store (defaults.md)."""
 NAMED = 5
-"""Most names in one finding."""
+"""The maximum number of names in one finding."""
 _OF_SERVER = re.compile("[0-9a-f]{32}")
-"""Namespaces that are environments of a server."""
+"""Matches the namespaces of a server's environments."""
 
 # ── checks of the store ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def durability(facts: Facts) -> Iterator[Finding]:
-    """A store that ends with its process."""
+    """Report a store that loses its tasks when the process exits, or that other processes cannot use."""
     if not facts.durable or not facts.shared:
-        what = "keeps tasks only as long as this process lives" if not facts.durable else "keeps tasks"
+        what = "keeps tasks only until this process exits" if not facts.durable else "keeps tasks"
         alone = "" if facts.shared else ", and no other process sees them"
-        yield _warning("durability", f"the store {what}{alone}", "for anything but tests use sqlite:///taskmq.db")
+        yield _warning("durability", f"the store {what}{alone}", "outside of tests, use sqlite:///taskmq.db")
 
 
 def clock(facts: Facts) -> Iterator[Finding]:
-    """Clocks of this machine, of workers and of a publisher against the store's, which decides; and that over time."""
-    fix = "set it by NTP: moments like run_after, computed by a wrong clock, are wrong by as much"
+    """Compare the clocks of this machine, the workers and a publisher with the store's, and detect a clock set back."""
+    fix = "synchronize it with NTP: times computed on that machine, such as run_after, are off by the same amount"
     here = facts.clock - facts.now
     if abs(here) > SKEW:
         yield _warning("clock", f"the clock of this machine is {_off(here)} the store's", fix)
@@ -57,19 +57,19 @@ def clock(facts: Facts) -> Iterator[Finding]:
         yield _warning("clock", f"the clock of the publisher of task {task.id} was {_off(off)} the store's", fix)
     marks = {f"worker {worker.id} was seen": worker.seen_at for worker in facts.workers}
     if task is not None:
-        marks[f"task {task.id} was published"] = task.created_at
+        marks[f"task {task.id} was enqueued"] = task.created_at
     for what, when in marks.items():
         if when - facts.now > SKEW:
             yield _error(
                 "clock",
                 f"{what} {_seconds(when - facts.now)} in the future: the store's clock has been set back",
-                "set the store's clock right; leases end, and delayed tasks run, that much later",
+                "correct the store's clock; until then, leases expire and delayed tasks run that much later",
             )
             break
 
 
 def _published_at(task: TaskInfo) -> int:
-    """When the publisher made the task's id, by its own clock (UUIDv7); 0 when the id is none of ours."""
+    """Return the publisher's time from the task's UUIDv7, or 0 if the id has another format."""
     try:
         return int(task.id[:12], 16) * 1000 if task.id[12] == "7" else 0
     except (ValueError, IndexError):
@@ -80,13 +80,13 @@ def _published_at(task: TaskInfo) -> int:
 
 
 def without_workers(facts: Facts) -> Iterator[Finding]:
-    """Queues with waiting tasks and no worker."""
+    """Report queues that have waiting tasks but no worker."""
     for queue in facts.queues:
         if facts.serving(queue.name):
             continue
         fix = f"start one: taskmq worker module:app --queues {queue.name}"
         if _OF_SERVER.fullmatch(facts.config.namespace):
-            fix = "connect one to the server (docs/protocol.md): one on the database would not know these tasks"
+            fix = "connect one to the server (docs/protocol.md): a worker on the database cannot run these tasks"
         if queue.ready or queue.retrying:
             what = f"{counted(queue.ready + queue.retrying, 'task waits', 'tasks wait')} in queue {queue.name}"
             yield _error("workers", f"{what}, and no live worker subscribes to it", fix)
@@ -96,11 +96,11 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
 
 
 def handlers(facts: Facts) -> Iterator[Finding]:
-    """Unfinished tasks whose handler nobody knows."""
+    """Report unfinished tasks whose handler is unknown to the workers or to this app."""
     for queue in facts.queues:
         workers = facts.serving(queue.name)
         if any(not worker.handlers for worker in workers):
-            continue  # it does not say what it knows
+            continue  # this worker does not report its handlers
         known = {name for worker in workers for name in worker.handlers}
         for name, count in queue.by_handler.items():
             if not count or name in known or (name == ROOT and not workers):
@@ -115,29 +115,29 @@ def handlers(facts: Facts) -> Iterator[Finding]:
 
 
 def misfits(facts: Facts) -> Iterator[Finding]:
-    """Workers that leave tasks to others because the arguments do not fit their version of a handler."""
+    """Report workers that skip tasks because the arguments do not match their version of a handler."""
     for worker in facts.workers:
         for name, error in worker.misfits.items():
             yield _warning(
                 "misfits",
                 f"worker {worker.id} on {worker.host} cannot call {name} with the arguments of some tasks, which "
                 f"wait for a worker that can: {error}",
-                "while a deployment goes on this is normal; else start a worker of the version that published them, or "
+                "this is normal during a deployment; otherwise start a worker of the version that enqueued them, or "
                 "give the handler's new parameters defaults (docs/deployments.md)",
             )
 
 
 def paused_queues(facts: Facts) -> Iterator[Finding]:
-    """Paused queues in which tasks wait."""
+    """Report paused queues that have waiting tasks."""
     for queue in facts.queues:
         waiting = queue.ready + queue.scheduled + queue.retrying
         if queue.config.paused and waiting:
             text = f"queue {queue.name} is paused, and {counted(waiting, 'task waits', 'tasks wait')} in it"
-            yield _warning("paused", text, f"when the reason is gone: taskmq queue resume {queue.name}", queue.name)
+            yield _warning("paused", text, f"to resume it, run taskmq queue resume {queue.name}", queue.name)
 
 
 def backlog(facts: Facts) -> Iterator[Finding]:
-    """Queues in which a task has been ready for long although workers serve them."""
+    """Report queues in which a task has been ready for a long time although they have workers."""
     for queue in facts.queues:
         age, priority = max(((age, priority) for priority, age in queue.oldest.items()), default=(0, 0))
         if age > LONG_WAIT and not queue.config.paused and facts.serving(queue.name):
@@ -151,12 +151,12 @@ def backlog(facts: Facts) -> Iterator[Finding]:
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:
-    """Partitions that do not go on: held by a dead task, paused, blocked for long."""
+    """Report partitions that are held by a dead task, paused, or blocked for a long time."""
     for queue, stopped in facts.stopped.items():
         held = [one for one in stopped if one.held_by is not None]
         if held:
             what = f"{_named(held, queue)} stopped at a dead task, with {counted(_waiting(held), 'task')} behind"
-            fix = f"mend the cause, then taskmq partition release, or skip: taskmq partition list {queue} --stopped"
+            fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
             yield _finding("error" if _waiting(held) else "warning", "partitions", what, fix, queue)
         paused = [one for one in stopped if one.paused and one.waiting and one.held_by is None]
         if paused:
@@ -173,7 +173,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
 
 
 def rates(facts: Facts) -> Iterator[Finding]:
-    """Keys whose rate lets nothing start for long, with tasks waiting."""
+    """Report limit keys whose rate keeps tasks waiting for a long time."""
     for limit, info in facts.rated:
         rate = limit.pace
         opens_at = None if rate is None else key_rate.opens_at(rate, info.booked_until or 0, facts.now, info.windows)
@@ -181,12 +181,12 @@ def rates(facts: Facts) -> Iterator[Finding]:
             what = f"{counted(info.parked, 'task')} with the limit {info.key} must wait for its rate, {rate}"
             more = f"the next one may start in {_seconds(opens_at - facts.now)}"
             yield _warning(
-                "rates", f"{what}; {more}", "if that is too long: publish with a higher rate, or another key"
+                "rates", f"{what}; {more}", "if that is too long, enqueue with a higher rate or a different key"
             )
 
 
 def housekeeping(facts: Facts) -> Iterator[Finding]:
-    """Leases and blocks that are over, and nobody has done anything about it."""
+    """Report expired leases and partition blocks that maintenance has not cleared."""
     late = [task for task in facts.running if task.lease_until is not None and task.lease_until < facts.now - LAG]
     if late:
         oldest = facts.now - min(task.lease_until or 0 for task in late)
@@ -196,26 +196,26 @@ def housekeeping(facts: Facts) -> Iterator[Finding]:
     for queue, stopped in facts.stopped.items():
         over = [one for one in stopped if one.blocked_until is not None and one.blocked_until < facts.now - LAG]
         if over and facts.serving(queue):
-            what = f"{_named(over, queue)} still blocked although the time is over"
+            what = f"{_named(over, queue)} still blocked although the delay has passed"
             yield _error("housekeeping", what, _upkeep(facts, queue))
 
 
 def _upkeep(facts: Facts, queue: str) -> str:
     if not facts.serving(queue):
         return f"start a worker: taskmq worker module:app --queues {queue}"
-    return "look at the workers' logs for errors of maintenance; restart the one that holds it"
+    return "check the workers' logs for maintenance errors, and restart the worker that runs maintenance"
 
 
 def schedules(facts: Facts) -> Iterator[Finding]:
-    """Schedules that make no tasks although nobody has paused them."""
+    """Report schedules that are not paused but create no tasks."""
     for info in facts.schedules:
         if info.status == "resting":
-            what = f"schedule {info.name} rests: no live worker declares it"
-            fix = f"start a worker whose code does, or taskmq schedule delete {info.name}; it is forgotten after 7 days"
+            what = f"schedule {info.name} is inactive: no live worker declares it"
+            fix = f"start a worker that does, or run taskmq schedule delete {info.name}; it is deleted after 7 days"
             yield _warning("schedules", what, fix)
         elif info.late:
-            fix = "start a worker; if one runs, look at its log, and whether the queue is full (max_queued)"
-            yield _error("schedules", f"the tick of schedule {info.name} is overdue, and nobody has decided it", fix)
+            fix = "start a worker; if one is running, check its log and whether the queue is full (max_queued)"
+            yield _error("schedules", f"the tick of schedule {info.name} is overdue and has not been processed", fix)
 
 
 def workflows(facts: Facts) -> Iterator[Finding]:
@@ -224,12 +224,12 @@ def workflows(facts: Facts) -> Iterator[Finding]:
 
 
 def dead_letters(facts: Facts) -> Iterator[Finding]:
-    """Dead letters that pile up."""
+    """Report queues with many dead letters."""
     for queue in facts.queues:
         if queue.dead >= DEAD_LETTERS:
-            text = f"{counted(queue.dead, 'dead letter lies', 'dead letters lie')} in queue {queue.name}"
+            text = f"{counted(queue.dead, 'dead letter is', 'dead letters are')} in queue {queue.name}"
             yield _warning(
-                "dead-letters", text, f"look, then replay or purge: taskmq dead list --queue {queue.name}", queue.name
+                "dead-letters", text, f"review, then replay or purge: taskmq dead list --queue {queue.name}", queue.name
             )
 
 
@@ -237,7 +237,7 @@ def dead_letters(facts: Facts) -> Iterator[Finding]:
 
 
 def settings(facts: Facts) -> Iterator[Finding]:
-    """Queues whose settings in the store are not the app's."""
+    """Report queues whose stored settings differ from the app's."""
     stored = {queue.name: queue.config for queue in facts.queues}
     for name, wanted in facts.config.queues.items():
         known = stored.get(name)
@@ -246,25 +246,25 @@ def settings(facts: Facts) -> Iterator[Finding]:
             yield _warning(
                 "settings",
                 f"queue {name}: {field} is {there!r} in the store and {here!r} in the app",
-                "change the app's Config, or the store: taskmq queue configure, or workers with apply_config",
+                "change the app's Config, or update the store with taskmq queue configure or a worker's apply_config",
             )
 
 
 def leases(facts: Facts) -> Iterator[Finding]:
-    """Leases so short that a pause loses them."""
+    """Report leases that are too short to survive a brief pause."""
     short = {f"of queue {queue.name}": queue.config.lease_us for queue in facts.queues}
     short["of the app"] = round(facts.config.lease_s * SECOND)
     for whose, lease in short.items():
         if lease is not None and lease < SHORTEST_LEASE * SECOND:
             yield _warning(
                 "lease",
-                f"the lease {whose} is {lease / SECOND:g} s: a worker that pauses as long loses its tasks",
-                f"give at least {SHORTEST_LEASE:g} s; 30 s is the default",
+                f"the lease {whose} is {lease / SECOND:g} s: a worker that pauses for that long loses its tasks",
+                f"use at least {SHORTEST_LEASE:g} s; the default is 30 s",
             )
 
 
 def timeouts(facts: Facts) -> Iterator[Finding]:
-    """Timeouts of plain functions in pools that cannot stop one."""
+    """Report synchronous handlers with a timeout that run in a pool that cannot enforce it."""
     for handler in dict.fromkeys(facts.handlers.values()):
         if handler.timeout is None or handler.can_be_cancelled:
             continue
@@ -272,14 +272,14 @@ def timeouts(facts: Facts) -> Iterator[Finding]:
         if pools:
             yield _warning(
                 "timeout",
-                f"handler {handler.name} has a timeout and is a plain function, which pool {', '.join(sorted(pools))} "
-                "can ask to stop but not stop",
-                "look at current().cancelled in it, make it async def, or run it with --pool processes",
+                f"handler {handler.name} has a timeout but is synchronous, so pool {', '.join(sorted(pools))} "
+                "cannot force it to stop",
+                "check current().cancelled in the handler, make it async def, or run it with --pool processes",
             )
 
 
 def waits(facts: Facts) -> Iterator[Finding]:
-    """Queues whose workers are full of handlers that wait for other tasks, perhaps for the very ones in the queue."""
+    """Report queues whose worker slots are all taken by handlers that may be waiting for tasks in the same queue."""
     waiting = {name for name, handler in facts.handlers.items() if handler.awaits_tasks}
     for queue in facts.queues:
         workers = {worker.id: worker.concurrency for worker in facts.serving(queue.name)}
@@ -288,23 +288,23 @@ def waits(facts: Facts) -> Iterator[Finding]:
             names = ", ".join(sorted({task.handler for task in stuck})[:NAMED])
             yield _error(
                 "waits",
-                f"{counted(queue.ready, 'task waits', 'tasks wait')} in queue {queue.name}, and every place of its "
-                f"workers is taken by a handler that publishes tasks and waits for their results ({names})",
-                f"if they wait for these, nothing goes on: start one more worker, taskmq worker module:app --queues "
-                f"{queue.name}, and keep it for such tasks",
+                f"{counted(queue.ready, 'task waits', 'tasks wait')} in queue {queue.name}, and every slot of its "
+                f"workers is taken by a handler that enqueues tasks and waits for their results ({names})",
+                f"if they wait for these tasks, this is a deadlock: start another worker (taskmq worker module:app "
+                f"--queues {queue.name}) and reserve it for such tasks",
             )
 
 
 def versions(facts: Facts) -> Iterator[Finding]:
-    """Workers of different versions of taskmq."""
+    """Report workers that run different versions of taskmq."""
     found = sorted({worker.version for worker in facts.workers})
     if len(found) > 1:
         text = f"the live workers run different versions of taskmq: {', '.join(found)}"
-        yield _warning("versions", text, "while a deployment goes on this is normal; else upgrade the older ones")
+        yield _warning("versions", text, "this is normal during a deployment; otherwise upgrade the older workers")
 
 
 def heartbeats(facts: Facts) -> Iterator[Finding]:
-    """Workers that have not been heard of for longer than they should be silent."""
+    """Report workers whose heartbeat is overdue."""
     lease = facts.config.lease_s
     for worker in facts.workers:
         silent = facts.now - worker.seen_at
@@ -313,7 +313,7 @@ def heartbeats(facts: Facts) -> Iterator[Finding]:
                 "heartbeat",
                 f"worker {worker.id} on {worker.host} was last seen {_seconds(silent)} ago; with a lease of "
                 f"{lease:g} s it should be seen every {lease / 3:g} s",
-                "look whether it hangs, is out of processor time, or cannot reach the store",
+                "check whether it is hung, is short of CPU time, or cannot reach the store",
             )
 
 
@@ -340,7 +340,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     heartbeats,
 )
 
-# ── words ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── formatting ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _finding(level: Literal["error", "warning"], check: str, text: str, fix: str, queue: str | None = None) -> Finding:
@@ -364,7 +364,7 @@ def _seconds(us: int) -> str:
 
 
 def _named(partitions: list[PartitionInfo], queue: str) -> str:
-    """``partition !a of queue q is``, or ``7 partitions (!a, !b, …) of queue q are``."""
+    """Return ``partition !a of queue q is``, or ``7 partitions (!a, !b, …) of queue q are``."""
     if len(partitions) == 1:
         return f"partition {partitions[0].code} of queue {queue} is"
     codes = ", ".join(one.code for one in partitions[:NAMED])

@@ -1,4 +1,4 @@
-"""A store as it stood when it was examined: read once, each read bounded."""
+"""Read a snapshot of a store for the checks. Every read is bounded."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class Handler(Protocol):
-    """What is asked of an app's handler."""
+    """The attributes of a handler that the checks use."""
 
     name: str
     can_be_cancelled: bool
@@ -42,7 +42,7 @@ class Handler(Protocol):
 
 
 class Patient(Protocol):
-    """What is examined: an app, with or without handlers."""
+    """The part of App that the checks use. The app may have no handlers."""
 
     @property
     def config(self) -> Config: ...
@@ -59,13 +59,14 @@ class Patient(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """A store as it stood, and the app that looks at it.
+    """A snapshot of a store, together with the settings and handlers of the app that read it.
 
-    ``now``       the store's clock, and ``clock`` this machine's at the same moment
-    ``stopped``   of each queue, the partitions that do not go on
-    ``newest``    the newest task · ``running`` some of those in workers' hands
-    ``rated``     limits with a rate for which some of the newest tasks are parked, and how their keys stand
-    ``handlers``  the app's by name; empty: there is no app at hand
+    * ``now``, ``clock``: The store's time and this machine's time at the same instant.
+    * ``stopped``: The paused, held and blocked partitions of each queue.
+    * ``newest``: The most recently enqueued task.
+    * ``running``: A sample of the running tasks.
+    * ``rated``: The rate limits for which some of the newest tasks are parked, with the state of their keys.
+    * ``handlers``: The app's handlers by name. Empty if no app was loaded.
     """
 
     now: int
@@ -85,12 +86,12 @@ class Facts:
     """Workflows that cannot continue without help."""
 
     def serving(self, queue: str) -> list[WorkerInfo]:
-        """The live workers that subscribe to a queue."""
+        """Return the live workers that subscribe to a queue."""
         return [worker for worker in self.workers if covers(worker.queues, queue)]
 
 
 def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = False) -> Facts:
-    """The snapshot; what cannot be read becomes a finding and is taken for empty."""
+    """Read the snapshot. A part that cannot be read is left empty, and a finding is added to ``found``."""
     queues = read(store.stats, found)
     before = _clock()
     now = read(lambda: [store.now()], found) or [before]
@@ -149,7 +150,7 @@ def read_queue_facts(store: Store) -> Facts:
 
 
 def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:
-    """The store's schedules. One that keeps none is a fault only where there are to be some."""
+    """Return the store's schedules. A store without schedule support is an error only if the app declares any."""
     try:
         return list_schedules(store)
     except ConfigError as error:
@@ -159,33 +160,33 @@ def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:
 
 
 def read(what: Callable[[], list[T]], found: list[Finding]) -> list[T]:
-    """What is read, or nothing and a finding."""
+    """Return the result of ``what()``. If it raises, add a finding to ``found`` and return an empty list."""
     try:
         return what()
     except TransportError as error:
         found.append(unusable(error))
-    except Exception as error:  # a record that somebody has tampered with may raise anything
+    except Exception as error:  # a corrupted record may raise any exception
         found.append(
             Finding(
                 check="content",
                 level="error",
                 text=f"something in the store cannot be read: {type(error).__name__}: {error}",
-                fix="find the record with the store's own tools; mend or delete it",
+                fix="find the record with the store's own tools, and repair or delete it",
             )
         )
     return []
 
 
 def unusable(error: TaskMQError) -> Finding:
-    """The finding for a store or an app that cannot be opened."""
+    """Return the finding for a store or app that cannot be opened."""
     if isinstance(error, ConfigError):
-        fix = "correct what it names; until then neither publishing nor working is possible"
+        fix = "correct the configuration; until then tasks can be neither enqueued nor run"
     elif isinstance(error, StoreFull):
-        fix = "make room; until then nothing can be published"
+        fix = "free up space; until then no task can be enqueued"
     elif isinstance(error, TransportUnavailable):
-        fix = "start the store, or end what locks it, and run doctor again"
+        fix = "start the store, or stop the process that locks it, and run doctor again"
     else:
-        fix = "mend the store: until then neither publishing nor working is possible"
+        fix = "repair the store; until then tasks can be neither enqueued nor run"
     return Finding(check="store", level="error", text=str(error), fix=fix)
 
 

@@ -86,7 +86,7 @@ def _stalled(store: Store, roots: Sequence[TaskInfo], limit: int) -> Iterator[Fi
 
 
 def _interrupted(root: TaskInfo) -> Finding:
-    text = f"workflow {root.id} was not stored to its end: its start was interrupted"
+    text = f"workflow {root.id} was not stored completely: its start was interrupted"
     return _finding("error", text, interrupted_start(root))
 
 
