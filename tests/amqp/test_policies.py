@@ -102,31 +102,38 @@ def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(und
 
 def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
     monkeypatch.setattr(delay_queues, "CHECKED", 0)
-    kit = under("ttl")
-    kit.publish("other")  # workers cannot learn of the queue once the policy has removed the directory's message
-    assert kit.soon(1) == ["other"]
+    kit = under("cut")
     due = time.monotonic() + 6.5
     kit.publish("A", delay=6.5)
     assert kit.soon(1) == ["A"]
     assert time.monotonic() >= due - 0.02
-    kit.store._sending.ask(lambda channel: kit.store._directory._creating(channel, directory=True))  # for the cleanup
 
 
 @pytest.mark.parametrize(("policy", "key"), [("ttl", "message-ttl"), ("expires", "expires")])
-def test_canary_names_the_policy_and_migrate_repairs_the_namespace(policy, key, monkeypatch):
+def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monkeypatch):
     monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY", 0.5)
     url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"
 
-    def error():
+    def names_the_policy():
         try:
             open_store(url, namespace=namespace).close()
-        except TaskMQError as caught:
-            return str(caught)
+        except TaskMQError as error:
+            return f"a policy with {key}" in str(error) and "taskmq migrate up" in str(error)
 
-    until(error)
-    assert f"a policy with {key}" in error()
-    assert "taskmq migrate up" in error()
-    until(lambda: AmqpMigrator(url, namespace).up() is not None and error() is None)
+    until(names_the_policy)
+
+
+@pytest.mark.parametrize("removed", ["canary", "directory"])
+def test_migrate_repairs_a_namespace_whose_queue_was_removed(under, removed):
+    kit = under("repaired")
+    kit.publish("A")
+    kit.store._delete([getattr(kit.store._names, removed)])
+    with pytest.raises(ConfigError, match=f"{removed} is gone: a policy with expires"):
+        kit.open()
+    AmqpMigrator(rabbitmq_server().url(), kit.store._names.prefix.removeprefix("taskmq.")).up()
+    kit.store = kit.open()
+    kit.publish("B")
+    assert kit.soon(2) == ["A", "B"]
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from taskmq import App, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
 from taskmq.testing import Sandbox
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
-from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.sql_servers import postgres_server
 
 ROOT = Path(__file__).parents[2]
@@ -537,6 +537,7 @@ def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) ->
             tasks.greet.using(queue_name="typo")
 
 
+@GROUP
 @pytest.mark.parametrize("state", [False, True])
 def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
     from taskmq.django.framework import task_finished

@@ -19,10 +19,14 @@ from taskmq.worker import process_exit
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.os_signals import SignalWaiter
 from tests.stores import STORES, rabbitmq
+from tests.support.rabbitmq_server import GROUP
 from tests.support.signals import Record
 
 
-@pytest.mark.parametrize("store", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster", "rabbitmq"])
+@pytest.mark.parametrize(
+    "store",
+    ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster", pytest.param("rabbitmq", marks=GROUP)],
+)
 def test_shutdowns_cost_attempts_only_beyond_the_bound(
     store: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

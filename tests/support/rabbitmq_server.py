@@ -41,6 +41,7 @@ POLICIES: dict[str, dict[str, Any]] = {
     r"^taskmq\.short-": {"max-length": 5},
     r"^taskmq\.limited-": {"delivery-limit": 10},
     r"^taskmq\.ttl-": {"message-ttl": 1500},
+    r"^taskmq\.cut-.*\.later\.": {"message-ttl": 1500},
     r"^taskmq\.expires-": {"expires": 1500},
     r"^taskmq\.dropping-": {"max-length": 5, "overflow": "drop-head"},
 }

@@ -14,7 +14,8 @@ from typing import Any
 
 _LIST = re.compile(r"IN @(\w+)")
 _INDEX = re.compile(r" ALONG (\w+)")
-_LOOKUP = re.compile(r"((?:CROSS )?JOIN) (\w+) (\w+) LOOKUP ([\w.]+=[\w.]+)")
+_LOOKUP = re.compile(r"((?:CROSS )?JOIN) (\w+) (\w+) LOOKUP ([\w.]+=[\w.]+|\([^()]*\))")
+"""Only the condition after LOOKUP can use an index. Put a longer one in parentheses."""
 _NUMBERS = re.compile(r"IN #(\w+)")
 _VALUE = re.compile(r"(?<![:\w]):(\w+)")
 

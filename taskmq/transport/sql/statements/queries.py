@@ -129,8 +129,9 @@ UNION ALL
 SELECT q.queue_id, (SELECT ({head} LIMIT 1) {block}), (SELECT f.blocked_until {block})
 FROM taskmq_queues q WHERE {queues}
 UNION ALL
-SELECT t.queue_id, t.priority, min(t.due_at) FROM taskmq_queues q JOIN taskmq_tasks t LOOKUP t.queue_id=q.queue_id
-WHERE {queues} AND t.state={RUNNING} AND t.due_at<=:now GROUP BY 1, 2
+SELECT t.queue_id, t.priority, min(t.due_at) FROM taskmq_queues q
+JOIN taskmq_tasks t LOOKUP (t.queue_id=q.queue_id AND t.state={RUNNING} AND t.due_at<=:now)
+WHERE {queues} GROUP BY 1, 2
 """
 
 
