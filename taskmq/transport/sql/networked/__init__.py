@@ -1,1 +1,1 @@
-"""What PostgreSQL and MySQL share beyond SQL: connections, clock, wake-ups."""
+"""Code shared by PostgreSQL and MySQL: connections, the server's clock and waking workers."""

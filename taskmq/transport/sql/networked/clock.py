@@ -1,10 +1,9 @@
-"""The server's clock: in a transaction, and between them.
+"""The database server's clock, within and between transactions.
 
-The store's clock decides (model.md §9), so that workers' clocks may be wrong by minutes. So the time that a transaction
-decides with is the server's own, in the statement itself or told with the rows that it locks, which costs no exchange
-(``ServerTime``). An idle worker has to know how long it may sleep, and to ask each time would be an exchange more. For
-that the server's time is asked every few seconds, and in between this machine's monotonic clock, which nobody sets,
-counts on from there (``ServerClock``).
+The store's clock is authoritative (model.md §9), so workers' clocks may be wrong by minutes. A transaction uses the
+server's time, either in the statement itself or returned with the rows that it locks, which needs no extra round trip
+(``ServerTime``). An idle worker also needs the time to know how long to sleep. For that, ``ServerClock`` reads the
+server's time every few seconds and extrapolates with the local monotonic clock.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from typing import Any, ClassVar, Protocol
 from taskmq.transport.sql.rows import QueueRow
 
 EVERY = 5.0
-"""Seconds between two questions; a clock that is set on the server is followed after that."""
+"""Seconds between readings of the server's clock. A change of that clock is noticed within this time."""
 QUICK, TRIES = 20_000_000, 3
-"""Nanoseconds in which an exchange tells the time well enough, and how many are tried: the quickest counts."""
+"""The round-trip time in nanoseconds that gives an accurate enough reading, and the number of attempts."""
 
 Told = tuple[int, int, int]
-"""The server's time in microseconds, and this machine's monotonic one in nanoseconds before and after the exchange."""
+"""The server's time in microseconds, and the local monotonic time in nanoseconds before and after the query."""
 
 
 class ServerClock:
-    """About the server's time: wrong by at most half of the quickest exchange. ``ask`` makes one."""
+    """An estimate of the server's time, accurate to half of the fastest round trip. ``ask`` takes one reading."""
 
     def __init__(self, ask: Callable[[], Told]) -> None:
         self._ask = ask
@@ -33,33 +32,33 @@ class ServerClock:
         self._asked = float("-inf")
 
     def now(self) -> int:
-        """Microseconds since the epoch, by the server. Asks it when the last answer is old; may raise its errors."""
+        """Return microseconds since the epoch. If the last reading is old, this queries the server and may raise."""
         if time.monotonic() - self._asked > EVERY:
-            told, before, after = self._ask()
+            reading, before, after = self._ask()
             for _ in range(TRIES - 1):
                 if after - before <= QUICK:
                     break
-                told, before, after = min((told, before, after), self._ask(), key=_length)
-            self._offset = told - (before + after) // 2000
+                reading, before, after = min((reading, before, after), self._ask(), key=_length)
+            self._offset = reading - (before + after) // 2000
             self._asked = time.monotonic()
         return time.monotonic_ns() // 1000 + self._offset
 
 
-def _length(told: Told) -> int:
-    return told[2] - told[1]
+def _length(reading: Told) -> int:
+    return reading[2] - reading[1]
 
 
 class Answer(Protocol):
-    """A statement that was kept back; its rows are there once it has been sent."""
+    """A deferred statement, whose rows are available once it has been sent."""
 
     rows: list[tuple[Any, ...]]
 
 
 class ServerTime:
-    """The time of one transaction. ``held``: what stands for the server's in tests."""
+    """The time of one transaction. In tests, ``held`` replaces the server's time."""
 
     clock_text: ClassVar[str]
-    """The question for the server's time."""
+    """The query for the server's time."""
     held: int | None
     _told: int | None
     _asked: Answer | None = None
@@ -69,14 +68,14 @@ class ServerTime:
         raise NotImplementedError
 
     def send(self) -> None:
-        """Send what was kept back."""
+        """Send the deferred statements."""
         raise NotImplementedError
 
     def _hold(self, held: int | None) -> None:
         self.held = self._told = held
 
     def _read_clock(self, rows: Sequence[QueueRow]) -> None:
-        """The time comes with the rows of queues."""
+        """Take the time from the queue rows."""
         if self.held is None and rows:
             self._told = rows[0].read_at
 
@@ -85,7 +84,7 @@ class ServerTime:
             self._asked = self._later(self.clock_text)
 
     def now(self) -> int:
-        """The time of this transaction."""
+        """Return the time of this transaction."""
         if self._told is None:
             self.ask_now()
             assert self._asked is not None

@@ -1,10 +1,10 @@
-"""What the engines of database servers share: pools, transactions, and what is done when they fail.
+"""The base engine for database servers: connection pools, transactions and retries.
 
-A transaction that met others – a deadlock, a serialization failure where somebody forces that level, the same task
-sent twice at a time – is run again, a few times with a growing pause. So is one whose connection had died before: the
-server was restarted, a session was ended. Once COMMIT may have reached the server, a lost connection means that nobody
-knows (OutcomeUnknown), and nothing is run again here: a publish is made safe by its tasks' ids (transport.py), and a
-worker's claims and settlements by leases and epochs.
+A transaction is retried a few times with backoff after a conflict: a deadlock, a serialization failure if that
+isolation level is forced, or the same task being sent twice concurrently. It is also retried if its connection was lost
+before COMMIT. If the connection is lost after COMMIT may have reached the server, the engine raises OutcomeUnknown and
+does not retry. Task ids make it safe to enqueue again (transport.py), and leases and epochs protect claims and
+settlements.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ T = TypeVar("T")
 C = TypeVar("C", bound=Closable)
 
 TRIES = 8
-"""How often a transaction is run that meets others."""
+"""Maximum number of attempts for a transaction that conflicts."""
 PAUSE = 0.002
-"""Seconds before the second try, at random up to twice as many; doubled each time."""
+"""Seconds before the second attempt. The delay has jitter and doubles with each attempt."""
 READERS = 4
 
 
 class Transaction(Session, Protocol):
-    """A session with its end."""
+    """A session that can be committed."""
 
     committing: bool
     """Whether COMMIT may have reached the server."""
@@ -58,12 +58,13 @@ class Transaction(Session, Protocol):
 
 
 class ServerEngine(ABC, Generic[C]):
-    """A database: connections that write, one for what keeps leases alive, some that read.
+    """A database with separate connection pools for writes, lease renewals and reads.
 
-    ``where``     the server, for messages
-    ``size``      connections that write · ``patience`` seconds to wait for one
-    ``answer``    seconds that an answer may take (timeouts.py)
-    ``clock``     stands for the server's in tests
+    * ``where``: the server's description, for messages.
+    * ``size``: the number of write connections.
+    * ``patience``: seconds to wait for a connection.
+    * ``answer``: the read timeout in seconds (away.py).
+    * ``clock``: replaces the server's clock in tests.
     """
 
     name: str
@@ -74,9 +75,9 @@ class ServerEngine(ABC, Generic[C]):
     dialect: ClassVar[Dialect]
     next_due: ClassVar[str]
     clock_text: ClassVar[str]
-    """The question for the server's time."""
+    """The query for the server's time."""
     error: type[Exception]
-    """The root of the driver's errors."""
+    """The base class of the driver's errors."""
 
     def __init__(
         self, where: str, namespace: str, size: int, patience: float, answer: float, clock: Clock | None
@@ -102,67 +103,68 @@ class ServerEngine(ABC, Generic[C]):
             self.close()
             raise
 
-    # ── what a driver brings ──
+    # ── implemented by each engine ──
 
     @abstractmethod
     def _connect(self) -> C:
-        """A new connection; raises the errors of taskmq."""
+        """Open a connection, raising taskmq errors on failure."""
 
     @abstractmethod
     def _transaction(self, connection: C) -> Transaction:
-        """A transaction on it, which begins with its first statement."""
+        """Return a transaction that begins with its first statement."""
 
     @abstractmethod
     def _looker(self, connection: C) -> Session:
-        """A session of statements that stand alone."""
+        """Return a session whose statements run outside a transaction."""
 
     @abstractmethod
     def _rows(self, connection: C, statement: str, parameters: dict[str, Any]) -> Sequence[Sequence[Any]]:
-        """All rows of a statement outside of a transaction."""
+        """Run a statement outside a transaction and return all rows."""
 
     @abstractmethod
     def _usable(self, connection: C) -> bool:
-        """Whether it is open and in no transaction."""
+        """Return whether the connection is open and not in a transaction."""
 
     @abstractmethod
     def _allow(self, connection: C, seconds: float) -> None:
-        """Let answers take so long from now on."""
+        """Set the connection's read timeout."""
 
     @abstractmethod
     def _undo(self, connection: C) -> None:
-        """Back to a clean connection, or close it."""
+        """Roll back, or close the connection if that fails."""
 
     @abstractmethod
     def _lost(self, error: Exception) -> bool:
-        """Whether the connection is of no use any more: it has ended, or its server takes no writes any more. Then
-        another one may have taken over behind the same address.
+        """Return whether the connection is unusable because it was closed or its server became read-only.
+
+        Another server may have taken over at the same address.
         """
 
     @abstractmethod
     def _may_run_again(self, error: Exception) -> bool:
-        """Whether the transaction was undone by others' doing."""
+        """Return whether the transaction was aborted by a conflict and can be retried."""
 
     @abstractmethod
     def _translate(self, error: Exception) -> TaskMQError:
-        """The error of taskmq that says what a driver's means."""
+        """Convert a driver error to a taskmq error."""
 
     @abstractmethod
     def _schema_version(self) -> int:
-        """Which schema the database has."""
+        """Return the database's schema version."""
 
     @abstractmethod
     def _pause(self) -> float:
-        """Seconds between an idle worker's looks."""
+        """Return an idle worker's poll interval in seconds."""
 
     @abstractmethod
     def _new_crowd(self, namespace: str) -> ShortlistedCrowd:
-        """What looks at very many queues of this namespace."""
+        """Return a queue ranker for this namespace."""
 
     def _open_ears(self) -> None:
-        """Begin to hear of other processes' news."""
+        """Start listening for notifications from other processes."""
 
     def _take_channel(self) -> None:
-        """Speak of this namespace's news, where servers pass them on."""
+        """Select this namespace's notification channel, if the server supports notifications."""
 
     # ── connections ──
 
@@ -187,7 +189,7 @@ class ServerEngine(ABC, Generic[C]):
     def _check(self) -> None:
         if self._closed:
             raise TransportError("this store is closed")
-        if self._pid != os.getpid():  # a connection must not cross a fork: start afresh in the child
+        if self._pid != os.getpid():  # connections must not cross a fork, so the child opens its own
             for pool in self._pools():
                 pool.leave_to_parent()
             self._open_pools()
@@ -200,9 +202,9 @@ class ServerEngine(ABC, Generic[C]):
         except self.error as error:
             raise self._translate(error) from error
 
-    def _answers(self, connection: C, rested: float) -> bool:
-        """Whether it is still there: servers end sessions that idle, firewalls forget them without a word."""
-        if rested < RESTED:
+    def _answers(self, connection: C, idle_seconds: float) -> bool:
+        """Ping a connection that was idle for long. Servers and firewalls may drop idle connections silently."""
+        if idle_seconds < RESTED:
             return True
         try:
             self._allow(connection, min(ASKED, self._answer))
@@ -212,7 +214,7 @@ class ServerEngine(ABC, Generic[C]):
 
     @contextmanager
     def _reader(self) -> Iterator[C]:
-        """A connection for an operator's look at the server itself."""
+        """Yield a connection for diagnostic queries about the server."""
         with self._readers.connection() as connection, self._mapped():
             self._allow(connection, self._answer * LONG)
             try:
@@ -222,15 +224,15 @@ class ServerEngine(ABC, Generic[C]):
                 raise
 
     def _tell_time(self) -> Told:
-        def ask(connection: C) -> Told:  # what it takes to open one is no part of the exchange
+        def ask(connection: C) -> Told:  # the time to connect is not part of the round trip
             before = time.monotonic_ns()
-            told = int(self._rows(connection, self.clock_text, {})[0][0])
-            return told, before, time.monotonic_ns()
+            server_time = int(self._rows(connection, self.clock_text, {})[0][0])
+            return server_time, before, time.monotonic_ns()
 
         return self._look(ask)
 
     def _held(self) -> int | None:
-        """The time of a transaction that begins now, where a test has it in its hands."""
+        """Return the test clock's time for a new transaction, or None if there is no test clock."""
         return None if self._test_clock is None else self._test_clock.now()
 
     # ── work ──
@@ -276,7 +278,7 @@ class ServerEngine(ABC, Generic[C]):
             return result
 
     def _discard(self) -> None:
-        """The server was away: what is idle is dead as well."""
+        """Discard all pooled connections after an outage, because the idle ones are dead too."""
         for pool in self._pools():
             pool.clear()
 
@@ -291,7 +293,7 @@ class ServerEngine(ABC, Generic[C]):
         return self._look(lambda connection: work(self._looker(connection)))
 
     def _look(self, ask: Callable[[C], T], long: bool = False) -> T:
-        """Ask on a reading connection; once more on a new one, where that had ended."""
+        """Run ``ask`` on a read connection. If the connection was lost, retry once on a new one."""
         self._check()
         for last in (False, True):
             with self._readers.connection() as connection:
@@ -352,7 +354,7 @@ class ServerEngine(ABC, Generic[C]):
         self._bells.wake()
 
     def damage(self) -> list[Finding]:
-        """Nothing: a server looks after its files itself."""
+        """Return no findings, because the server checks its own files."""
         return []
 
     def close(self) -> None:
@@ -366,11 +368,11 @@ class ServerEngine(ABC, Generic[C]):
                 pool.close()
 
     def _close_ears(self) -> None:
-        """Hear no more."""
+        """Stop listening for notifications."""
 
 
 class _AgainError(Exception):
-    """The transaction was undone and may be run again."""
+    """The transaction was rolled back and can be retried."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(str(error))

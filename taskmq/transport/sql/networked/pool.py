@@ -1,7 +1,7 @@
-"""A few connections to a server, handed out to one caller at a time, in the order in which they came.
+"""A connection pool that serves callers in arrival order.
 
-A semaphore would not do: whoever gives back a connection and asks again at once takes it from those who wait, and with
-claimers in a loop one thread waited for half a minute.
+A semaphore is not fair enough: a thread that returns a connection and immediately asks again would overtake the waiting
+threads, and could starve them.
 """
 
 from __future__ import annotations
@@ -18,30 +18,30 @@ from taskmq.errors import TransportUnavailable
 
 
 class Closable(Protocol):
-    """A connection of a driver."""
+    """A driver connection."""
 
     def close(self) -> Any:
-        """End it."""
+        """Close the connection."""
         ...
 
 
 C = TypeVar("C", bound=Closable)
 
 _inherited: list[object] = []
-"""Connections of a process that forked: not ours to end, and collecting them would."""
+"""Connections inherited through a fork. They are kept because garbage collection would close the parent's sessions."""
 
 
 class _Idle(deque[tuple[C, float]]):
-    """Connections that rest, and since when. ``cleared``: how often all there were have been given up."""
+    """Idle connections and when each became idle. ``cleared`` counts how often the pool has been cleared."""
 
     cleared = 0
 
 
 class Pool(Generic[C]):
-    """At most ``size`` connections, made by ``connect`` when they are needed.
+    """A pool of at most ``size`` connections, which ``connect`` opens on demand.
 
-    ``usable`` says whether one may be kept, ``answers`` whether one that has rested for so many seconds is still there.
-    ``patience``: seconds to wait for one's turn.
+    ``usable`` returns whether a connection may go back to the pool. ``answers`` returns whether a connection that was
+    idle for the given seconds is still alive. ``patience`` is the number of seconds to wait for a connection.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Pool(Generic[C]):
 
     @contextmanager
     def connection(self) -> Iterator[C]:
-        """A connection for one caller; raises TransportUnavailable when none becomes free in time."""
+        """Lend a connection to one caller. Raise TransportUnavailable if none becomes free in time."""
         self._take_turn()
         try:
             connection = self._rested() or self._connect()
@@ -77,17 +77,17 @@ class Pool(Generic[C]):
                 yield connection
             finally:
                 if self._closed or cleared != self._idle.cleared or not self._usable(connection):
-                    with suppress(Exception):  # it may be closed already, which PyMySQL takes for an error
+                    with suppress(Exception):  # PyMySQL raises if it is already closed
                         connection.close()
                 else:
                     self._idle.append((connection, time.monotonic()))
-                    if self._closed:  # just now
+                    if self._closed:  # the pool was closed concurrently
                         self.clear()
         finally:
             self._end_turn()
 
     def _rested(self) -> C | None:
-        """An idle connection that is still there. Where one has gone, those that have rested longer have, too."""
+        """Return the most recently used idle connection. If that one is dead, discard the older ones too."""
         try:
             connection, since = self._idle.pop()
         except IndexError:
@@ -110,7 +110,7 @@ class Pool(Generic[C]):
         if turn.acquire(timeout=self._patience):
             return
         with self._mutex:
-            if turn not in self._waiting:  # it came just now
+            if turn not in self._waiting:  # the turn arrived just after the timeout
                 return
             self._waiting.remove(turn)
         raise TransportUnavailable(
@@ -121,30 +121,30 @@ class Pool(Generic[C]):
     def _end_turn(self) -> None:
         with self._mutex:
             if self._waiting:
-                self._waiting.popleft().release()  # handed over: nobody can come in between
+                self._waiting.popleft().release()  # direct handover, so no other caller can overtake
             else:
                 self._free += 1
 
     def beside(self) -> Pool[C]:
-        """As many turns for somebody else, who shares the connections."""
+        """Return a pool that shares the idle connections but has its own limit of ``size`` callers."""
         other = copy(self)
         other._start_anew()
         return other
 
     def clear(self) -> None:
-        """End the idle connections, and those in use when they come back: the server has gone, or been away."""
+        """After an outage, close the idle connections, and close those in use when they are returned."""
         self._idle.cleared += 1
         while self._idle:
-            with suppress(Exception):  # somebody else took the last one, or it is closed already
+            with suppress(Exception):  # another thread took the last one, or it is already closed
                 self._idle.pop()[0].close()
 
     def close(self) -> None:
-        """End all connections, those in use when they come back."""
+        """Close the idle connections, and close those in use when they are returned."""
         self._closed = True
         self.clear()
 
     def leave_to_parent(self) -> None:
-        """After a fork, in the child: the connections are not this process's."""
+        """In a forked child, abandon the parent's connections without closing them."""
         _inherited.extend(connection for connection, _ in self._idle)
         self._idle.clear()
         self._start_anew()

@@ -1,17 +1,14 @@
-"""Very many busy queues on a database server: a claim looks into those only that can matter to it.
+"""Shortlist many busy queues on a database server, so that a claim examines only those that can affect it.
 
-A look into a queue's lines costs many times as much as reading its row. The rows tell the order of turns within a
-band, so the shortlist has the queues whose rows come first in the band that is being worked off, and the leader of that
-band. To these come all that may upset the order: those in which something is due or more urgent, which indexes over all
-queues find, and those with limits or rates.
+Examining a queue's ready lists costs many times as much as reading its row. The rows give the serving order within a
+priority level (*band*). The shortlist therefore has the queues whose rows come first in the current level, and the
+level's *leader*, which is the queue with the most service. It also has every queue that could change the order: those
+with due timers or more urgent tasks, found through cross-queue indexes, and those with limits or rates.
 
-What is remembered from the claim before is a guess, and each look checks it: a wrong one costs time, never a turn. So
-writers have nothing to report, whichever version of taskmq they are. Where the check fails, or ``taskmq migrate up``
-has not made the indexes yet, all queues are looked at (statements/queue_ranking.py). So they are whenever the
-subscription is read again: every five seconds, and when one of its queues gets a new handler.
-
-Rejected: *a ranking that follows changes*, as on SQLite. Earlier versions would not report theirs, and triggers need
-rights on MySQL that applications seldom have. *An index of queues by service*: every claim would have to keep it.
+The state kept from the previous claim is only a guess, which each ranking verifies. A wrong guess costs time but never
+changes the order, so writers of any taskmq version need not report anything. All queues are examined
+(statements/standing.py) if verification fails, if ``taskmq migrate up`` has not created the indexes, and whenever the
+subscription is refreshed: every five seconds, and when one of its queues gets a new handler.
 """
 
 from __future__ import annotations
@@ -44,19 +41,19 @@ from taskmq.transport.sql.statements.queue_ranking import (
 from taskmq.transport.sql.statements.shortlist import AWAY, DUE_AT_ONCE, IN_BAND, STRANGER, Statements, count_unsure
 
 FEWEST = 200
-"""With fewer queues a shortlist saves little, and its indexes over all queues may cost more than that."""
+"""Minimum number of queues for a shortlist. With fewer, the cross-queue indexes may cost more than they save."""
 SPREAD = 25
-"""Rows are read from the first queue of a subscription to its last: at most so many for each of its own."""
+"""Maximum ratio of a subscription's range of queue ids, all of whose rows are read, to its number of queues."""
 TRIES, GROWTH = 4, 4
-"""How often a look corrects its guess, and how many times as many extra rows it reads after each correction."""
+"""How often a ranking may correct its guess, and the factor by which the extra rows grow each time."""
 PAGES = 3
-"""Pages of urgent tasks that are read however few the queues are."""
+"""Minimum number of pages of urgent tasks to read before giving up."""
 EXTRA_ROWS = 2
-"""So many more rows are read than the look before needed."""
+"""Number of rows to read beyond what the previous ranking needed."""
 
 
 class Rank(NamedTuple):
-    """A queue's row. ``sure``: it has no limit and no rate."""
+    """A queue's row. ``sure`` means that it has no limit and no rate."""
 
     service: float
     name: str
@@ -65,7 +62,7 @@ class Rank(NamedTuple):
 
 
 class _Band(NamedTuple):
-    """The queues that are taken to have nothing in a band; and the same as parameters, with their lines."""
+    """The queues assumed to be empty at a priority level (``away``), also packed as query parameters."""
 
     priority: int
     away: frozenset[int]
@@ -75,7 +72,7 @@ class _Band(NamedTuple):
 
 @dataclass(frozen=True)
 class Guess:
-    """The ``band`` that is being worked off, its ``top`` service, who has that, and how many rows will be of no use."""
+    """The current priority level, its ``top`` service, the queue that has it, and the expected useless rows."""
 
     band: _Band
     top: float
@@ -85,7 +82,7 @@ class Guess:
 
 
 class ShortlistedCrowd(Crowd, ABC):
-    """A crowd that makes shortlists for claims which take whatever comes."""
+    """A queue ranker that builds shortlists for claims that accept every task."""
 
     def __init__(self, dialect: Dialect, namespace: str, statements: Statements) -> None:
         super().__init__(dialect, namespace)
@@ -95,16 +92,18 @@ class ShortlistedCrowd(Crowd, ABC):
         self._unsure = count_unsure(dialect)
         self._guesses: WeakKeyDictionary[Numbers, Guess] = WeakKeyDictionary()
         self._rests: WeakKeyDictionary[Numbers, int] = WeakKeyDictionary()
-        """Looks that go without a shortlist, after one has failed at once."""
+        """The number of rankings to run without a shortlist after one failed on first use."""
 
     @abstractmethod
     def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
-        """The first rows in this order: queues that are not sure; then those of the band that are not paused, first
-        from the greatest service down to just above the guessed top, then in the order of turns under that top.
+        """Return the first ``most`` queue rows in shortlist order.
+
+        Queues with limits come first. They are followed by the level's unpaused queues: those above the guessed top by
+        descending service, and then the others in serving order under that top.
         """
 
     def first(self, ask: Ask, names: Sequence[str], most: int, now: int) -> Found:
-        """As ``look``; but where there are ``most`` lines, it may leave out what is not due ``now``."""
+        """Like ``look``, but if ``most`` queues have work, timers that are not due at ``now`` may be omitted."""
         known = self._numbers(ask, names)
         guess = self._guesses.get(known)
         if guess is not None and (some := self._shortlist(ask, known, guess, most, now)) is not None:
@@ -124,24 +123,24 @@ class ShortlistedCrowd(Crowd, ABC):
         return some
 
     def _first_guess(self, ask: Ask, known: Numbers, last: Line) -> Guess | None:
-        """For the band of the last line that was wanted; None where no shortlist can be made, or none would pay."""
+        """Return a guess for the level of ``last``, or None if a shortlist is impossible or not worthwhile."""
         if len(known.queues) < FEWEST or _span(known) > SPREAD * len(known.queues):
             return None
         ((indexes,),) = self._ask(ask, self._statements.indexed)
         ((unsure,),) = self._ask(ask, self._unsure, queues=known.given["queues"])
         if indexes < len(SHORTLIST_INDEXES) or unsure > known.few:
             return None
-        nobody = _Band(last.band, frozenset(), STRANGER * _span(known), {})
-        return Guess(self._regroup(known, nobody, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
+        empty = _Band(last.band, frozenset(), STRANGER * _span(known), {})
+        return Guess(self._regroup(known, empty, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
 
     def _shortlist(self, ask: Ask, known: Numbers, guess: Guess, most: int, now: int) -> Found | None:
-        """The state of the queues that matter, or None if all must be looked at."""
+        """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
-        news = self._ask(ask, self._statements.news, **known.bounds, now=now, heads=above)
-        due = {queue: count for kind, queue, count, _ in news if kind == "due"}
-        if self._caught_up(ask, known, newest_of(news)) is not known or sum(due.values()) >= DUE_AT_ONCE:
+        changes = self._ask(ask, self._statements.news, **known.bounds, now=now, heads=above)
+        due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
+        if self._caught_up(ask, known, newest_of(changes)) is not known or sum(due.values()) >= DUE_AT_ONCE:
             return None
-        urgent = self._urgent(ask, known, above, most) if any(row[0] == "urgent" for row in news) else set()
+        urgent = self._urgent(ask, known, above, most) if any(row[0] == "urgent" for row in changes) else set()
         if urgent is None:
             return None
         guess = replace(guess, band=self._with_arrivals(ask, known, guess.band))
@@ -153,14 +152,14 @@ class ShortlistedCrowd(Crowd, ABC):
         return None
 
     def _urgent(self, ask: Ask, known: Numbers, above: range, most: int) -> set[int] | None:
-        """The queues with tasks whose keys begin with one of these, page by page; None: they are too many."""
-        met: set[int] = set()
+        """Return the queues with tasks whose sort keys begin with a value in ``above``, or None if too many."""
+        seen: set[int] = set()
         pages = [(above, known.bounds)]
         for _ in range(PAGES + len(known.queues) // (2 * PAGE)):
             heads, bounds = pages.pop()
             rows = sorted(map(tuple, self._ask(ask, self._statements.urgent, **bounds, heads=heads)))
-            met |= known.queues.keys() & {queue for _, queue, _ in rows}
-            if len(met) > most + PAGE:
+            seen |= known.queues.keys() & {queue for _, queue, _ in rows}
+            if len(seen) > most + PAGE:
                 break
             if sum(count for _, _, count in rows) == PAGE:
                 head, queue, _ = rows[-1]
@@ -168,11 +167,11 @@ class ShortlistedCrowd(Crowd, ABC):
                     pages.append((range(head + 1, heads.stop), known.bounds))
                 pages.append((range(head, head + 1), bounds | {"queue_id_above": queue}))
             if not pages:
-                return met
+                return seen
         return None
 
     def _with_arrivals(self, ask: Ask, known: Numbers, band: _Band) -> _Band:
-        """The band with those that were away and have something in it now."""
+        """Return the level, updated for queues that were assumed empty and now have tasks in it."""
         if not band.away:
             return band
         statement = self._statements.arrivals if band.priority else self._statements.any_arrivals
@@ -192,7 +191,7 @@ class ShortlistedCrowd(Crowd, ABC):
     def _try(
         self, ask: Ask, known: Numbers, guess: Guess, urgent: set[int], due: set[int], most: int
     ) -> tuple[Found | None, Guess]:
-        """How the queues stand in the band and above it, unless the guess was too far off; and a better guess."""
+        """Return the ranking at and above the level, or None if the guess was too far off, and a better guess."""
         band, wanted = guess.band, most + guess.spare
         read = self._front(ask, known, guess, wanted)
         front = {queue.name: queue for queue in read}
@@ -200,7 +199,7 @@ class ShortlistedCrowd(Crowd, ABC):
         given = self._pack(known.handlers, {"queues": listed, "lines": known.lines_of(listed)})
         statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
         rows = [*map(Row._make, self._ask(ask, statement, **given, sure=1))]
-        lines = in_turn(  # by the services that made the front, though others may have claimed since
+        lines = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, front.get(row.name, row).service, row.name)
             for row in rows
             if row.is_line and row.band >= band.priority
@@ -212,7 +211,7 @@ class ShortlistedCrowd(Crowd, ABC):
         return None, replace(better, spare=GROWTH * better.spare)
 
     def _corrected(self, known: Numbers, guess: Guess, read: Sequence[Rank], lines: Sequence[Line]) -> Guess:
-        """The guess after a look that has read these rows and found these lines."""
+        """Return an updated guess, given the rows read and the ready lists found."""
         band, busy = guess.band, {line.name for line in lines}
         if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
             band = self._regroup(known, band, band.away | gone)
@@ -224,7 +223,7 @@ class ShortlistedCrowd(Crowd, ABC):
 
 
 def _is_conclusive(line: Line, last: Rank, guess: Guess) -> bool:
-    """Whether a line and its top are right, whatever the queues are whose rows come behind the ``last`` one read."""
+    """Return whether a list's rank and top are correct regardless of the queues after the ``last`` row read."""
     if not last.sure:  # more queues with limits may follow
         return False
     if line.band > guess.band.priority:  # all queues above the band are listed

@@ -1,9 +1,9 @@
-"""A server that does not answer: how long an answer may take, and what is done until there is one again.
+"""Timeouts for a database server that stops responding.
 
-Nothing says that a host has lost its power, was frozen, or that a firewall has forgotten a connection: the answer just
-does not come. So every answer has a limit (``?read_timeout=``), and whoever waits for one waits no longer. What the
-server itself may let others wait for is shorter, or a wait for a lock would be taken for a dead host: first a session
-that stands still inside a transaction is ended, so that others get its locks, then a wait for a lock is over.
+If a host loses power or freezes, or a firewall drops a connection, the client gets no error and the response simply
+never arrives. Every response therefore has a timeout (``?read_timeout=``). The server's own timeouts are shorter, so
+that a lock wait is not mistaken for a dead host. The shortest ends a session that is idle in a transaction, which
+releases its locks. The lock timeout comes next.
 """
 
 from __future__ import annotations
@@ -14,40 +14,39 @@ from threading import Lock
 from time import monotonic
 
 ANSWER = 15.0
-"""Seconds that an answer may take."""
+"""The default read timeout in seconds."""
 CONNECT = 3
-"""Seconds that a connection may take to open. Whoever waits longer for a host that is gone does not notice soon that
-another one has taken over.
-"""
+"""The connect timeout in seconds. A longer wait for a dead host would delay noticing a failover."""
 HUSH, HEARD = 1.0, 1.5
-"""An answer that takes so many seconds has the server asked whether it still takes connections; one that has not said
-so after so many more is silent. A server that is only slow says it at once.
+"""Seconds of waiting for a response before the server is probed with a new connection, and the probe's timeout.
+
+A server that is merely slow responds to the probe immediately.
 """
 OPTIONS = "pool is a number of connections from 1, timeout and read_timeout are seconds above 0"
 LONG = 20
-"""So many times as long may take what an operator asks for, and what deletes much."""
+"""The factor by which the read timeout is extended for operator queries and bulk deletes."""
 RESTED, ASKED = 10.0, 3.0
-"""A connection that was not used for so many seconds is asked first whether it is still there, which takes a moment or
-so many seconds."""
+"""Seconds of idleness after which a connection is pinged before use, and the ping's timeout."""
 
 
 def stands_still(answer: float) -> int:
-    """Seconds after which the server ends a session that does nothing inside a transaction: its process was stopped,
-    or its machine is gone, and others wait for its locks.
+    """Return the seconds after which the server ends a session that is idle in a transaction.
+
+    Such a session's process was stopped or its host is down, and other sessions may be waiting for its locks.
     """
     return max(1, round(answer / 3))
 
 
 def waits(answer: float) -> int:
-    """Seconds that a statement may wait for a lock."""
+    """Return the lock timeout in seconds."""
     return max(1, round(answer * 2 / 3))
 
 
 class Lookout:
-    """Watches the only address of a URL while answers are late. ``is_silent`` asks it as a newcomer.
+    """Probes a URL's only address while responses are overdue. ``is_silent`` probes with a new connection.
 
-    While it is silent there is nowhere else to go, and a server that was only frozen will still answer. Once it speaks
-    to newcomers again and not on an older connection, another server has the address, or the way there has changed.
+    While the address is silent there is no alternative, and a frozen server may still respond. If it then responds on a
+    new connection but not on an older one, another server has taken the address or the route has changed.
     """
 
     def __init__(self, is_silent: Callable[[], bool]) -> None:
@@ -56,10 +55,10 @@ class Lookout:
         self._silent = self._heard = -inf
 
     def gone(self, since: float) -> bool:
-        """Whether to give up a connection that has waited since this moment; asked after each ``HUSH``."""
+        """Return whether to abandon a connection that has waited ``since`` then. Called every ``PROBE_INTERVAL``."""
         if since <= self._silent < self._heard:
             return monotonic() - self._heard >= HUSH / 2
-        if monotonic() - self._heard >= HUSH and self._asking.acquire(blocking=False):  # one asks for all
+        if monotonic() - self._heard >= HUSH and self._asking.acquire(blocking=False):  # one thread probes for all
             try:
                 if self._is_silent():
                     self._silent = monotonic()

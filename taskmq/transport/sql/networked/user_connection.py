@@ -1,8 +1,8 @@
-"""A publish inside somebody else's transaction: what kind of connection is it, and is there a transaction to be in?
+"""Unwrap and validate the connection that a caller passes to enqueue in its own transaction.
 
-SQLAlchemy's async connections are those of an async driver, whose coroutines must be awaited on their loop. Inside
-``run_sync`` SQLAlchemy does so for code that knows nothing of it. So there such a connection is as good as its driver's
-sync one, behind ``Awaited``; ``aenqueue`` enters ``run_sync`` by itself.
+SQLAlchemy's async connections wrap an async driver, whose coroutines must be awaited on their event loop. Inside
+``run_sync``, SQLAlchemy can await them on behalf of synchronous code, so ``Awaited`` makes such a connection behave
+like the synchronous driver's. ``aenqueue`` enters ``run_sync`` automatically.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ C = TypeVar("C")
 T = TypeVar("T")
 
 Run = Callable[[Callable[[Any], Any]], Any]
-"""Awaits what a function returns, on the loop that this code is called by."""
+"""Calls a function and awaits its result on the calling event loop."""
 
 _ADVICE = (
     "can only be used by coroutines: await …aenqueue(…) with it, "
@@ -29,10 +29,10 @@ _ADVICE = (
 
 
 def driver_connection(connection: Any, kind: type[C], what: str, twin: str) -> C:
-    """The driver's connection in what the user gave: itself, SQLAlchemy's Connection or Session around it.
+    """Return the driver connection, given either that or a SQLAlchemy Connection or Session that wraps it.
 
-    Raises InvalidArgument for anything else; ``what`` names the driver's connection, ``twin`` the package of an async
-    driver that raises the same errors.
+    Raises InvalidArgument for anything else. ``what`` describes the expected connection in the message. ``twin`` is the
+    package of an async driver that raises the same errors.
     """
     if hasattr(connection, "run_sync"):
         raise InvalidArgument(f"a connection that is an {type(connection).__qualname__} {_ADVICE}")
@@ -55,13 +55,13 @@ def driver_connection(connection: Any, kind: type[C], what: str, twin: str) -> C
 
 
 def _unwrapped(connection: Any) -> tuple[Any, Any]:
-    """The driver's connection, and what SQLAlchemy has around it if the driver is an async one."""
+    """Return the driver connection and, for an async driver, SQLAlchemy's adapter around it."""
     found, adapted = connection, None
     if hasattr(found, "get_bind") and callable(getattr(found, "connection", None)):  # a Session
         found = found.connection()
     if hasattr(found, "in_transaction") and hasattr(getattr(found, "connection", None), "driver_connection"):
         if not found.in_transaction():
-            found.begin()  # else its commit() would do nothing
+            found.begin()  # otherwise its commit() would do nothing
         pooled = found.connection
         found = pooled.driver_connection
         if hasattr(pooled.dbapi_connection, "run_async"):
@@ -75,12 +75,12 @@ def _translated(error: Exception) -> Exception:
     return error
 
 
-async def _wait(answer: Awaitable[Any], _: object) -> Any:
-    return await answer  # drivers return futures, too, where SQLAlchemy wants a coroutine
+async def _wait(result: Awaitable[Any], _: object) -> Any:
+    return await result  # drivers may return futures, but SQLAlchemy needs a coroutine
 
 
 class Awaited:
-    """A connection or cursor of an async driver, whose coroutines are awaited by ``run`` where they are called."""
+    """A synchronous proxy for an async connection or cursor, which awaits each call through ``run``."""
 
     def __init__(self, own: Any, run: Run) -> None:
         self.__dict__.update(_own=own, _run=run)
@@ -91,15 +91,15 @@ class Awaited:
             return found
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            answer = found(*args, **kwargs)
-            if isawaitable(answer):
+            result = found(*args, **kwargs)
+            if isawaitable(result):
                 try:
-                    answer = self._run(partial(_wait, answer))
+                    result = self._run(partial(_wait, result))
                 except Exception as error:
                     with suppress(AttributeError):
-                        answer.close()  # nobody may have begun to await it
+                        result.close()  # the coroutine may never have been awaited
                     raise _translated(error) from error
-            return Awaited(answer, self._run) if hasattr(answer, "fetchall") else answer
+            return Awaited(result, self._run) if hasattr(result, "fetchall") else result
 
         return call
 
@@ -117,14 +117,14 @@ class Awaited:
 
 
 class Apart:
-    """A store's own transactions for a publish that runs on an event loop: in threads, so that the loop goes on."""
+    """Runs the store's own transactions in threads, so that they do not block the caller's event loop."""
 
     def __init__(self, own: Own, run: Run) -> None:
         self._own = own
         self._run = run
 
     def look(self, work: Callable[[Session], T]) -> T:
-        """Run ``work`` on what is committed."""
+        """Run read-only ``work`` on committed data."""
         return self._in_thread(self._own.look, work)
 
     def write(self, work: Callable[[Session], T]) -> T:
@@ -132,16 +132,16 @@ class Apart:
         return self._in_thread(self._own.write, work)
 
     def _in_thread(self, verb: Callable[[Callable[[Session], T]], T], work: Callable[[Session], T]) -> T:
-        import asyncio  # who comes here has it
+        import asyncio  # already imported by any caller that gets here
 
         return cast(T, self._run(lambda _: asyncio.to_thread(verb, work)))
 
 
 def own_beside(connection: object, own: Own) -> Own:
-    """The store's own transactions, for a publish on this connection."""
+    """Return the runner of the store's own transactions that suits the caller's connection."""
     return Apart(own, connection._run) if isinstance(connection, Awaited) else own
 
 
 def no_transaction(what: str) -> InvalidArgument:
-    """A connection that commits each statement."""
+    """Return the error for a connection in autocommit mode."""
     return InvalidArgument(f"the connection is in autocommit: {what} first, or the task would not be bound to anything")

@@ -1,7 +1,7 @@
-"""How an idle worker of a server's store sleeps: until a bell rings, a due time has come, or it is time to look again.
+"""Waiting for work on a database server: sleep until a notification, a due time or the next poll.
 
-Bells are rung by this process's own commits and, where the server passes notices on, by those of others. A bell only
-says that it is worth looking: whether something can be claimed is asked of the database.
+Notifications come from this process's commits and, if the server relays them, from other processes. A notification is
+only a hint. The waiter always queries the database to see whether anything can be claimed.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from contextlib import suppress
 from taskmq.transport.sql.statements.fragments import NEVER
 
 FOUND = -1
-"""What a look answers when there is something."""
+"""The result of a poll that found work."""
 FIRST_WATCH, LAST_WATCH = 0.010, 0.250
-"""Seconds between looks at a task that somebody waits for (defaults.md): at first, and at most."""
+"""The first and the longest interval, in seconds, between polls of an awaited task (defaults.md)."""
 
 
 class _Sleeper:
-    """One waiter's bell. ``queues`` None: it hears every bell."""
+    """One waiter's event. With ``queues=None``, every notification wakes it."""
 
     def __init__(self, queues: Collection[str] | None) -> None:
         self.queues = queues
@@ -28,7 +28,7 @@ class _Sleeper:
         self._bell.acquire()
 
     def ring(self) -> None:
-        with suppress(RuntimeError):  # it has been rung already
+        with suppress(RuntimeError):  # already set
             self._bell.release()
 
     def sleep(self, timeout: float) -> None:
@@ -36,14 +36,14 @@ class _Sleeper:
 
 
 class Bells:
-    """The waiters of this process."""
+    """The waiters in this process."""
 
     def __init__(self) -> None:
         self._sleepers: set[_Sleeper] = set()
         self._wakes = 0
 
     def ring(self, queues: Iterable[str] | None = None) -> None:
-        """Wake whoever waits for one of these queues, or for a task's end; None: everybody."""
+        """Wake the waiters for these queues and those that watch a task. With None, wake all waiters."""
         wanted = None if queues is None else set(queues)
         for sleeper in tuple(self._sleepers):
             if wanted is None or sleeper.queues is None or not wanted.isdisjoint(sleeper.queues):
@@ -62,9 +62,9 @@ class Bells:
         now: Callable[[], int],
         pause: Callable[[], float],
     ) -> bool:
-        """Look at once, at each bell, when the time has come that the last look gave, and after each ``pause``.
+        """Call ``look`` immediately, on each notification, at the due time that it returned, and every ``pause``.
 
-        ``look`` answers FOUND, or when something falls due, or NEVER. False: the time is over, or ``wake`` was called.
+        ``look`` returns FOUND, the next due time, or NEVER. Returns False on timeout or after ``wake``.
         """
 
         def seconds(due: int) -> float:
@@ -73,7 +73,7 @@ class Bells:
         return self._until(look, queues, timeout, seconds)
 
     def watch(self, look: Callable[[], bool], timeout: float) -> bool:
-        """Look at once, and then less and less often, until there is something."""
+        """Call ``look`` immediately and then at growing intervals, until it returns True or the timeout expires."""
         step = FIRST_WATCH / 2
 
         def seconds(_: int) -> float:
@@ -93,7 +93,7 @@ class Bells:
         end = time.monotonic() + timeout
         wakes = self._wakes
         sleeper = _Sleeper(queues)
-        self._sleepers.add(sleeper)  # before the first look, so that no bell is missed
+        self._sleepers.add(sleeper)  # before the first poll, so that no notification is missed
         try:
             while True:
                 due = look()

@@ -1,1 +1,1 @@
-"""Tables, and how they change."""
+"""Tables and migrations."""

@@ -1,6 +1,6 @@
-"""``make schema``: write the SQL files that databases are made from, one for each engine, beside each ``tables.py``.
+"""``make schema``: write the SQL files that create a database, one for each engine next to each ``tables.py``.
 
-A paragraph of such a file is what makes one table. It may be run again: what is there already stays as it is.
+Each paragraph of a file creates one table and is idempotent.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ HEAD = "-- Written by `make schema` from tables.py, which says more about the ta
 
 
 def files(module: ModuleType) -> dict[Path, str]:
-    """The SQL files of a module's tables, and what belongs into them."""
+    """Return the paths and contents of the SQL files for a module's tables."""
     assert module.__file__ is not None
     return {Path(module.__file__).with_name(f"{engine}.sql"): _script(engine, module) for engine in ENGINES}
 
@@ -53,7 +53,7 @@ def _indexes(table: Table, engine: str) -> list[Index]:
 
 
 class _StrictTypes(SQLiteTypeCompiler):
-    """STRICT tables know five types. They refuse a value of another one, whoever writes it."""
+    """Compiles to the five types of STRICT tables, which reject values of any other type from any writer."""
 
     def _integer(self, type_: Any, **kw: Any) -> str:
         return "INTEGER"
@@ -64,7 +64,7 @@ class _StrictTypes(SQLiteTypeCompiler):
     def _real(self, type_: Any, **kw: Any) -> str:
         return "REAL"
 
-    visit_BIGINT = visit_SMALLINT = _integer  # noqa: N815 - the names of the compiler
+    visit_BIGINT = visit_SMALLINT = _integer  # noqa: N815  # names defined by SQLAlchemy
     visit_VARCHAR = _text  # noqa: N815
     visit_DOUBLE = _real  # noqa: N815
 
@@ -74,7 +74,7 @@ SQLITE.type_compiler_instance = _StrictTypes(SQLITE)
 
 
 def _sqlite(table: Table) -> Iterator[str]:
-    """Comments are SQL's own: the file keeps them, and ``.schema`` shows them."""
+    """Yield a table's DDL with SQL comments, which SQLite stores and ``.schema`` shows."""
     first, *lines = _table(table, SQLITE).split("\n")
     for place, column in enumerate(table.columns):
         lines[place] += f"  -- {column.comment}" if column.comment else ""
@@ -88,14 +88,14 @@ def _sqlite(table: Table) -> Iterator[str]:
 POSTGRESQL: Dialect = postgresql.dialect()  # type: ignore[no-untyped-call]
 _HOT = "autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0"
 STORAGE = {
-    # A row that every claim updates: room for its next versions on the same page, and little patience with old ones.
+    # Every claim updates these rows, so leave room for new versions on the same page and vacuum often.
     "taskmq_queues": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_counts": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_count_deltas": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_quotas": f"fillfactor=20, autovacuum_vacuum_threshold=200, {_HOT}",
     "taskmq_flows": f"fillfactor=70, autovacuum_vacuum_threshold=2000, {_HOT}",
-    # A claim walks over what was deleted at the head of its line until vacuum has been there (measured without: claims
-    # of 0.44 ms had become 0.67 ms after a million tasks; vacuumed every 10 s they stayed at 0.38 ms).
+    # A claim scans the dead tuples at the head of its ready list until they are vacuumed. Without vacuum, claims slowed
+    # from 0.44 ms to 0.67 ms after a million tasks. With a vacuum every 10 s, they stayed at 0.38 ms.
     "taskmq_tasks": "fillfactor=85, autovacuum_vacuum_threshold=10000, autovacuum_vacuum_insert_scale_factor=0.1, "
     f"autovacuum_analyze_scale_factor=0.2, {_HOT}",
     "taskmq_history": "autovacuum_vacuum_scale_factor=0.02",
@@ -143,16 +143,16 @@ INDEXES = {
         "INDEX ix_taskmq_history_died (queue_id, state, finished_at, id)",
     ),
 }
-"""There are no partial indexes, so the state stands in each of them. Other tables have those of ``tables.py``."""
+"""MySQL has no partial indexes, so these include the state column. Other tables use the indexes in ``tables.py``."""
 
 
 def _mysql(table: Table) -> Iterator[str]:
-    """Text is compared byte by byte and without padding – ``A``, ``a`` and ``a `` are three keys.
+    """Yield a table's DDL. Strings compare as bytes without padding, so ``A``, ``a`` and ``a `` are distinct.
 
-    The collation that does so has two names, so the file has a place for it.
+    MySQL and MariaDB name that collation differently, so the file has a placeholder for it.
     """
     text = _table(table, MYSQL).replace(" TEXT", " MEDIUMTEXT")
-    if table.name == "taskmq_tasks":  # their numbers come from taskmq_seqs
+    if table.name == "taskmq_tasks":  # seq values come from taskmq_seqs
         text = text.replace(" AUTO_INCREMENT", "")
     columns, close, comment = text.rpartition("\n)")
     others = [f"INDEX {index.name} ({', '.join(index.columns.keys())})" for index in _indexes(table, "mysql")]

@@ -1,30 +1,24 @@
-"""How a database gets from one schema to the next. Essay: steps that disturb nobody.
+"""Online schema migrations.
 
-A database records its schema's version. A new one gets the newest schema at once; an older one goes up step by step.
-Workers of the old version go on meanwhile, so a step only adds, and what it does must not hold a lock that others wait
-for:
+A database records its schema version. A new database gets the latest schema directly, and an older one is upgraded step
+by step. Workers of the old version keep running during a migration, so a step only adds things and must not hold locks
+that others wait for. A step has these parts:
 
-``tables``       new ones.
-``statements``   quick changes of the catalogue, in one transaction with the new tables. They wait for their locks a
-                 second at most – whoever waits behind a waiting ALTER TABLE stands still, too – and are tried again
-                 when they did not get them.
-``fills``        what the change needs in rows that are there already, a bounded number of them at a time and a
-                 transaction each, along the primary key.
-``alone``        what must not be in a transaction: CREATE INDEX CONCURRENTLY. Each may be run again: it names what it
-                 makes IF NOT EXISTS, and what is left of a failed one is dropped first.
+* ``tables``: new tables.
+* ``statements``: quick catalog changes, in the same transaction as the new tables. They wait at most one second for a
+  lock, because other sessions queue behind a waiting ALTER TABLE, and are retried if they time out.
+* ``fills``: backfills of existing rows, in primary key order, with one transaction for each bounded batch.
+* ``alone``: statements that cannot run in a transaction, such as CREATE INDEX CONCURRENTLY. Each must be repeatable: it
+  uses IF NOT EXISTS, and the remains of a failed attempt are dropped first.
 
-So a step may be interrupted anywhere and run again: a table, an index or a column that is there already is passed over.
-The version is written at the end, when all is there that the new version needs.
+A step can be interrupted at any point and run again, because existing tables, indexes and columns are skipped. The
+version is written last.
 
-A table or an index that nothing older needs is no step: versions that know it and versions that do not work side by
-side, and may be started in any order. It has no number and is added where it is missing.
+A table or index that older versions can ignore needs no step. Versions with and without it can run side by side and
+start in any order. It has no version number and is added wherever it is missing.
 
-There are two plans: the store's (``plan.py``), and that of the tables that only a server uses
-(``server/database/migrations.py``). Each keeps its versions in a table of its own.
-
-Alembic was weighed and left out: what is needed of it is a version number and a list of statements; batches and
-indexes that are built alone would be handwork in it too, and its environment, configuration and import (0.3 s) would
-be needed in every installation.
+There are two plans, each with its own version table: one for the store (``plan.py``) and one for the server's tables
+(``server/database/migrations.py``).
 """
 
 from __future__ import annotations
@@ -39,19 +33,19 @@ from taskmq.transport.base import SchemaStatus
 from taskmq.transport.sql.schema.scripts import drops
 
 LOCK = 1.0
-"""Seconds that a change waits for a table, and everybody else behind it."""
+"""Seconds that a schema change waits for a table lock, while other sessions queue behind it."""
 TRIES = 60
 OTHERS = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idempotency", "leases", "workers"))
-"""Tables of taskmq-py, on a server and in a file."""
+"""The tables of taskmq-py, on a database server and in a SQLite file."""
 PAGE = 1000
-"""Rows that are filled in by one transaction: those who want them wait for some hundredths of a second."""
+"""Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Fill:
-    """``UPDATE table SET assignments WHERE missing``, along ``key``, whose values ascend from above ``start``.
+    """A backfill: ``UPDATE table SET assignments WHERE missing``, in ascending order of ``key`` after ``start``.
 
-    What old workers add meanwhile must get its value from a default, a trigger or the reader.
+    Rows that old workers add during the backfill must get their value from a default, a trigger or the reader.
     """
 
     table: str
@@ -61,9 +55,9 @@ class Fill:
     start: int | str = 0
 
     def pages(self, ask: Callable[[str], Any]) -> Iterator[str]:
-        """Conditions, each of a page of rows that are to be filled in. ``ask``: the first value of a question.
+        """Yield a condition for each page of rows to backfill. ``ask`` returns the first value of a query.
 
-        What comes into the table meanwhile is left out, else this would never end.
+        Rows added in the meantime are excluded, so that the backfill terminates.
         """
         after: int | str = self.start
         end = ask(f"SELECT max({self.key}) FROM {self.table}")
@@ -78,12 +72,12 @@ class Fill:
 
 
 def _literal(value: int | str) -> str:
-    return str(value) if isinstance(value, int) else f"'{value}'"  # ids and numbers, made by ourselves
+    return str(value) if isinstance(value, int) else f"'{value}'"  # safe: only ids and numbers that taskmq generated
 
 
 @dataclass(frozen=True, kw_only=True)
 class Step:
-    """From the version before to ``version``. ``back`` undoes all but the new ``tables``, which go by themselves."""
+    """A migration to ``version``. ``back`` reverts it, except for the new ``tables``, which are dropped for it."""
 
     version: int
     title: str
@@ -96,13 +90,14 @@ class Step:
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """All that is known of one line of schemas: the newest, whole, and the steps that lead there from older ones.
+    """The latest version of a schema, and the steps that lead to it from older versions.
 
-    ``book``    the table that keeps the version
-    ``tables``  what makes each table of the newest schema, in the words of the engine
-    ``begun``   writes a new database into the book; ``done`` and ``undone`` a step there and back
-    ``added``   tables without a number
-    ``indexes`` indexes without a number, and what makes each of them; the statements are run alone
+    * ``book``: the name of the version table.
+    * ``tables``: the engine's statements that create each table of the latest schema.
+    * ``begun``: the statements that record the version of a new database.
+    * ``done`` and ``undone``: return the statement that records a step as applied or reverted.
+    * ``added``: unversioned tables.
+    * ``indexes``: unversioned indexes, with the statements that create them outside a transaction.
     """
 
     book: str
@@ -116,11 +111,11 @@ class Plan:
     indexes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def make(self, tables: Iterable[str]) -> list[str]:
-        """What makes these tables where they are missing."""
+        """Return the statements that create these tables if they are missing."""
         return [statement for name in tables for statement in self.tables[name]]
 
     def above(self, version: int) -> list[Step]:
-        """The steps from a version to the newest; raises ConfigError when they do not lead there."""
+        """Return the steps from ``version`` to the latest. Raise ConfigError if there is no such path."""
         steps = [step for step in self.steps if step.version > version]
         if [step.version for step in steps] != list(range(version + 1, self.version + 1)):
             raise ConfigError(
@@ -130,48 +125,48 @@ class Plan:
 
 
 class MakePlan(Protocol):
-    """A plan in the words of an engine. ``collation``: MySQL and MariaDB have two names for the one that is needed."""
+    """Builds the plan for an engine. ``collation`` is needed because MySQL and MariaDB name it differently."""
 
     def __call__(self, engine: str, collation: str = "") -> Plan: ...
 
 
 class MigrationBackend(Protocol):
-    """What an engine does for the migrator, on one connection."""
+    """The operations that an engine provides to the migrator, on one connection."""
 
     def lock(self) -> None:
-        """Let no other migration into the database until the connection ends."""
+        """Block other migrations until the connection closes."""
         ...
 
     def ask(self, question: str) -> Any:
-        """The first value of the answer; None: there is no row."""
+        """Return the first value of a query's result, or None if there are no rows."""
         ...
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        """Those of these tables or indexes that are not there."""
+        """Return those of these tables or indexes that do not exist."""
         ...
 
     def together(self, statements: Sequence[str]) -> None:
-        """Run these in one transaction, patiently."""
+        """Run statements in one transaction, retrying if a lock times out."""
         ...
 
     def fill(self, fill: Fill) -> None:
-        """Fill in page by page, a transaction each."""
+        """Run a backfill, with one transaction for each page."""
         ...
 
     def alone(self, statement: str) -> None:
-        """Run this outside of a transaction."""
+        """Run a statement outside a transaction."""
         ...
 
 
 def refuse_others_tasks(backend: MigrationBackend) -> None:
-    """Raise ConfigError where another task queue has its tables. Some would have the names of ours."""
+    """Raise ConfigError if the database has another task queue's tables, whose names could clash with ours."""
     for tables in OTHERS:
         if not backend.lacks(tables):
             raise others_tasks(tables)
 
 
 def others_tasks(tables: Sequence[str]) -> ConfigError:
-    """The error for a database in which these tables are another program's."""
+    """Return the error for a database in which these tables belong to another program."""
     return ConfigError(
         f"here are the tasks of another program (table{'s' * (len(tables) > 1)} {', '.join(tables)}), which this one "
         "cannot run: give taskmq a database, a schema or a file of its own"
@@ -179,14 +174,14 @@ def others_tasks(tables: Sequence[str]) -> ConfigError:
 
 
 class Migrator:
-    """Brings a database to the newest schema of a plan, or back. ``connect`` opens a connection for a verb."""
+    """Migrates a database up or down according to a plan. ``connect`` opens a connection for each operation."""
 
     def __init__(self, connect: Callable[[], AbstractContextManager[MigrationBackend]], plan: Plan) -> None:
         self._connect = connect
         self._plan = plan
 
     def status(self) -> SchemaStatus:
-        """Which schema the database has, and which this version needs."""
+        """Return the database's schema version and the version that this taskmq needs."""
         with self._connect() as backend:
             return self._look(backend)
 
@@ -204,7 +199,7 @@ class Migrator:
         return SchemaStatus(found=found, needed=plan.version, steps=steps)
 
     def up(self) -> list[str]:
-        """Do what ``status`` says is to be done; returns it. Nothing is done where nothing is to do."""
+        """Apply the steps that ``status`` lists, if any, and return them."""
         plan = self._plan
         with self._connect() as backend:
             backend.lock()
@@ -233,7 +228,7 @@ class Migrator:
         backend.together([self._plan.done(step)])
 
     def down(self, to: int) -> None:
-        """Undo the steps above this version, with all that is in their tables; 0 removes everything."""
+        """Revert the steps above version ``to``, deleting the data in their tables. 0 removes everything."""
         plan = self._plan
         with self._connect() as backend:
             backend.lock()
@@ -246,7 +241,7 @@ class Migrator:
                     backend.together([*step.back, *drops(plan.make(step.tables)), plan.undone(step)])
 
     def sql(self, found: int | None = None) -> list[str]:
-        """The statements of ``up`` from this version (None: an empty database), for who runs them by other means."""
+        """Return the statements that ``up`` would run from version ``found``, or from an empty database for None."""
         plan = self._plan
         if found is None:
             return [*plan.make(plan.tables), *plan.begun]

@@ -1,4 +1,4 @@
-"""The schemas of the store's tables."""
+"""The migration plan for the store's tables."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
 STEPS: tuple[Step, ...] = ()
-"""None so far: the first schema that was released is still the newest."""
+"""There are no steps yet, because the first released schema is still the latest."""
 
 
 def store_plan(engine: str, collation: str = "") -> Plan:
-    """The plan for a database of this engine."""
+    """Return the plan for this engine."""
     tables = read_script(Path(__file__).parent, engine, collation)
     return Plan(
         book="taskmq_schema",
@@ -37,10 +37,10 @@ def store_plan(engine: str, collation: str = "") -> Plan:
 
 
 def _index(engine: str, tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
-    """What adds an index to its table; nothing on an engine that does without it."""
+    """Return the statements that add an index, or none if this engine does not use it."""
     for table, statements in tables.items():
         for text in re.findall(rf"\bINDEX (?:IF NOT EXISTS )?{name} (.*)", "\n".join(statements)):
-            if engine == "mysql":  # in the table's own statement
+            if engine == "mysql":  # declared inside CREATE TABLE
                 return (f"CREATE INDEX {name} ON {table} {text.rstrip(',')}",)
             if engine == "sqlite":
                 return (f"CREATE INDEX {name} {text}",)

@@ -10,7 +10,7 @@ _MADE = re.compile(r"^CREATE (TABLE|SEQUENCE) IF NOT EXISTS (\w+)", re.MULTILINE
 
 
 def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[str, ...]]:
-    """The statements of an engine's file, by the name of the table or sequence that they make."""
+    """Return the statements in an engine's file, keyed by the table or sequence that they create."""
     text = (folder / f"{engine}.sql").read_text(encoding="utf-8").replace("{collation}", collation)
     _, *paragraphs = text.rstrip().split("\n\n")
     made = (tuple(paragraph.removesuffix(";").split(";\n")) for paragraph in paragraphs)
@@ -18,5 +18,5 @@ def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[st
 
 
 def drops(statements: Iterable[str]) -> list[str]:
-    """What removes everything that these statements make, the last first."""
+    """Return statements that drop everything that these statements create, in reverse order."""
     return [f"DROP {kind} IF EXISTS {name}" for text in statements for kind, name in _MADE.findall(text)][::-1]

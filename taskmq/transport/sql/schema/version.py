@@ -1,4 +1,4 @@
-"""Whether a database has the schema that this version of taskmq works with."""
+"""Check a database's schema version."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from taskmq.transport.sql.constants import SCHEMA_VERSION
 
 
 def is_older(place: str, found: int) -> bool:
-    """Whether the schema that was found is older than the one that is needed. Raises ConfigError for a newer one."""
+    """Return whether the schema is older than this taskmq needs. Raise ConfigError if it is newer."""
     if found > SCHEMA_VERSION:
         raise ConfigError(
             f"{place} has schema {found}, made by a newer taskmq; this one knows {SCHEMA_VERSION}: upgrade taskmq"

@@ -1,4 +1,4 @@
-"""Opening a SQLite database: its URL, its pragmas, its schema, its connections."""
+"""Open a SQLite database: URL parsing, pragmas, schema and connections."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ from taskmq.transport.sql.transport import SqlTransport
 
 T = TypeVar("T")
 OLDEST = (3, 37, 0)
-"""RETURNING, UPDATE FROM and generated columns."""
+"""The oldest supported version. taskmq needs RETURNING, UPDATE FROM and generated columns."""
 _SYNCHRONOUS = ("full", "normal", "off")
 PATIENCE = 30.0
-"""Seconds to wait for other writers before a verb fails."""
+"""Seconds to wait for other writers before an operation fails."""
 LONG = 0.002
-"""Seconds of processor time from which on a call is a long one."""
+"""Seconds of CPU time above which a call counts as long and is committed alone."""
 
 
 class Settings:
-    """A parsed ``sqlite:///path?synchronous=full`` URL; raises ConfigError with the way out."""
+    """A parsed ``sqlite:///path?synchronous=full`` URL. An invalid URL raises ConfigError."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -76,11 +76,11 @@ class Settings:
 
 
 TAKE_TURN = "UPDATE taskmq_schema SET version=version WHERE 0"
-"""Changes nothing and takes the one writer's place, which fails where a transaction has read an older state."""
+"""Takes the write lock without changing anything. Fails if the transaction has read an outdated snapshot."""
 
 
 class SqliteEngine:
-    """One file: a writing connection behind the writer, and a few reading ones."""
+    """A SQLite file with one write connection, used through ``Writer``, and a few read connections."""
 
     name = "sqlite"
     batch = BATCH
@@ -98,7 +98,7 @@ class SqliteEngine:
         self._crowd = WatchedCrowd(namespace)
         self._closed = False
         self._usual = 0.0
-        """Seconds of processor time that a call of this namespace takes."""
+        """A moving average of the CPU seconds that this namespace's calls take."""
         self._open()
 
     def _open(self) -> None:
@@ -137,7 +137,7 @@ class SqliteEngine:
         return self._writer.run(run, self._usual > LONG and not vital)
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[SqliteSession], T]) -> T:
-        """Run ``work`` in a user's transaction, which has the file's one writer's place until it ends."""
+        """Run ``work`` in the caller's transaction, which then holds the file's write lock until it ends."""
         self._check()
         self._files.check()
         user = driver_connection(connection, sqlite3.Connection, "a sqlite3.Connection", "aiosqlite")
@@ -148,7 +148,7 @@ class SqliteEngine:
                 user.execute("BEGIN IMMEDIATE")
         with map_errors():
             cursor = user.cursor()
-            cursor.row_factory = None  # it is the user's connection, and may make dictionaries
+            cursor.row_factory = None  # the caller's connection may have its own row factory
             file = cursor.execute("PRAGMA database_list").fetchone()[2]
             if not os.path.exists(file) or not os.path.samefile(file, self.settings.path):
                 raise InvalidArgument(
@@ -172,7 +172,7 @@ class SqliteEngine:
 
     @contextmanager
     def reader(self) -> Iterator[sqlite3.Connection]:
-        """A connection for reading, for one caller at a time."""
+        """Lend a read connection to one caller."""
         self._check()
         self._files.check()
         with map_errors():
@@ -193,7 +193,7 @@ class SqliteEngine:
     def _check(self) -> None:
         if self._closed:
             raise TransportError("this store is closed")
-        if self._pid != os.getpid():  # a connection must not cross a fork: start afresh in the child
+        if self._pid != os.getpid():  # connections must not cross a fork, so the child opens its own
             self._open()
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
@@ -217,7 +217,7 @@ class SqliteEngine:
         return self._wakeup.watch(self.reader, self._gate, self.namespace, task_id, timeout)
 
     def checkup(self) -> list[Finding]:
-        from taskmq.transport.sql.sqlite.diagnostics import checkup  # for operators only: no worker pays for it
+        from taskmq.transport.sql.sqlite.diagnostics import checkup  # imported lazily because workers never need it
 
         with self.reader() as connection, self._gate:
             return checkup(self.settings.path, connection, self.namespace)
@@ -229,7 +229,7 @@ class SqliteEngine:
             return damage(self.settings.path, connection)
 
     def close(self) -> None:
-        """Close every connection; the last process to do so folds the log into the file."""
+        """Close every connection. The last process to do so checkpoints the log into the file."""
         if self._closed:
             return
         self._closed = True
@@ -244,7 +244,7 @@ class SqliteEngine:
 
 @contextmanager
 def explained(path: str) -> Iterator[None]:
-    """Errors on opening name the file."""
+    """Convert errors raised while opening the database, adding the file's path."""
     try:
         yield
     except sqlite3.Error as error:
@@ -253,17 +253,17 @@ def explained(path: str) -> Iterator[None]:
 
 
 def make_private(path: str) -> None:
-    """Make a missing file, for its user and what the umask leaves to the group: SQLite would let everybody read it.
+    """Create the file, if missing, without permissions for other users. SQLite would make it world-readable.
 
-    The files that SQLite keeps beside it get its mode. Not by opening it: where another thread has just done so, too,
-    closing would end its locks. Whatever fails here fails in SQLite, which says why.
+    SQLite's auxiliary files inherit the mode. This avoids opening the file, because closing it would drop the locks of
+    any other thread that has it open. Errors are ignored, since SQLite will hit and report them.
     """
     with suppress(OSError):
         os.mknod(path, 0o660)
 
 
 class _Connection(sqlite3.Connection):
-    """Closes itself with whoever has forgotten it: few programs close an app, and Python 3.13 would warn of it."""
+    """A connection that closes when garbage collected. Few programs close their app, and Python 3.13 would warn."""
 
     def __del__(self) -> None:
         with suppress(sqlite3.ProgrammingError):  # it was never opened
@@ -271,17 +271,17 @@ class _Connection(sqlite3.Connection):
 
 
 def connect(settings: Settings) -> sqlite3.Connection:
-    """A connection to the file, which is made if it is missing."""
+    """Connect to the file, creating it if necessary."""
     try:
-        has_place = S_ISDIR(Path(settings.path).parent.stat().st_mode)  # is_dir() hides why from Python 3.14 on
+        has_directory = S_ISDIR(Path(settings.path).parent.stat().st_mode)  # from Python 3.14, is_dir() hides errors
     except (FileNotFoundError, NotADirectoryError, ValueError):
-        has_place = False
+        has_directory = False
     except OSError as error:
         raise ConfigError(
             f"the directory of {settings.path} cannot be entered ({error.strerror}): check its permissions and those "
             "above it, or choose another path"
         ) from error
-    if not has_place:
+    if not has_directory:
         raise ConfigError(f"the directory of {settings.path} does not exist; create it first")
     make_private(settings.path)
     connection = sqlite3.connect(
@@ -292,7 +292,7 @@ def connect(settings: Settings) -> sqlite3.Connection:
         factory=_Connection,
         cached_statements=256,
     )
-    # Opening does not touch the file: the first pragma that reads it tells whether it is a database.
+    # Connecting does not read the file. The first pragma that does will fail if it is not a database.
     connection.execute("PRAGMA busy_timeout=5000")
     connection.execute("PRAGMA journal_mode=WAL")
     connection.execute(f"PRAGMA synchronous={settings.synchronous}")
@@ -304,7 +304,7 @@ def connect(settings: Settings) -> sqlite3.Connection:
 
 
 def prepare_schema(connection: sqlite3.Connection, turnstile: Turnstile, path: str) -> None:
-    """Create the schema in a new database, and what an older one lacks; refuse one that this version does not know."""
+    """Create the schema or add missing tables. Raise ConfigError for an unsupported schema version."""
     if _has_schema(connection, path) and _has_tables(connection, (*ADDED_TABLES, *ADDED_TO_FILES, *ADDED_INDEXES)):
         return
     from taskmq.transport.sql.sqlite.migrate import make_tables
@@ -334,5 +334,5 @@ def _has_tables(connection: sqlite3.Connection, names: Sequence[str]) -> bool:
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> SqlTransport:
-    """The store of a ``sqlite:///`` URL."""
+    """Open the store at a ``sqlite:///`` URL."""
     return SqlTransport(SqliteEngine(Settings(url), namespace, clock))

@@ -1,7 +1,6 @@
-"""What can be wrong with a SQLite file and its settings, for ``taskmq doctor``.
+"""Checks of a SQLite file and its settings, for ``taskmq doctor``.
 
-Facts that another test, or another machine, could not make come through the names at the top of the module (the mount
-table, the size of the disk), so that each fault can be planted.
+The mount table and the disk usage are read through module-level names, so that tests can simulate each problem.
 """
 
 from __future__ import annotations
@@ -31,9 +30,9 @@ LOCAL_FUSE = frozenset({"fuse.fuse-overlayfs"})
 """The root file system of rootless containers. Any other FUSE mount may be remote."""
 LITTLE_ROOM, NO_ROOM = 256 * MIB, 32 * MIB
 BIG_WAL = 256 * MIB
-"""The log is cut back to 64 MiB at each checkpoint that gets through."""
+"""A log of this size is abnormal, because each successful checkpoint truncates it to 64 MiB."""
 PATIENCE = 5.0
-"""Seconds for each look at all pages, or at all tasks; what takes longer is not looked at."""
+"""Seconds allowed for each scan of all pages or all tasks. A scan that takes longer is abandoned."""
 LATE = 10_000_000
 
 _OCTAL = re.compile(r"\\([0-7]{3})")
@@ -53,7 +52,7 @@ DAMAGED_TASKS = f"SELECT count(*), min(id) FROM taskmq_tasks WHERE {' OR '.join(
 
 
 def checkup(path: str, connection: sqlite3.Connection, namespace: str) -> list[Finding]:
-    """What is wrong with the settings and the place of the file at ``path``, which ``connection`` has open."""
+    """Return problems with the settings and location of the file at ``path``, which ``connection`` has open."""
     return [
         *durability(connection),
         *journal(connection),
@@ -66,12 +65,12 @@ def checkup(path: str, connection: sqlite3.Connection, namespace: str) -> list[F
 
 
 def damage(path: str, connection: sqlite3.Connection) -> list[Finding]:
-    """What is wrong inside of it."""
+    """Return problems with the file's contents."""
     return [*integrity(path, connection), *content(connection)]
 
 
 def durability(connection: sqlite3.Connection) -> Iterator[Finding]:
-    """Commits that do not wait for the disk."""
+    """Report settings under which commits do not wait for the disk."""
     level = connection.execute("PRAGMA synchronous").fetchone()[0]
     if level == 1:
         yield Finding(
@@ -90,7 +89,7 @@ def durability(connection: sqlite3.Connection) -> Iterator[Finding]:
 
 
 def journal(connection: sqlite3.Connection) -> Iterator[Finding]:
-    """No write-ahead log: readers and the writer stop each other."""
+    """Report a database that is not in WAL mode, in which readers and the writer block each other."""
     mode = connection.execute("PRAGMA journal_mode").fetchone()[0]
     if mode != "wal":
         yield Finding(
@@ -102,7 +101,7 @@ def journal(connection: sqlite3.Connection) -> Iterator[Finding]:
 
 
 def writable(path: str) -> Iterator[Finding]:
-    """A file, or a directory, that this user may not write."""
+    """Report a file or directory that this user cannot write."""
     for what in (path, os.path.dirname(path)):
         if not os.access(what, os.W_OK):
             yield Finding(
@@ -133,7 +132,7 @@ def filesystem(path: str) -> Iterator[Finding]:
 
 
 def file_system(path: str) -> str | None:
-    """The kind of file system a path is on, as far as the mount table says."""
+    """Return the type of the file system that contains a path, according to the mount table."""
     real = os.path.realpath(path)
     try:
         lines = MOUNTS.read_text(errors="surrogateescape").splitlines()
@@ -151,7 +150,7 @@ def file_system(path: str) -> str | None:
 
 
 def room(path: str) -> Iterator[Finding]:
-    """A disk that is nearly full."""
+    """Report a nearly full disk."""
     free = disk_usage(os.path.dirname(path)).free
     if free < LITTLE_ROOM:
         yield Finding(
@@ -163,7 +162,7 @@ def room(path: str) -> Iterator[Finding]:
 
 
 def log_size(path: str) -> Iterator[Finding]:
-    """A write-ahead log that no checkpoint gets through."""
+    """Report a write-ahead log that keeps growing because checkpoints cannot complete."""
     try:
         size = os.path.getsize(f"{path}-wal")
     except OSError:
@@ -178,7 +177,7 @@ def log_size(path: str) -> Iterator[Finding]:
 
 
 def integrity(path: str, connection: sqlite3.Connection) -> Iterator[Finding]:
-    """Pages that are damaged, as far as a few seconds go."""
+    """Report corrupt pages, if the check finishes within a few seconds."""
     try:
         row = _in_time(connection, "PRAGMA quick_check(1)")
         answer = "ok" if row is None else str(row[0])
@@ -194,9 +193,9 @@ def integrity(path: str, connection: sqlite3.Connection) -> Iterator[Finding]:
 
 
 def content(connection: sqlite3.Connection) -> Iterator[Finding]:
-    """Unfinished tasks in whose rows there is what taskmq never writes, as far as a few seconds go.
+    """Report unfinished tasks with values that taskmq never writes, if the check finishes within a few seconds.
 
-    Only JSON can be wrong: a value of another kind is refused by the table (STRICT).
+    Only JSON columns need checking, because the STRICT table rejects values of the wrong type.
     """
     row = _in_time(connection, DAMAGED_TASKS)
     if row is not None and row[0]:
@@ -212,7 +211,7 @@ def content(connection: sqlite3.Connection) -> Iterator[Finding]:
 
 
 def _in_time(connection: sqlite3.Connection, statement: str) -> Any:
-    """The first row, or None when it takes too long."""
+    """Return the statement's first row, or None if it times out."""
     end = time.monotonic() + PATIENCE
     connection.set_progress_handler(lambda: time.monotonic() > end, 10_000)
     try:
@@ -226,7 +225,7 @@ def _in_time(connection: sqlite3.Connection, statement: str) -> Any:
 
 
 def promotion(connection: sqlite3.Connection, namespace: str) -> Iterator[Finding]:
-    """Tasks that fell due and did not come into their line, although there are workers."""
+    """Report due tasks that were not promoted although workers are running."""
     now = time.time_ns() // 1000
     parameters = {"namespace": namespace, "now": now, "before": now - LATE}
     count, first = connection.execute(LATE_TASKS, parameters).fetchone()

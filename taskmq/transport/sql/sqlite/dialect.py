@@ -1,4 +1,4 @@
-"""How SQLite spells what engines spell differently."""
+"""SQLite's SQL dialect."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from taskmq.transport.sql.statements.queue_ranking import Ask
 
 
 def as_json_list(values: Iterable[Any]) -> str:
-    """A list as a JSON parameter."""
+    """Encode a list as a JSON parameter."""
     return msgspec.json.encode(list(values)).decode()
 
 
 def asker(connection: sqlite3.Connection) -> Ask:
-    """How reads for operators and sleepers ask on this connection."""
+    """Return a function that runs a query on this connection and returns all rows."""
     return lambda text, values: connection.execute(text, values).fetchall()
 
 
@@ -37,4 +37,4 @@ DIALECT = Dialect(
 )
 
 NEXT_DUE = DIALECT.text(next_due("min"))
-"""When something of these queues falls due."""
+"""The query for the next due time of some queues."""

@@ -1,4 +1,4 @@
-"""SQLite's errors in the words of taskmq, with the way out."""
+"""Convert SQLite errors to taskmq errors that suggest a fix."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, T
 
 
 class map_errors:  # noqa: N801 - a generator would cost each commit five times as much
-    """Turn driver errors into TransportError and its kin; everything else passes."""
+    """Convert driver errors to taskmq errors, and let other exceptions propagate."""
 
     def __enter__(self) -> None:
         pass
@@ -19,7 +19,7 @@ class map_errors:  # noqa: N801 - a generator would cost each commit five times 
 
 
 def translate(error: sqlite3.Error) -> TaskMQError:
-    """The error of taskmq that says what this one means."""
+    """Return the taskmq error for a SQLite error."""
     code = getattr(error, "sqlite_errorcode", None)
     primary = None if code is None else code & 0xFF
     if primary == sqlite3.SQLITE_FULL:

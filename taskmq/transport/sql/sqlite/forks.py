@@ -1,7 +1,7 @@
-"""No fork while a thread is inside SQLite: the child would inherit SQLite's own locks, held by nobody, for ever.
+"""Delay fork() while a thread is inside SQLite, because the child would inherit locks that are never released.
 
-Every use of a connection goes through a gate. A fork closes the gates, waits until nobody is inside, and opens them
-again: in the parent for those who wait, in the child, where no other thread exists, anew.
+Every use of a connection passes through a gate. Before a fork, the gates close and wait until all threads have left.
+Afterwards the parent reopens them, and the child, which has no other threads, resets them.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import weakref
 from contextlib import suppress
 
 PATIENCE = 5.0
-"""Seconds that a fork waits for a long transaction; then it goes ahead."""
+"""Seconds that a fork waits for a long transaction before it proceeds anyway."""
 
 
 class ForkGate:
-    """A context manager around each use of SQLite. Many may be inside; none while the process is being forked.
+    """A context manager around each use of SQLite. Any number of threads may be inside, except during a fork.
 
-    Made of a raw lock and a list, whose steps an interrupt cannot divide, as it could a Condition's.
+    It uses a raw lock and a list because, unlike a Condition, their operations cannot be split by an interrupt.
     """
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class ForkGate:
         _gates.add(self)
 
     def reset(self) -> None:
-        """Nobody is inside, and the gate is open."""
+        """Reset the gate to open and empty."""
         self._gate = threading.Lock()
         self._inside: list[None] = []
 
@@ -39,15 +39,15 @@ class ForkGate:
         self._inside.pop()
 
     def close(self) -> None:
-        """Let nobody in, and wait until nobody is inside."""
+        """Block new entries and wait until all threads have left."""
         end = time.monotonic() + PATIENCE
         self._gate.acquire(timeout=PATIENCE)
         while self._inside and time.monotonic() < end:
             time.sleep(0.0005)
 
     def open(self) -> None:
-        """Let everybody in."""
-        with suppress(RuntimeError):  # another fork was under way all the while
+        """Allow entries again."""
+        with suppress(RuntimeError):  # another fork held the gate throughout
             self._gate.release()
 
 

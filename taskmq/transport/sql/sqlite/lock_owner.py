@@ -1,7 +1,7 @@
-"""Which process keeps the others from writing to a SQLite file, and whether it stands still.
+"""Find the process that holds a SQLite file's write lock, and whether that process is stopped.
 
-SQLite's locks are the kernel's, which Linux lists in ``/proc/locks``. Opening the locked file to ask for them would be
-wrong: closing it again would drop all locks that this process has on it. On other systems nobody is found.
+Linux lists file locks in ``/proc/locks``. The locked file must not be opened to query them, because closing it would
+drop all of this process's locks on it. On other systems, the holder is unknown.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from typing import NamedTuple
 
 LOCKS = Path("/proc/locks")
 WRITER = 120
-"""The byte of the ``-shm`` file that whoever writes to a database in WAL mode has locked."""
+"""The byte of the ``-shm`` file that the writer of a WAL database locks."""
 
 
 class Holder(NamedTuple):
-    """A process that holds a lock. ``stopped``: by a signal (Ctrl-Z) or a debugger."""
+    """A process that holds a lock. ``stopped`` means suspended by a signal (Ctrl-Z) or a debugger."""
 
     pid: int
     command: str
     stopped: bool
 
     def __str__(self) -> str:
-        who = "this process" if self.pid == os.getpid() else f"process {self.pid} ({self.command})"
+        subject = "this process" if self.pid == os.getpid() else f"process {self.pid} ({self.command})"
         if self.stopped:
-            return f"{who} holds it and is stopped: let it go on (fg, or kill -CONT {self.pid}) or end it."
-        return f"{who} holds it."
+            return f"{subject} holds it and is stopped: let it go on (fg, or kill -CONT {self.pid}) or end it."
+        return f"{subject} holds it."
 
 
 def holder(path: str) -> Holder | None:
-    """Who may write to the database at ``path`` now, or stands at its turnstile; None where that is not to be known."""
+    """Return the process that holds the database's write lock or turnstile, or None if it is unknown."""
     return _lock_holder(f"{path}-shm", WRITER) or _lock_holder(f"{path}-lock", 0)
 
 
@@ -41,14 +41,14 @@ def _lock_holder(path: str, byte: int) -> Holder | None:
     except OSError:
         return None
     for line in locks:  # 1: POSIX  ADVISORY  WRITE 4711 fe:01:1234 120 120
-        words = line.split()
-        if words[1] != "->" and words[3] == "WRITE" and words[5].endswith(f":{inode}") and int(words[6]) == byte:
-            return _process(int(words[4]))
+        fields = line.split()
+        if fields[1] != "->" and fields[3] == "WRITE" and fields[5].endswith(f":{inode}") and int(fields[6]) == byte:
+            return _process(int(fields[4]))
     return None
 
 
 def _process(pid: int) -> Holder | None:
-    """What is known of a process; None if it has ended, or is in another container."""
+    """Return details of a process, or None if it has exited or is in another container."""
     try:
         command = " ".join(Path(f"/proc/{pid}/cmdline").read_text(errors="replace").replace("\0", " ").split())
         state = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0]

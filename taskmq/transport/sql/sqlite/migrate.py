@@ -1,4 +1,4 @@
-"""Making a SQLite file's tables, and bringing them to the schema of this version."""
+"""Create and migrate the schema of a SQLite file."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from taskmq.transport.sql.sqlite.writer import Turnstile
 
 
 class SqliteBackend:
-    """A migration is one transaction: all of it or nothing, and no other writer meanwhile."""
+    """Runs a migration as one transaction, which is atomic and excludes other writers."""
 
     def __init__(self, connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], None]) -> None:
         self._connection = connection
@@ -50,7 +50,7 @@ class SqliteBackend:
 
 
 def make_tables(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
-    """The store's tables, on a connection that is open already."""
+    """Create the store's tables on an open connection."""
 
     @contextmanager
     def backend() -> Iterator[SqliteBackend]:
@@ -61,7 +61,7 @@ def make_tables(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
 
 
 def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
-    """The migrator of a ``sqlite:///`` URL."""
+    """Return the migrator for a ``sqlite:///`` URL."""
     settings = Settings(url)
 
     def begin(connection: sqlite3.Connection) -> None:

@@ -1,8 +1,8 @@
-"""How very many queues stand, kept in memory: a claim looks again only at those that have changed.
+"""An in-memory ranking of a large set of queues, in which a claim rereads only the queues that changed.
 
-Triggers stamp a watched queue with the next tick whenever a row of it changes, whichever process or version of taskmq
-writes. The first claim from very many queues makes them, so a file that has seen none pays nothing. It takes a single
-writer: on a database server a transaction with an earlier tick may commit later.
+Triggers stamp a watched queue with the next tick whenever one of its rows changes, whichever process or taskmq version
+writes. The first claim from a large set of queues creates the triggers, so other files pay nothing. This relies on a
+single writer: on a database server, a transaction with an earlier tick could commit later.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ SELECT c.queue_id, tick, watched, name FROM taskmq_changes c
 LEFT JOIN taskmq_queues q ON q.queue_id=c.queue_id AND namespace=:namespace WHERE tick>:tick ORDER BY tick
 """
 SCHEMA = "PRAGMA schema_version"
-"""Changes when the tables are made again or restored: then neither triggers nor ticks can be relied on."""
+"""The schema version changes when tables are recreated or restored, which invalidates the triggers and ticks."""
 _READY_LISTS = "(SELECT handler_id AS n, x FROM rare CROSS JOIN taskmq_handlers h WHERE h.queue_id=x) g"
 STANDING = DIALECT.text(standing(DIALECT, _READY_LISTS, first_only=False))
 
 
 class _Ranking:
-    """The queues of one subscription. ``unwatched``: new ones, which tell no changes until a claim asks for that."""
+    """The ranking of one subscription. ``unwatched`` are new queues whose changes are not tracked yet."""
 
     def __init__(self, names: Sequence[str], schema: int) -> None:
         self.subscribed = list(names)
@@ -57,12 +57,12 @@ class _Ranking:
         self._tick = 0
         self._names: dict[int, str] = {}
         self._lines: dict[str, dict[int, float]] = {}
-        """The service of each queue in the bands in which it has a line."""
+        """Each queue's service count, for each priority level at which it has ready tasks."""
         self._bands: dict[int, list[tuple[float, str]]] = {}
         self._others: dict[str, list[Row]] = {}
 
     def refresh(self, ask: Ask, namespace: str) -> None:
-        """Look at the queues that have changed. What changes meanwhile has a later tick."""
+        """Reread the queues that changed. Concurrent changes get a later tick and are seen next time."""
         changed = ask(CHANGED, {"namespace": namespace, "tick": self._tick})
         for queue, _, watched, name in changed:
             self._drop(self._names.pop(queue, ""))
@@ -76,7 +76,7 @@ class _Ranking:
         if stale := {row[0] for row in changed if row[0] in self._names}.union(self.unwatched):
             names = {self._names[queue] for queue in stale}
             for row in map(Row._make, ask(STANDING, {"queues": as_json_list(stale), "sure": 1})):
-                if row.name in names:  # else its number has just gone to another queue
+                if row.name in names:  # otherwise its id has just been reused by another queue
                     self._add(row)
         if changed:
             self._tick = changed[-1][1]
@@ -94,11 +94,11 @@ class _Ranking:
             insort(self._bands.setdefault(row.band, []), (row.service, row.name))
 
     def found(self, most: int) -> Found:
-        """How they stand, with the first ``most`` in turn."""
+        """Return the ranking with the first ``most`` queues in serving order."""
         return found(in_turn(self._ends(most)), [row for rows in self._others.values() for row in rows], most)
 
     def _ends(self, most: int) -> Iterator[tuple[int, float, str]]:
-        """Of each band those that may be first, and the leader. Among those far behind it, names decide."""
+        """Yield each level's possible first queues and its leader. Queues far behind the leader sort by name."""
         for band, queues in self._bands.items():
             if queues:
                 behind = bisect_right(queues, queues[-1][0] - CATCH_UP, key=itemgetter(0))
@@ -107,7 +107,7 @@ class _Ranking:
 
 
 class WatchedCrowd(Crowd):
-    """A crowd that ranks the subscriptions of claims which take whatever comes."""
+    """A queue ranker that keeps an in-memory ranking for claims that accept every task."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace)
@@ -118,12 +118,12 @@ class WatchedCrowd(Crowd):
         self._rankings: list[_Ranking] = []
 
     def _ranking(self, names: Sequence[str]) -> _Ranking | None:
-        """Found by comparing, which is several times as quick as to hash thousands of names."""
+        """Find a subscription's ranking by comparison, which is several times faster than hashing its names."""
         given = names if isinstance(names, list) else list(names)
         return next((ranking for ranking in reversed(self._rankings) if ranking.subscribed == given), None)
 
     def watch(self, names: Sequence[str], write: Callable[[Callable[[sqlite3.Connection], int]], int]) -> None:
-        """Have these queues tell their changes, unless they do. ``write`` runs its argument in a transaction."""
+        """Start tracking changes to these queues if necessary. ``write`` runs its argument in a transaction."""
         with self._mutex:
             ranking = self._ranking(names)
             new = names if ranking is None else [*ranking.unwatched.values()]

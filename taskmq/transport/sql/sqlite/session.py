@@ -1,12 +1,11 @@
-"""SQLite's wording of the named statements.
+"""The SQLite implementation of ``Session``.
 
-Two things shape it. SQLite gives up Python's interpreter lock around every step of a statement, and each row is a
-step: a fetch thread that competes with busy handler threads would queue for that lock once a row. So rows travel as
-one JSON value: written through ``json_each``, read through ``json_group_array``; a statement is one or two steps
-whatever the number of rows. (Doubles are the exception – JSON text keeps 15 digits – so queue rows, which carry
-``served``, are read and written as they are.)
+The sqlite3 module releases the GIL around every step of a statement, and each row is a step. A fetch thread that
+competes with busy handler threads would have to reacquire the GIL for every row. Rows are therefore passed as one JSON
+value, written through ``json_each`` and read through ``json_group_array``, so a statement takes one or two steps for
+any number of rows. Queue rows are the exception, because JSON keeps only 15 digits of the double ``served``.
 
-And there is one writer at a time, so ``lock_queues`` needs no lock of its own: the transaction is the lock.
+SQLite has a single writer, so the transaction is the lock and ``lock_queues`` takes none of its own.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ _claimed_rows = msgspec.json.Decoder(list[ClaimedTask]).decode
 
 
 class SqliteSession(Rare):
-    """The statements on one connection, for one transaction after the other."""
+    """The statements on one connection, reused for successive transactions."""
 
     dialect: ClassVar[Dialect] = DIALECT
     batch = BATCH
@@ -74,7 +73,7 @@ class SqliteSession(Rare):
         self.look_at_clock()
         if connection.row_factory is None:
             self._run: Callable[..., sqlite3.Cursor] = connection.execute
-        else:  # somebody else's, with ideas of its own about rows
+        else:  # the caller's connection has its own row factory
 
             def run(statement: str, parameters: Any = ()) -> sqlite3.Cursor:
                 cursor = connection.cursor()
@@ -102,17 +101,17 @@ class SqliteSession(Rare):
     def _tasks(self, statement: str, parameters: Any) -> list[TaskRow]:
         return _task_rows(self._run(statement, parameters).fetchone()[0])
 
-    # ── the machine's clock, which all of a file's processes share ──
+    # ── the host's clock, which all processes using the file share ──
 
     def look_at_clock(self) -> None:
-        """A transaction begins, or one caller's part of it."""
+        """Read the clock at the start of a transaction, or of one caller's part of it."""
         self._now = self._clock.now()
 
     def now(self) -> int:
         return self._now
 
     def ask_now(self) -> None:
-        """It is known."""
+        """Do nothing, because the time is already known."""
 
     # ── queues ──
 
@@ -141,7 +140,7 @@ class SqliteSession(Rare):
         return None if found is None else Entrance(*found)
 
     def lock_later(self, names: Sequence[str]) -> None:
-        """The transaction is the lock."""
+        """Do nothing, because the transaction is the lock."""
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
@@ -152,15 +151,15 @@ class SqliteSession(Rare):
         return int(self._run(statements.ADD_HANDLER, (queue_id, name, version, keyed)).fetchone()[0])
 
     def add_counts(self, rows: Sequence[CountRow]) -> None:
-        for row in rows:  # few: a statement each costs less than their way through JSON
+        for row in rows:  # there are few rows, so separate statements are cheaper than JSON
             self._run(statements.ADD_COUNT, row)
 
     add_deltas = add_counts
 
     def fold_deltas(self, limit: int) -> None:
-        """There are none."""
+        """Do nothing, because SQLite writes no deltas."""
 
-    # ── flows ──
+    # ── partitions ──
 
     def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
         return self._flows(statements.FLOWS_BY_CODE, queue_id, as_json_list(codes)) if codes else []
@@ -180,14 +179,14 @@ class SqliteSession(Rare):
         new = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
         old = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
         gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
-        if gone:  # first: a partition may have been born again under the same code
+        if gone:  # delete first, because a partition may have been recreated with the same code
             self._run(statements.DELETE_FLOWS, (as_json_list(gone),))
         if old:
             self._run(statements.UPDATE_FLOWS, (as_json_list(old),))
         if new:
             self._run(statements.INSERT_FLOWS, (as_json_list(new),))
 
-    # ── lines ──
+    # ── ready lists ──
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key]:
         return [tuple(row) for row in self._read(statements.LINE, (lane, limit, offset))]
@@ -208,7 +207,7 @@ class SqliteSession(Rare):
         return int(self._run(statements.SPARE_FLOW_ID).fetchone()[0])
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
-        """New tasks: many rows a statement, and only the columns that are not at their defaults."""
+        """Insert tasks with multi-row statements, omitting trailing columns that have their defaults."""
         groups: dict[int, list[tuple[Any, ...]]] = {}
         for row in map(astuple, rows):
             for width, defaults in statements.DEFAULTS.items():

@@ -1,4 +1,4 @@
-"""The statements that every publish, claim and settle sends, in SQLite's words: rows travel as JSON (session.py)."""
+"""SQLite's statements for enqueueing, claiming and settling. Rows are passed as JSON (see session.py)."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ def _columns(*names: str, prefix: str = "") -> str:
 
 
 def _fields(count: int, first: int = 0) -> str:
-    """The elements of a JSON row, one by one."""
+    """Return expressions that extract the elements of a JSON row."""
     return ", ".join(f"json_extract(j.value, '$[{i}]')" for i in range(first, first + count))
 
 
 def _as_json(columns: str, source: str) -> str:
-    """A query whose rows come as one JSON value."""
+    """Return a query that aggregates the rows of ``source`` into one JSON value."""
     return f"SELECT json_group_array(json_array({columns})) FROM ({source})"
 
 
@@ -101,8 +101,11 @@ HEADS = f"SELECT json_group_array(json_array(f.value, json(({_HEADS_OF_LANE}))))
 NEXT_SEQ = "SELECT coalesce((SELECT seq FROM sqlite_sequence WHERE name='taskmq_tasks'), 0) + 1"
 SPARE_FLOW_ID = "SELECT max(coalesce((SELECT max(flow_id) FROM taskmq_flows), 0), 1<<61) + 1"
 ROWS = 20
-"""Rows of one INSERT: 2.6 times as fast as ``executemany``, whose cost is the binding, step and reset of each row, and
-five times as fast as an INSERT from ``json_each``."""
+"""Rows in one INSERT.
+
+This is 2.6 times as fast as ``executemany``, which binds, steps and resets for each row, and 5 times as fast as
+inserting from ``json_each``.
+"""
 
 
 def _insert_tasks(columns: Sequence[str], rows: int) -> str:
@@ -115,9 +118,9 @@ INSERT_TASKS = {
     width: (_insert_tasks(_COLUMNS[:width], ROWS), _insert_tasks(_COLUMNS[:width], 1))
     for width in (_COLUMNS.index("code"), RARELY_SET, len(_COLUMNS))
 }
-"""For many rows and for one, by the number of columns. To bind a None costs Python ten times as much as a number."""
+"""The multi-row and single-row INSERT for each column count. Binding None costs ten times as much as a number."""
 DEFAULTS = {width: NewTask.__struct_defaults__[width - _COLUMNS.index("code") :] for width in INSERT_TASKS}
-"""What a row has behind so many columns if it needs no more."""
+"""For each column count, the defaults that the remaining columns must have for that INSERT to apply."""
 KNOWN_IDS = """
 SELECT value FROM json_each(?) WHERE EXISTS (SELECT 1 FROM taskmq_tasks WHERE id=value)
   OR EXISTS (SELECT 1 FROM taskmq_history WHERE id=value)

@@ -1,20 +1,17 @@
-"""How an idle worker learns of work in a SQLite file.
+"""How an idle worker detects new work in a SQLite file.
 
-SQLite has no notification. In this process a publish rings a bell, which costs nothing. For other processes the waiter
-looks at ``PRAGMA data_version``, which changes with every commit of another connection and is a read of shared memory
-(3 µs); only when it has changed is it worth asking whether a task can be claimed, and only a yes ends the wait.
-Workers' own settles change the version, too, so without that question idle workers would wake each other.
+SQLite has no notifications. Within this process, enqueueing wakes the waiters directly. For other processes, a waiter
+polls ``PRAGMA data_version``, a 3 µs read of shared memory that changes with every commit by another connection. When
+the version changes, the waiter queries whether a task is claimable, and returns only if one is. Settling also changes
+the version, so without that query idle workers would wake each other.
 
-When to look? Every few milliseconds, for ever, costs little each time, but a thread that wakes 140 times a second was
-measured at 1.2 to 2.1 % of a core. Linux can tell when a file is written (inotify), and a commit writes the WAL first.
-So the waiter sleeps until the WAL has been written, and then looks, a few milliseconds apart, until it is quiet again.
-Not once only: the kernel's word comes *before* the commit can be seen, which waits for the disk in between. And it does
-not sleep for ever without that word: some file systems pass none on. Should a commit show up that nobody told of, it is
-not trusted any more, and the waiter looks every few milliseconds, as it does where there is no inotify. With
-inotify an idle worker takes 0.4 to 0.6 % of a core.
+Polling 140 times a second costs 1.2 to 2.1% of a core. On Linux, the waiter instead sleeps until inotify reports a
+write to the WAL, and then polls every few milliseconds until the file is quiet. One poll is not enough, because the
+event arrives *before* the commit has reached the disk and become visible. An idle worker then uses 0.4 to 0.6% of a
+core.
 
-Rejected: that the bell wakes the fetch thread at once, without a look. A lone task then starts after 1.5 ms instead of
-1.6, but each publish to any queue costs a claim.
+Some file systems deliver no events, so the waiter still polls occasionally. If it finds a commit without an event, it
+stops trusting inotify and polls every few milliseconds, as on other platforms.
 """
 
 from __future__ import annotations
@@ -35,16 +32,19 @@ from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimab
 from taskmq.transport.sql.statements.queue_ranking import Crowd
 
 POLL = 0.007
-"""Seconds between two looks while the file is being written, or where nobody tells. Half of it is the median delay."""
+"""Seconds between polls while the file is being written or inotify is unavailable. The median delay is half of it."""
 FIRST_POLL = 0.0005
-"""The first look after the file was written; then twice as long each time, up to POLL. While writes follow one another,
-they are not listened to for as long, from this up to POLL, too: a busy file is looked at every POLL and not more."""
+"""Seconds until the first poll after a write. The interval then doubles up to POLL.
+
+During continuous writes, events are also ignored for a period that grows from this value to POLL, so a busy file is
+polled at most every POLL.
+"""
 QUIET = 0.05
-"""Seconds after the last write until there is nothing more to be seen of it."""
+"""Seconds after the last write by which its commit is assumed to be visible."""
 UNTOLD = 0.1
-"""Seconds between two looks at a file that is quiet, in case nobody tells."""
+"""Seconds between polls of a quiet file, in case no events are delivered."""
 BELIEVED = 10.0
-"""Seconds after a word of the kernel in which a commit that shows up is taken for the one it spoke of: a slow disk."""
+"""Seconds after an event during which a new commit is attributed to that event, to allow for a slow disk."""
 
 _IN_MODIFY = 0x2
 _FLAGS = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_CLOEXEC", 0)
@@ -58,29 +58,29 @@ FOUND = -1.0
 
 
 class Sleeper(Protocol):
-    """How one waiter sleeps."""
+    """The sleep mechanism of one waiter."""
 
     def ring(self) -> None:
-        """End its sleep, or the next one; from any thread."""
+        """Interrupt the current or next sleep. Safe to call from any thread."""
         ...
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        """Sleep so many seconds at most; whether it was rung, and whether the file was written.
+        """Sleep for at most ``timeout`` seconds. Return whether ``ring`` was called and the file was written.
 
-        ``deaf``: being written does not end the sleep.
+        With ``deaf``, a write does not end the sleep.
         """
         ...
 
 
 class PollingSleeper:
-    """Sleeps until it is rung; nobody tells it of the file."""
+    """A sleeper that only ``ring`` can wake. It gets no file events."""
 
     def __init__(self) -> None:
         self._bell = threading.Lock()
         self._bell.acquire()
 
     def ring(self) -> None:
-        with suppress(RuntimeError):  # it has been rung already
+        with suppress(RuntimeError):  # already set
             self._bell.release()
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
@@ -88,10 +88,10 @@ class PollingSleeper:
 
 
 class InotifySleeper:
-    """Sleeps until it is rung or the kernel says that the file was written. Raises OSError where it would not."""
+    """A sleeper that ``ring`` or a write to the file wakes. Raises OSError if inotify is unavailable."""
 
     def __init__(self, path: str) -> None:
-        import ctypes  # here, where somebody waits
+        import ctypes  # imported lazily, because only waiters need it
 
         self._bell = self._notices = -1
         self._told_at = float("-inf")
@@ -113,33 +113,33 @@ class InotifySleeper:
                 os.close(descriptor)
 
     def ring(self) -> None:
-        with suppress(BlockingIOError):  # it rings louder than it can count
+        with suppress(BlockingIOError):  # the eventfd counter is full
             os.eventfd_write(self._bell, 1)
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
         (self._deaf if deaf else self._ears).poll(timeout * 1000)
-        rung = written = True
+        woken = written = True
         try:
             os.eventfd_read(self._bell)
         except BlockingIOError:
-            rung = False
+            woken = False
         try:
             os.read(self._notices, 65536)
             self._told_at = time.monotonic()
         except BlockingIOError:
             written = False
-        return rung, written
+        return woken, written
 
     def knew(self) -> bool:
-        """Whether it may have been told of a commit that has just shown up."""
+        """Return whether a recent event may account for a commit that has just become visible."""
         return self.sleep(0.0)[1] or time.monotonic() - self._told_at < BELIEVED
 
 
 class BusyFile:
-    """The pauses between looks at a file that was written a moment ago.
+    """The poll intervals for a recently written file.
 
-    A commit can be seen a little after the kernel has told of it, so the first look comes soon, and each later one
-    after twice the pause. While writes follow one another, the first part of a pause is slept without listening.
+    A commit becomes visible shortly after its event, so the first poll comes soon and the interval then doubles. During
+    continuous writes, events are ignored for the first part of each interval.
     """
 
     def __init__(self) -> None:
@@ -148,42 +148,42 @@ class BusyFile:
         self._until = 0.0
 
     def written(self, moment: float) -> None:
-        """It was written."""
+        """Record a write."""
         self._pause, self._until = FIRST_POLL, moment + QUIET
 
     def is_busy(self, moment: float) -> bool:
-        """Whether the last write is so recent that its commit may still show up."""
+        """Return whether the last write is so recent that its commit may not be visible yet."""
         return moment < self._until
 
     def sleep(self, sleeper: Sleeper, moment: float, end: float) -> bool:
-        """Sleep until the next look; whether it was rung."""
-        rung, written = sleeper.sleep(min(self._unheard, end - moment), deaf=True)
-        if not (rung or written):
-            rung, written = sleeper.sleep(min(self._pause, end - moment))
+        """Sleep until the next poll, and return whether ``ring`` was called."""
+        woken, written = sleeper.sleep(min(self._unheard, end - moment), deaf=True)
+        if not (woken or written):
+            woken, written = sleeper.sleep(min(self._pause, end - moment))
         if written:
             self.written(moment)
             self._unheard = min(POLL, 2 * self._unheard or FIRST_POLL)
         else:
             self._pause = min(POLL, 2 * self._pause)
             self._unheard = 0.0 if self._pause == POLL else self._unheard
-        return rung
+        return woken
 
 
 class Wakeup:
     """Blocks until something can be claimed.
 
-    ``spare``: sleepers that have waited, with what the kernel keeps for them; those of another one over the same file.
+    ``spare`` holds idle sleepers and their kernel resources for reuse. Instances for the same file can share it.
     """
 
     def __init__(self, spare: list[InotifySleeper] | None = None) -> None:
         self._sleepers: set[Sleeper] = set()
-        """Those that wait now."""
+        """The sleepers that are currently waiting."""
         self.spare: list[InotifySleeper] = [] if spare is None else spare
         self._trusted = sys.platform == "linux"
         self._wakes = 0
 
     def signal(self) -> None:
-        """Say that this process has changed something that may make work claimable."""
+        """Wake the waiters after this process has made a change that may make tasks claimable."""
         for sleeper in tuple(self._sleepers):
             sleeper.ring()
 
@@ -203,7 +203,7 @@ class Wakeup:
         now: Callable[[], int],
         without: Sequence[int],
     ) -> bool:
-        """True as soon as something can be claimed, False when the time is over or ``wake`` was called."""
+        """Return True as soon as something can be claimed, or False on timeout or after ``wake``."""
         statement, left = CLAIMABLE, {}
         if without:
             statement, left = CLAIMABLE_WITHOUT, {"without": DIALECT.pack(without)}
@@ -223,7 +223,7 @@ class Wakeup:
     def watch(
         self, reader: Reader, gate: AbstractContextManager[None], namespace: str, task_id: str, timeout: float
     ) -> bool:
-        """True as soon as the task has ended or is gone, False when the time is over or ``wake`` was called."""
+        """Return True as soon as the task has finished or been deleted, or False on timeout or after ``wake``."""
 
         def look(connection: sqlite3.Connection) -> float:
             return (
@@ -242,36 +242,36 @@ class Wakeup:
         timeout: float,
         now: Callable[[], int],
     ) -> bool:
-        """Look until it is FOUND: at first, after every commit, and when the time has come that the last look gave.
+        """Call ``look`` until it returns FOUND: immediately, after every commit, and at the time that it returned.
 
-        ``gate`` is entered for each look, and not while it sleeps.
+        ``gate`` is held during each poll but not while sleeping.
         """
         end = time.monotonic() + timeout
         wakes = self._wakes
         with reader() as connection:
             sleeper = self._sleeper(connection)
-            self._sleepers.add(sleeper)  # before the first look, so that no signal is missed
+            self._sleepers.add(sleeper)  # before the first poll, so that no signal is missed
             try:
-                version, rung, due, busy = -1, True, 0.0, BusyFile()
+                version, woken, due, busy = -1, True, 0.0, BusyFile()
                 while True:
                     with gate:
                         seen = _data_version(connection)
-                        if rung or seen != version or now() >= due:
+                        if woken or seen != version or now() >= due:
                             version, due = seen, look(connection)
                             if due == FOUND:
                                 return True
-                    moment = time.monotonic()
-                    if self._wakes != wakes or moment >= end:
+                    monotonic_now = time.monotonic()
+                    if self._wakes != wakes or monotonic_now >= end:
                         return False
                     if not isinstance(sleeper, InotifySleeper):
-                        rung, _ = sleeper.sleep(min(POLL, end - moment))
-                    elif busy.is_busy(moment):
-                        rung = busy.sleep(sleeper, moment, end)
+                        woken, _ = sleeper.sleep(min(POLL, end - monotonic_now))
+                    elif busy.is_busy(monotonic_now):
+                        woken = busy.sleep(sleeper, monotonic_now, end)
                     else:
-                        rung, written = sleeper.sleep(min(UNTOLD, end - moment))
+                        woken, written = sleeper.sleep(min(UNTOLD, end - monotonic_now))
                         if written:
                             busy.written(time.monotonic())
-                        elif not rung and _data_version(connection) != version and not sleeper.knew():
+                        elif not woken and _data_version(connection) != version and not sleeper.knew():
                             self._trusted = False
                             sleeper = self._exchange(sleeper)
             finally:
@@ -280,7 +280,7 @@ class Wakeup:
                     self.spare.append(sleeper)
 
     def _sleeper(self, connection: sqlite3.Connection) -> Sleeper:
-        """One that is told of the WAL this connection uses, if that can be."""
+        """Return a sleeper that watches this connection's WAL, or a polling sleeper if that is impossible."""
         if not self._trusted:
             return PollingSleeper()
         path = connection.execute("PRAGMA database_list").fetchone()[2] + "-wal"
@@ -289,14 +289,14 @@ class Wakeup:
             while self.spare:
                 spare = self.spare.pop()
                 if spare.inode == inode:
-                    spare.sleep(0.0)  # what was said to it meanwhile is old
+                    spare.sleep(0.0)  # discard stale events
                     return spare
             return InotifySleeper(path)
         except (OSError, AttributeError, IndexError):  # no WAL, no inotify, too many watches
             return PollingSleeper()
 
     def _exchange(self, sleeper: Sleeper) -> Sleeper:
-        """From here on nobody is told."""
+        """Replace a sleeper with a polling one."""
         deaf = PollingSleeper()
         self._sleepers.add(deaf)
         self._sleepers.discard(sleeper)

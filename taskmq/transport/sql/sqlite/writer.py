@@ -1,19 +1,18 @@
-"""One writer a process, many callers a commit. Essay: group commit and the turnstile.
+"""SQLite's single writer: group commit within a process, and fair turns between processes.
 
-SQLite lets one connection write at a time, and with ``synchronous=FULL`` each commit waits for the disk. Callers that
-come together therefore share a transaction (``transport/group_commit.py``). Each caller's statements stand in a
-SAVEPOINT of their own: an error undoes them and is raised there only; a failed COMMIT is raised to all of the group.
+SQLite allows one writer at a time, and with ``synchronous=FULL`` each commit waits for the disk. Concurrent callers
+therefore share a transaction (``transport/group.py``). Each caller's statements run in their own SAVEPOINT, so an error
+rolls back and is raised for that caller only. A failed COMMIT is raised for the whole group.
 
-Who writes a hundred tasks at a time commits alone: others would wait for that at each step of a short task. Whose calls
-are long is not declared, it shows in the processor time of the last ones (``connection.py``). Beside a flood, a short
-write waits for half as much of others' work (99th percentile).
+Long calls, such as writing a hundred tasks, commit alone so that short calls do not wait for them at every step. A call
+counts as long based on the CPU time of recent calls (``connection.py``). Under a flood of writes, this halves the
+99th-percentile wait of a short write.
 
-Between processes SQLite's own waiting – sleep longer after every miss – is grossly unfair: waits of seconds beside a
-busy writer. So writers pass a *turnstile*, a file lock that is held while trying to begin and given back as soon as
-the transaction has begun. A writer that has just finished and wants to go again finds the turnstile in the hands of
-whoever waits for the database, so it cannot barge. It is polled with a deadline rather than awaited: a process that
-was stopped in the middle of a transaction must turn into a clear error here, not into a hang. Nobody waits out his
-patience for one that stands still: who holds the database is looked up (``lock_owner.py``), and named.
+Between processes, SQLite's busy handler backs off after every failure, so a process can wait for seconds next to a busy
+writer. Writers therefore pass a *turnstile*: a file lock that is held while trying to begin a transaction and released
+once it has begun. A writer that has just committed finds the turnstile held by a waiting writer and cannot overtake it.
+The lock is polled with a deadline, so that a process suspended in a transaction causes a clear error instead of a hang.
+The error names the lock's holder (``holder.py``), and is raised early if the holder is suspended.
 """
 
 from __future__ import annotations
@@ -37,9 +36,9 @@ except ImportError:  # pragma: no cover - not on this platform: SQLite's own loc
     fcntl = None  # type: ignore[assignment]
 
 PAUSE = (0.0001, 0.0004)
-"""Seconds between two tries to get a turn, at random within."""
+"""The range of the random delay, in seconds, between attempts to get the lock."""
 LOOK = 1.0
-"""Seconds between two looks at who holds the database; one that is found stopped twice in a row is not waited for."""
+"""Seconds between checks of the lock's holder. The wait ends if two consecutive checks find it stopped."""
 
 T = TypeVar("T")
 Work = Callable[[], Any]
@@ -55,11 +54,11 @@ class Writer:
         self.group: Group[Work, Any] = Group(self._commit)
 
     def run(self, work: Callable[[], T], long: bool = False) -> T:
-        """Run ``work`` inside a transaction and return its result once it is committed; raises what it raised."""
+        """Run ``work`` in a transaction, and return its result after the commit or raise its exception."""
         return self.group.call(work, long)  # type: ignore[no-any-return]
 
     def _commit(self, group: Sequence[Call[Work, Any]]) -> None:
-        """One transaction for all of the group."""
+        """Run all calls of the group in one transaction."""
         with map_errors(), self._gate:
             try:
                 self._turnstile.begin(self._connection)
@@ -74,7 +73,7 @@ class Writer:
             call.answer(result)
 
     def _in_savepoint(self, call: Call[Work, Any]) -> Any:
-        """Its result; an error is the call's own."""
+        """Run a call in a savepoint and return its result. An error is recorded for that call only."""
         run = self._connection.execute
         run("SAVEPOINT caller")
         result = None
@@ -84,14 +83,14 @@ class Writer:
         except Exception as error:
             call.error = error
             if not self._connection.in_transaction:
-                raise  # the engine gave up the whole transaction (disk full, I/O error): nobody's work stands
+                raise  # SQLite rolled back the whole transaction (disk full, I/O error), so all calls fail
             run("ROLLBACK TO caller")
         run("RELEASE caller")
         return result
 
 
 class _Wait:
-    """One wait for a turn: it ends with TransportUnavailable."""
+    """One wait for the write lock, which raises TransportUnavailable when it times out."""
 
     def __init__(self, database: str, patience: float) -> None:
         self._database = database
@@ -101,7 +100,7 @@ class _Wait:
         self._stopped = 0
 
     def pause(self) -> None:
-        """A moment between two tries; raises TransportUnavailable when there is nothing to wait for any more."""
+        """Sleep between attempts. Raise TransportUnavailable on timeout or if the holder is stopped."""
         now = time.monotonic()
         if now > self._end:
             self._give_up(holder(self._database))
@@ -114,12 +113,12 @@ class _Wait:
         time.sleep(random.uniform(*PAUSE))
 
     def _give_up(self, found: Holder | None) -> None:
-        who = found or f"another program has had it for {self._patience:g} s. Is one stopped or hanging?"
-        raise TransportUnavailable(f"{self._database} is locked: {who} Nothing was stored, try again")
+        detail = found or f"another program has had it for {self._patience:g} s. Is one stopped or hanging?"
+        raise TransportUnavailable(f"{self._database} is locked: {detail} Nothing was stored, try again")
 
 
 class Turnstile:
-    """Fair turns between the processes that write to one database. ``patience``: seconds to wait for a turn."""
+    """Gives the processes that write to a database fair turns. ``patience`` is the timeout in seconds."""
 
     def __init__(self, database: str, patience: float) -> None:
         self._patience = patience
@@ -133,9 +132,9 @@ class Turnstile:
                 raise TransportError(f"cannot open the lock file {path}: {error.strerror}") from error
 
     def begin(self, connection: sqlite3.Connection) -> None:
-        """Begin a writing transaction when it is this process's turn.
+        """Begin a write transaction when it is this process's turn.
 
-        Raises TransportUnavailable when its patience is over, sqlite3.Error for anything but a busy database.
+        Raises TransportUnavailable on timeout, and sqlite3.Error for any failure other than a busy database.
         """
         wait = None
         while not self._entered():
@@ -161,7 +160,7 @@ class Turnstile:
             fcntl.lockf(self._file, fcntl.LOCK_UN)
 
     def close(self) -> None:
-        """Give up the lock file."""
+        """Close the lock file."""
         if self._file is not None:
             os.close(self._file)
             self._file = None

@@ -1,8 +1,9 @@
-"""One text for all engines: the statements that are not on the hot path, and how each engine writes their parameters.
+"""Translate the portable SQL that all engines share off the hot path into each engine's syntax.
 
-In such a text ``:name`` is a value, ``IN @name`` asks for one of a list, ``IN #name`` for one of a list of numbers, and
-``ALONG name`` after a table selects an index. ``JOIN table alias LOOKUP a=b`` is an inner join that must run as one
-index lookup for each row on its left. An engine's ``Dialect`` translates the statement once, and packs the values.
+In portable SQL, ``:name`` is a parameter, ``IN @name`` tests membership in a list, ``IN #name`` tests membership in a
+list of numbers, and ``ALONG name`` after a table is an index hint. ``JOIN table alias LOOKUP a=b`` is an inner join
+that must run as one index lookup for each row on its left. A ``Dialect`` translates each statement once and packs its
+values.
 """
 
 from __future__ import annotations
@@ -22,22 +23,23 @@ _VALUE = re.compile(r"(?<![:\w]):(\w+)")
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Dialect:
-    """How an engine spells what engines spell differently.
+    """The syntax and features that differ between engines.
 
-    ``value`` ``among``   a parameter by name, and "is one of the list" of that name
-    ``numbers``           the same of a list of numbers, where it differs
-    ``along``             takes an index by name, where the planner may take another one
-    ``lookup``            the ``re.sub`` template for ``LOOKUP``; its groups are join, table, alias and condition
-    ``rows``              whether rows can be compared, ``(a, b) > (1, 2)``, along an index of them
-    ``pack``              a list as the driver takes it
-    ``same``              equal, NULL to NULL included
-    ``lock`` ``skip``     at the end of a SELECT: lock its rows; lock those that nobody else has locked
-    ``has_tag``           whether the JSON array ``t.tags`` has the value ``:tag``
-    ``counts``            the tables whose sum is the count of a handler's tasks
-    ``least``             the function for the least of several values
-    ``given``             the numbers of a parameter as a table ``g`` with the column ``n``, packed by ``pack_given``
-    ``steps``             whether it has partial indexes, and steps through them from queue to queue (skip_scan.py)
-    ``keyed``             who has the keys ``:keys`` of a queue, where the common text may be planned badly
+    * ``value``: renders a named parameter.
+    * ``among``: renders a membership test for a named list.
+    * ``numbers``: like ``among`` for a list of numbers, if the syntax differs.
+    * ``along``: renders an index hint, for engines whose planner needs one.
+    * ``lookup``: the ``re.sub`` template for ``LOOKUP``; its groups are join, table, alias and condition.
+    * ``rows``: whether a row comparison such as ``(a, b) > (1, 2)`` can use an index.
+    * ``pack``: converts a list for the driver.
+    * ``same``: the NULL-safe equality operator.
+    * ``lock`` and ``skip``: SELECT suffixes that lock all rows, or only the rows that are not already locked.
+    * ``has_tag``: the condition that the JSON array ``t.tags`` contains ``:tag``.
+    * ``counts``: the tables whose sum is a handler's task count.
+    * ``least``: the function that returns the smallest of its arguments.
+    * ``given``: renders a parameter, packed by ``pack_given``, as a table ``g`` with the numeric column ``n``.
+    * ``steps``: whether the engine has partial indexes and can skip-scan them from queue to queue (steps.py).
+    * ``keyed``: a query for the holders of ``:keys`` in a queue, if the portable query gets a bad plan.
     """
 
     value: Callable[[str], str]
@@ -60,7 +62,7 @@ class Dialect:
     _known: dict[str, str] = field(default_factory=dict)
 
     def text(self, statement: str) -> str:
-        """The statement in the engine's spelling."""
+        """Return the statement in the engine's syntax."""
         known = self._known.get(statement)
         if known is None:
             along = _INDEX.sub(lambda match: self.along(match[1]), _LOOKUP.sub(self.lookup, statement))
@@ -70,7 +72,7 @@ class Dialect:
         return known
 
     def behind(self, columns: Sequence[str], names: Sequence[str], backwards: bool) -> str:
-        """Whether these columns come after the values of these names, in this order."""
+        """Return the condition that ``columns`` sort after the named parameters, or before them if ``backwards``."""
         sign = "<" if backwards else ">"
         if self.rows:
             return f"({', '.join(columns)}){sign}({', '.join(f':{name}' for name in names)})"
@@ -83,7 +85,7 @@ class Dialect:
         )
 
     def values(self, parameters: Mapping[str, Any]) -> dict[str, Any]:
-        """The parameters as the driver takes them."""
+        """Convert parameters for the driver."""
         return {
             name: value if value is None or isinstance(value, (str, int, float)) else self.pack(value)
             for name, value in parameters.items()

@@ -1,9 +1,9 @@
-"""What housekeeping would find to do. It looks each second, and mostly there is nothing.
+"""Queries that find pending maintenance work. They run every second and usually find nothing.
 
-So a look does not go through the queues: it steps through what waits for a moment – delays, leases, blocks, late
-starts – from queue to queue, and a queue without any costs nothing. A namespace of few queues is asked queue by queue,
-for the steps would meet those of all the others. So is MariaDB, which takes no such steps (queue_ranking.py): there
-very many queues are asked in rounds. Who claims does what is due in its own queues anyway.
+To keep them cheap, they skip-scan the timer indexes (delays, leases, blocks and expiry) from queue to queue, so a queue
+without timers costs nothing. A namespace with few queues is checked queue by queue instead, because the skip scan would
+visit other namespaces' queues. MariaDB cannot skip-scan (standing.py), so it is always checked queue by queue, in
+rounds if there are many. Claims process the timers of their own queues in any case.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from taskmq.transport.sql.statements.fragments import BLOCK, LEASE, NEVER, TASK,
 from taskmq.transport.sql.statements.skip_scan import steps
 
 FEW = 100
-"""Queues that are rather asked one by one."""
+"""Below this number of queues, each queue is checked individually."""
 ROUND = 1250
-"""Most queues of a round: 10,000 of them have their turn before `taskmq doctor` calls it late."""
+"""Maximum number of queues in a round. 10,000 queues are covered before `taskmq doctor` reports a delay."""
 SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIMIT :few"
 
 _WAITING = ("later", "leased", "blocked", "late")
 _STEPS = f"WITH RECURSIVE {', '.join(map(steps, _WAITING))}".replace(":steps", str(NEVER))
 _WAITING_QUEUES = " UNION ".join(f"SELECT x FROM {name}" for name in _WAITING)
 _FOUND = f"({_WAITING_QUEUES}) s CROSS JOIN taskmq_queues q LOOKUP q.queue_id=s.x"
-# Not EXISTS: PostgreSQL might prefer to read all that is due anywhere, once.
+# Avoid EXISTS, for which PostgreSQL might read everything that is due in any queue.
 _HAS_ENDED = " OR ".join(f"{first(kind)}<=:now" for kind in (TASK, LEASE, BLOCK))
 _IS_DUE = f"({_HAS_ENDED} OR {first_expiry(partial=True)}<=:now)"
 _IS_DUE_WITHOUT_STEPS = f"({_HAS_ENDED} OR {first_expiry(partial=False)}<=:now)"
@@ -32,7 +32,7 @@ QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q
 QUEUES_BY_STEPS = f"""
 {_STEPS} SELECT q.queue_id, name FROM {_FOUND} WHERE {ours("q")} AND {_IS_DUE}
 """
-"""Queues in which leases, delays or blocks have ended, or a task was not started in time."""
+"""Select the queues with an expired lease, delay or block, or a task that did not start in time."""
 END_OF_ROUND = f"SELECT name {_NEXT} LIMIT 1 OFFSET :others"
 
 PLACES = (
@@ -40,9 +40,9 @@ PLACES = (
     "SELECT DISTINCT namespace FROM taskmq_schedules WHERE due_at IS NOT NULL",
     "SELECT DISTINCT namespace FROM taskmq_stages WHERE look_at IS NOT NULL",
 )
-"""Namespaces with such queues; with schedules; with workflows."""
+"""Select the namespaces that have such queues, schedules, or workflows."""
 BY_STEPS = {PLACES[0]: f"{_STEPS} SELECT DISTINCT namespace FROM {_FOUND} WHERE {_IS_DUE}"}
-"""The same where the engine takes steps."""
+"""Replacements for ``PLACES`` queries on engines that can skip-scan."""
 
 RECORDS = """
 SELECT EXISTS (SELECT 1 FROM taskmq_history WHERE delete_at<=:now)

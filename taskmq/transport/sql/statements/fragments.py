@@ -1,7 +1,7 @@
-"""Pieces of statements that all engines word alike: what falls due in a queue, how many tasks it has, a task's columns.
+"""SQL fragments that all engines share: a queue's timers, its task counts and a task's columns.
 
-They stand in statements whose queue is ``q``; ``:now`` is the store's clock. Each kind of due thing has an index of
-its own that holds nothing else.
+In the enclosing statement, the queue is ``q`` and ``:now`` is the store's time. Each kind of timer has a dedicated
+index.
 """
 
 from __future__ import annotations
@@ -12,54 +12,54 @@ from taskmq.transport.sql.rows import TaskRow
 NEVER = 1 << 62
 
 TASK = ("due_at", "taskmq_tasks", f"state={DUE}")
-"""A task's first due time, or the end of its retry's delay."""
+"""The timer for a task's first due time or the end of its retry delay."""
 LEASE = ("due_at", "taskmq_tasks", f"state={RUNNING}")
 BLOCK = ("blocked_until", "taskmq_flows", "blocked_until IS NOT NULL")
-"""The end of a partition's delay."""
+"""The timer for the end of a partition's block."""
 EXPIRY = ("expires_at", "taskmq_tasks", f"expires_at IS NOT NULL AND state<>{RUNNING}")
-"""A waiting task that must be started before."""
+"""The timer for the time by which a waiting task must start."""
 
 TASK_ROW = ", ".join(
     f"coalesce(t.{name}, 0) AS {name}" if name in ("lane", "due_at") else f"t.{name}"
     for name in TaskRow.__struct_fields__
 )
-"""A TaskRow of a task ``t``."""
+"""The TaskRow columns of a task ``t``."""
 
 Kind = tuple[str, str, str]
 
 
 def ours(table: str) -> str:
-    """Whether a task, ended or not, is of ``:namespace``. Asked like this, no engine begins with all queues there."""
+    """Return the condition that a task is in ``:namespace``. A subquery stops planners from scanning its queues."""
     return f"(SELECT namespace FROM taskmq_queues n WHERE n.queue_id={table}.queue_id)=:namespace"
 
 
 def first(kind: Kind) -> str:
-    """When the first of this kind falls due; NULL: none does. As ``min`` it may be a walk over all of them."""
+    """Return a subquery for the earliest timer of this kind, or NULL. ``min`` might scan all of them."""
     column, table, condition = kind
     return f"(SELECT {column} FROM {table} d WHERE d.queue_id=q.queue_id AND {condition} ORDER BY {column} LIMIT 1)"
 
 
 ANY_EXPIRY = """(SELECT expires_at FROM taskmq_tasks d ALONG ix_taskmq_tasks_expiry WHERE d.queue_id=q.queue_id
   ORDER BY expires_at DESC LIMIT 1) IS NOT NULL"""
-"""Whether a task of the queue has an expiry, by an index that has those without one, too, and has them first."""
+"""The condition that a task of the queue has an expiry, for a non-partial index in which NULLs sort first."""
 
 
 def first_expiry(*, partial: bool) -> str:
-    """``first(EXPIRY)``. An engine without ``partial`` indexes would walk over all tasks of a queue that has none."""
+    """Return ``first(EXPIRY)``, guarded so that an engine without ``partial`` indexes does not scan the queue."""
     return first(EXPIRY) if partial else f"CASE WHEN {ANY_EXPIRY} THEN {first(EXPIRY)} END"
 
 
 def exists(rows: str) -> str:
-    """Whether there is one of these rows. For an EXISTS under an OR, PostgreSQL may read those of all queues."""
+    """Return the condition that such a row exists. With EXISTS inside OR, PostgreSQL may read all queues' rows."""
     return f"(SELECT 1 FROM {rows} LIMIT 1) IS NOT NULL"
 
 
 IN_LINE = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}")
-"""Whether a handler ``h`` has a task without a partition that may start."""
+"""The condition that a handler ``h`` has a ready unpartitioned task."""
 
 
 def any_due(*kinds: Kind) -> str:
-    """Whether something of these kinds is due."""
+    """Return the condition that a timer of one of these kinds is due."""
     return " OR ".join(
         exists(f"{table} d WHERE d.queue_id=q.queue_id AND {condition} AND {column}<=:now")
         for column, table, condition in kinds
@@ -67,7 +67,7 @@ def any_due(*kinds: Kind) -> str:
 
 
 def counted(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) -> str:
-    """How many tasks of these kinds the queue has. ``tables``: where the engine counts."""
+    """Return an expression for the queue's number of tasks of these kinds. ``tables`` are the count tables."""
     wanted = ", ".join(map(str, kinds))
     sums = [
         f"""(SELECT coalesce(sum(n), 0) FROM taskmq_handlers h JOIN {table} c USING (handler_id)
@@ -78,9 +78,9 @@ def counted(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) -> str:
 
 
 def claimable(counts: tuple[str, ...], *, without: bool = False) -> str:
-    """A row if something of these queues can be claimed now; ``counts`` as in ``counted``.
+    """Return a query that yields a row if these queues have something to claim. ``counts`` are the count tables.
 
-    ``without``: by a claim that leaves out the handlers with the ids ``#without``.
+    With ``without``, the handlers whose ids are in ``#without`` are ignored.
     """
     line, flow = ("AND NOT h.handler_id IN #without", "AND NOT hhandler IN #without") if without else ("", "")
     return f"""
@@ -102,9 +102,9 @@ UNFINISHED = f"SELECT 1 FROM taskmq_tasks t WHERE t.id=:id AND {ours('t')}"
 
 
 def next_due(least: str) -> str:
-    """When something of these queues falls due, or a rate lets the next task start; NEVER: nothing does.
+    """Return a query for when these queues' next timer is due or a rate next allows a start, or NEVER.
 
-    ``least``: the engine's function for the least of several values.
+    ``least`` is the engine's function for the smallest of several values.
     """
     times = [f"coalesce({first(kind)}, {NEVER})" for kind in (TASK, LEASE, BLOCK)]
     return f"""

@@ -1,7 +1,7 @@
-"""Listings in the order of an index: pages of tasks and of partitions, one text for all engines.
+"""Paginated listings of tasks and partitions in index order, in portable SQL.
 
-A listing is a walk along one or more indexes, read in pieces as far as somebody asks for more. What is walked are
-numbers; the tasks themselves are read once it is known which ones are shown.
+A listing scans one or more indexes lazily, in chunks. The scan reads only keys and filter columns. The full tasks are
+read once the page is known.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from taskmq.transport.sql.statements.dialect import Dialect
 Ask = Callable[..., Sequence[Sequence[Any]]]
 
 PIECE, LONGEST_PIECE = 51, 1000
-"""Rows that a walk reads at first, and at most, at a time."""
+"""The first and the largest chunk size of a scan, in rows."""
 COUNTS = 20
-"""Lines that one statement counts."""
+"""Number of ready lists that one statement counts."""
 
 
 class Entry(NamedTuple):
-    """A task as a walk meets it: ``ref`` is its seq, or its id once it has ended."""
+    """An index entry for a task. ``ref`` is its seq, or its id if it has finished."""
 
     ref: int | str
     handler: str
@@ -72,7 +72,7 @@ _COUNT = " UNION ALL ".join(
 
 
 class Listings:
-    """Walks along the indexes of one queue."""
+    """Index scans of one queue."""
 
     def __init__(self, ask: Ask, dialect: Dialect, queue: str) -> None:
         self._ask = ask
@@ -92,8 +92,8 @@ class Listings:
         backwards: bool = False,
         **parameters: Any,
     ) -> Iterator[Sequence[Any]]:
-        """The rows in this order, which are the first columns of the statement, from behind ``start`` on."""
-        piece = PIECE
+        """Yield the rows after ``start``, ordered by ``order``, which must be the statement's first columns."""
+        chunk = PIECE
         names = [f"after{i}" for i in range(len(order))]
         ordered = ", ".join(f"{column} DESC" if backwards else column for column in order)
         while True:
@@ -102,17 +102,17 @@ class Listings:
                 where = f" AND {self._dialect.behind(order, names, backwards)}"
                 after = dict(zip(names, start, strict=True))
             text = f"{statement}{where} ORDER BY {ordered} LIMIT :piece"
-            rows = self._ask(text, queue_id=self._queue_id, piece=piece, **parameters, **after)
+            rows = self._ask(text, queue_id=self._queue_id, piece=chunk, **parameters, **after)
             yield from rows
-            if len(rows) < piece:
+            if len(rows) < chunk:
                 return
             start = rows[-1][: len(order)]
-            piece = min(2 * piece, LONGEST_PIECE)
+            chunk = min(2 * chunk, LONGEST_PIECE)
 
     # ── tasks ──
 
     def line(self, params: Line, now: int) -> tuple[list[int | str], str | None]:
-        """The refs of one page of tasks, and its cursor."""
+        """Return the refs of one page of tasks, and its cursor."""
         entries: Iterator[tuple[Moment | Place, Entry]] = iter(())
         if params.state is TaskState.QUEUED:
             entries = self._claimable(params, now)
@@ -132,7 +132,7 @@ class Listings:
         return [entry.ref for entry in found], after
 
     def _claimable(self, params: Line, now: int) -> Iterator[tuple[Place, Entry]]:
-        """As claims take them, and then what is due and has not entered its line yet."""
+        """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
         start = place_of(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             yield from self._partition_line(params.partition, start)
@@ -165,20 +165,20 @@ class Listings:
 
         def heads() -> Iterator[claim.Flow]:
             turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._flows else iter(())
-            piece = PIECE
-            while some := list(islice(turns, piece)):
+            chunk = PIECE
+            while some := list(islice(turns, chunk)):
                 entries.update((row[0], Entry(*row)) for row in self._ask(_OF_SEQS, seqs=[row[5] for row in some]))
                 for h1, k2, k3, code, h2, seq in some:
-                    if seq in entries:  # else it has moved on since
+                    if seq in entries:  # otherwise the task has finished in the meantime
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
-                piece = min(2 * piece, LONGEST_PIECE)
+                chunk = min(2 * chunk, LONGEST_PIECE)
 
         partitioned = self._flows > 0
         for place, key in in_turn(start, heads(), line, v=self._v, tag=self._tag, aging=aging, partitioned=partitioned):
             yield place, entries[key[2]]
 
     def _by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, Entry]]:
-        """Those of a state by the time that counts there."""
+        """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
         start = place_of(params.after, Moment)
         behind = None if start is None else (start.at, start.tie)
         backwards = params.backwards
@@ -204,13 +204,13 @@ class Listings:
     # ── partitions ──
 
     def _flow(self, code: str, stopped: bool = False) -> Sequence[Sequence[Any]]:
-        """The row of one partition, if it is there. By a list of codes PostgreSQL would read those of all."""
+        """Return a partition's row, if it exists. Given a list of codes, PostgreSQL would read all partitions."""
         return self._ask(f"{_FLOW} AND code=:code{_STOPPED if stopped else ''}", queue_id=self._queue_id, code=code)
 
     def partitions(
         self, codes: Sequence[str], stopped: bool, after: str | None, limit: int | None, by: Order
     ) -> Iterator[PartitionInfo]:
-        """The partitions, in pages of what a few statements say of each."""
+        """Yield the partitions, fetching the details of each chunk with a few statements."""
         rows: Iterator[Sequence[Any]]
         if codes:
             rows = (row for code in sorted(set(codes)) for row in self._flow(code, stopped))
@@ -221,8 +221,8 @@ class Listings:
             rows = (row[3:] for row in self._walk(turn, ("h1", "k2", "k3", "code"), behind))
         elif stopped:
             text = _FLOW.replace(" WHERE", " ALONG ix_taskmq_flows_turn WHERE") + _STOPPED
-            # Only the index of such partitions has this order. One by code alone, which has all, would be as good to
-            # a planner that knows no numbers.
+            # Only the index of stopped partitions has this order. Ordered by code alone, a planner without statistics
+            # might choose the index of all partitions.
             rows = self._walk(text, ("code", "flow_id"), None if after is None else (after, 1 << 62))
         else:
             rows = self._walk(_FLOW, ("code",), None if after is None else (after,))
@@ -236,7 +236,7 @@ class Listings:
         waiting: dict[int, int] = {}
         for at in range(0, len(lanes), COUNTS):
             some = lanes[at : at + COUNTS]
-            some += [0] * (COUNTS - len(some))  # no line: what is asked is always the same
+            some += [0] * (COUNTS - len(some))  # pad with an unused id so that the statement text is constant
             named = {f"lane{i}": lane for i, lane in enumerate(some)}
             waiting.update((int(lane), n) for lane, n in self._ask(_COUNT, most=most, **named))
         busy = [row[1] for row in rows if row[0].startswith("!") and row[3]]
@@ -270,7 +270,7 @@ class Listings:
 
 
 def _first(row: Sequence[Any]) -> int | None:
-    """The seq of the first task of a partition that waits in line or is parked."""
+    """Return the seq of a partition's first ready or parked task."""
     h1, hseq, pseq, p1, p2, h2 = row[9], *row[12:17]
     if pseq is not None and (hseq is None or (p1, p2, pseq) < (h1, h2, hseq)):
         return int(pseq)

@@ -1,4 +1,4 @@
-"""The lines of parked tasks, as far as their statements read the same on every engine. The rule: policy/limits.py."""
+"""Portable statements for parked tasks and rate state. The rules are in policy/limits.py."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
 DELETE_LIMITS = tuple(
     f"DELETE FROM taskmq_{table} WHERE namespace=:namespace AND limit_key=:key" for table in ("limits", "parked")
 )
-"""One key at a time: by statistics of few keys PostgreSQL read those of the whole namespace to find some."""
+"""Delete one key at a time. With a list and statistics that show few keys, PostgreSQL scans the whole namespace."""
 INSERT_LIMIT = "INSERT INTO taskmq_limits(namespace, limit_key, running) VALUES (:namespace, :key, :running)"
 INSERT_PARKED = """
 INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j)
@@ -55,16 +55,16 @@ FLUSH_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace"
 
 
 class ParkedLines:
-    """A session's parked tasks. An engine brings what raises NotImplementedError here."""
+    """A session mixin for parked tasks. Engines implement the methods that raise NotImplementedError."""
 
     namespace: str
 
     def _ask(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
-        """All rows of a statement."""
+        """Run a statement and return all rows."""
         raise NotImplementedError
 
     def _tell(self, statement: str, /, **parameters: Any) -> None:
-        """Run a statement without an answer."""
+        """Run a statement that returns no rows."""
         raise NotImplementedError
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:

@@ -1,7 +1,7 @@
-"""The tasks of one queue that wait, as numbers and in no order, to be cancelled.
+"""Find the seqs of a queue's waiting tasks, in no particular order, so that they can be cancelled.
 
-They are found where they stand: in the lines of the queue's handlers and partitions, or among what is due later. Asked
-for by their queue alone, all tasks of the store would be read.
+The queries use the ready lists of the queue's handlers and partitions, and the index of delayed tasks. Filtering by
+queue alone would scan all tasks in the store.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import Any
 from taskmq.transport.sql.constants import DUE, PARKED, READY
 
 MOST = 10_000
-"""Tasks that are found at a time."""
+"""Maximum number of tasks that one query returns."""
 LINES = 1000
-"""Partitions that are looked at together."""
+"""Number of partitions that one query covers."""
 
 NEWEST = "SELECT coalesce(max(seq), 0) FROM taskmq_tasks"
 _HANDLERS = """
@@ -24,7 +24,7 @@ WHERE q.namespace=:namespace AND q.name=:queue
 _QUEUE = "queue_id=(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:queue)"
 _PARTITION = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code=:code"
 _PARTITIONS = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:after ORDER BY code LIMIT :lines"
-# Plus 0, so that no planner walks along all tasks' numbers.
+# The +0 stops planners from scanning the index on seq.
 _OLD = "seq+0<=:until LIMIT :most"
 _LATER = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
 _IN_LINE = tuple(
@@ -35,7 +35,7 @@ Ask = Callable[..., Sequence[Sequence[Any]]]
 
 
 def waiting(ask: Ask, queue: str, code: str | None, until: int) -> list[int]:
-    """Some of the tasks up to this seq that wait in a queue, or in a partition; none: there are no more."""
+    """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
     found: list[int] = []
     for lanes in _lanes(ask, queue, code):
         for statement in _IN_LINE:
@@ -48,7 +48,7 @@ def waiting(ask: Ask, queue: str, code: str | None, until: int) -> list[int]:
 
 
 def _lanes(ask: Ask, queue: str, code: str | None) -> Iterator[list[int]]:
-    """The lines of the queue, some at a time."""
+    """Yield the queue's ready-list ids in batches."""
     if code is not None:
         yield [row[1] for row in ask(_PARTITION, queue=queue, code=code)]
         return

@@ -1,4 +1,4 @@
-"""Reads for operators, one text for all engines. Nothing is decided on them; they never wait for a writer."""
+"""Read-only queries in portable SQL. They never wait for a writer, and operations do not rely on them."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ _OF_SEQS, _OF_IDS = " WHERE t.seq IN #refs", " WHERE t.id IN @refs"
 _LISTED = {
     (False, False): TASKS + _OF_SEQS,
     (False, True): HISTORY + _OF_IDS,
-    (True, False): _without(TASKS, "body") + _OF_SEQS,  # what the last attempt failed of is in the log
+    (True, False): _without(TASKS, "body") + _OF_SEQS,  # the last attempt's error is in the log
     (True, True): _without(HISTORY, "body", "result", "traceback", "attempt_log") + _OF_IDS,
 }
-"""Tasks of a listing, by whether they are brief, and have ended."""
+"""The query for a listing's tasks, keyed by (brief, finished)."""
 
 
 def _counts(table: str, wanted: str) -> str:
@@ -56,15 +56,15 @@ def _by_handler(table: str, wanted: str) -> str:
   WHERE q.namespace=:namespace{wanted} AND kind<{COUNT_DEAD} GROUP BY 1, 2"""
 
 
-# The counts know where tasks are. A task that is due and was not promoted yet, and one that waits in line for the end
-# of its delay, are counted apart; both come from indexes that hold nothing else.
+# The stored counts follow the stored state. Two kinds of task are therefore counted separately, each from a dedicated
+# index: due tasks that are not promoted yet, and tasks in a ready list whose retry delay has not ended.
 _OVERDUE = f"taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.state={DUE} AND t.due_at<=:now"
 _IN_LINE_TO_RETRY = f"""taskmq_tasks t ALONG ix_taskmq_tasks_retry
 WHERE t.retry_at IS NOT NULL AND t.state={READY} AND t.retry_at>:now"""
 
 
 def _misplaced(wanted: str) -> str:
-    """The queues that have such tasks."""
+    """Return a query for the queues that have such tasks."""
     has = exists("{} AND t.queue_id=q.queue_id")
     where = f"({has.format(_OVERDUE)} OR {has.format(_IN_LINE_TO_RETRY)})"
     return f"SELECT q.queue_id FROM taskmq_queues q WHERE q.namespace=:namespace{wanted} AND {where}"
@@ -76,7 +76,7 @@ def _counted(kind: str, which: str, place: int) -> str:
 
 
 TOGETHER = 10
-"""Queues whose misplaced tasks one statement counts."""
+"""Number of queues whose misplaced tasks one statement counts."""
 COUNT_MISPLACED = " UNION ALL ".join(
     _counted(kind, which, place)
     for place in range(TOGETHER)
@@ -87,8 +87,8 @@ COUNT_MISPLACED = " UNION ALL ".join(
 )
 
 
-# The first of each priority's line and turn, found by stepping from one to the next; an aging queue has one of each.
-# Their rows are not joined: PostgreSQL would begin with all tasks if it last saw their table drained.
+# Select the first task of each priority in each ready list and serving order. An aging queue has only one of each. The
+# task rows are not joined, because PostgreSQL would scan all tasks if its statistics showed an empty table.
 def _next_in_turn(wanted: str) -> str:
     return f"""
 WITH RECURSIVE
@@ -171,12 +171,12 @@ WHERE q.namespace=:namespace AND q.name IN @names
 
 
 def tasks_by_id(ask: Callable[[str], Sequence[Sequence[Any]]]) -> list[Row]:
-    """The tasks, ended or not, of the ``:ids`` that ``ask`` puts in."""
+    """Return the tasks, finished or not, whose ``:ids`` are bound by ``ask``."""
     return as_rows(row for table in (TASKS, HISTORY) for row in ask(table + BY_ID))
 
 
 class Queries:
-    """Reads on one connection. ``ask`` runs a statement in the engine's words and returns all its rows."""
+    """Queries on one connection. ``ask`` runs a statement in the engine's syntax and returns all rows."""
 
     def __init__(
         self, ask: Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]], dialect: Dialect, namespace: str
@@ -194,11 +194,11 @@ class Queries:
         return as_rows(self._ask(statement, **parameters))
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        """The settings of those of these queues that somebody has configured."""
+        """Return the settings of those of these queues that have been configured."""
         return stored_configs(self._ask(QUEUE_CONFIGS, names=names))
 
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        """Tasks, ended or not."""
+        """Return the tasks with these ids, finished or not."""
         return tasks_by_id(partial(self._ask, ids=task_ids)) if task_ids else []
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
@@ -247,7 +247,7 @@ class Queries:
         misplaced = [row[0] for row in self._ask(_misplaced(wanted), now=now, **names)]
         for at in range(0, len(misplaced), TOGETHER):
             some = misplaced[at : at + TOGETHER]
-            some += [0] * (TOGETHER - len(some))  # no queue: what is asked is always the same
+            some += [0] * (TOGETHER - len(some))  # pad with an unused id so that the statement text is constant
             asked = {f"queue{place}": queue_id for place, queue_id in enumerate(some)}
             for queue_id, kind, priority, count in self._ask(COUNT_MISPLACED, now=now, most=MOST_COUNTED, **asked):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
@@ -312,7 +312,7 @@ class Queries:
         return [row[0] for row in self._ask(schedules.NAMES)]
 
     def due_schedules(self, now: int, until: int, far: int, limit: int) -> DueSchedules:
-        """What is due until then, or only far from now, and when the next one is; an idle look is one question."""
+        """Return schedules due by ``until`` or after ``far``, and the next due time. An idle poll is one query."""
         first, last = self._ask(schedules.ENDS)[0]
         rows: list[ScheduleRow] = []
         if first is not None and first <= until:

@@ -1,18 +1,21 @@
-"""How very many queues stand, so that a claim opens those only from which it may take something.
+"""Rank a large set of queues, so that a claim opens only those that may have work for it.
 
-To look at each of 2,000 queues costs as much when all of them are empty, and to send their names takes a database
-server longer than a claim. So a subscription is remembered by numbers: those of its queues, and of their lines. A first
-statement steps through the indexes between the least and the greatest of these, from one queue that has something to
-the next: a line, or what is rare – tasks that are due later, run or are parked, partitions. A second one looks at what
-was found, or at all where the steps would come to as much, and puts it in the order of the next turns (policy/claim.py)
-itself: to fetch 2,000 rows takes longer than to look for them. MariaDB takes no such steps: it is asked for short pages
-of the index of all tasks, each beginning behind the last queue of the one before, and the order is made here.
+Checking 2,000 queues costs the same even if all are empty, and sending their names takes a database server longer than
+a claim. A subscription is therefore cached as the ids of its queues and handlers, and ranked in two statements:
 
-So idle queues cost nothing while few between these numbers have work; else each costs some microseconds. Claims save
-most of these: sqlite/ranking.py, networked/shortlist.py.
+1. Skip-scan the indexes between the smallest and largest id, to find the queues that have ready tasks or *rare* state:
+   delayed, running or parked tasks, or partitions.
+2. Examine those queues, or all queues if the skip scan would cost as much, and sort them into serving order
+   (policy/claim.py). The database sorts, because fetching 2,000 rows takes longer than finding them.
 
-A queue has its first handler with its first task, so what is remembered holds until there is a newer handler. One whose
-transaction was overtaken by that of a newer one is found when it is time to ask for all of them again.
+MariaDB cannot skip-scan. It reads short pages of the index of all tasks instead, each starting after the last queue of
+the previous page, and this module sorts the result.
+
+Idle queues cost nothing while few queues in the id range have work, and a few microseconds each otherwise. Claims avoid
+most of that cost (sqlite/ranking.py, servers/shortlist.py).
+
+A queue's first handler is registered with its first task, so the cache is valid until a newer handler appears. A
+handler that commits after a newer one is found at the next full refresh.
 """
 
 from __future__ import annotations
@@ -41,22 +44,22 @@ from taskmq.transport.sql.statements.fragments import (
 from taskmq.transport.sql.statements.skip_scan import STEPPED, between, steps
 
 Ask = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
-"""Runs a statement in the engine's words; gives all its rows."""
+"""Runs a statement in the engine's syntax and returns all rows."""
 
 LIFE = 5.0
-"""Seconds until all numbers of a subscription are asked for again."""
+"""Seconds between full refreshes of a subscription's ids."""
 KEPT = 8
-"""So many subscriptions are remembered."""
+"""Maximum number of cached subscriptions."""
 PAGE = 50
-"""Tasks of a page, which costs as much as the looks at so many queues."""
+"""Tasks in one page. A page costs about as much as checking this many queues."""
 REST = 20
-"""So many looks go without steps through the lines after these were too many."""
+"""Number of rankings that omit the skip scan of ready lists after it found too many."""
 
 
 class Row(NamedTuple):
-    """How a queue competes in a ``band``, or, with -1, when the first thing there falls due and expires.
+    """A queue's entry at priority level ``band``, or, if ``band`` is -1, its first due time and first expiry.
 
-    ``moment`` 0: only a claim can tell what may start.
+    ``moment`` is 0 if only a claim can determine what may start.
     """
 
     name: str
@@ -68,12 +71,12 @@ class Row(NamedTuple):
 
     @property
     def is_line(self) -> bool:
-        """Whether it says that a task may start."""
+        """Whether the row shows that a task may start."""
         return self.band >= 0 < self.moment
 
 
 class _Newest(NamedTuple):
-    """The newest handler, its queue, and the name of that."""
+    """The id of the newest handler, and the id and name of its queue."""
 
     handler: int
     queue: int
@@ -82,11 +85,16 @@ class _Newest(NamedTuple):
 
 @dataclass(eq=False)
 class Numbers:
-    """What is remembered of a subscription.
+    """The cached ids of a subscription.
 
-    ``handlers`` have the numbers of their queues, and ``queues`` those of their handlers; none has more than ``lines``
-    lines. ``newest``: the newest handler that there was; ``given``: all of them as parameters; ``bounds``: of steps.
-    ``id_of``: the queues' numbers by name. ``crowded``: the last look had to go into many of them.
+    * ``id_of``: queue ids by name.
+    * ``handlers``: the queue id of each handler id.
+    * ``queues``: the handler ids of each queue id.
+    * ``lines``: the largest number of ready lists in one queue.
+    * ``newest``: the newest handler when the ids were read.
+    * ``given``: all ids, packed as parameters.
+    * ``bounds``: the bounds of the skip scans.
+    * ``crowded``: whether the last ranking had to examine many queues.
     """
 
     subscribed: tuple[str, ...]
@@ -104,11 +112,11 @@ class Numbers:
 
     @property
     def few(self) -> int:
-        """Up to so many queues with work are cheaper to step through than all are to look at."""
+        """The number of busy queues up to which a skip scan is cheaper than checking every queue."""
         return 8 + len(self.queues) // 8
 
     def lines_of(self, queues: Iterable[int]) -> set[int]:
-        """The handlers of these queues."""
+        """Return the handler ids of these queues."""
         return {line for queue in queues for line in self.queues[queue]}
 
 
@@ -119,32 +127,32 @@ _TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1
 _PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 SURE = "limited=0 AND rate IS NULL AND max_running IS NULL"
-"""Of a queue: whatever is first in its lines may start."""
+"""The condition that a queue has no limits, so that the head of any ready list may start."""
 _ITS_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
 _FLOOR = f"top-{CATCH_UP}"
 _ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
 _ONCE = f"LIMIT {NEVER}"
-"""Ends a subquery whose columns are to be worked out once, however often they are used."""
+"""Appended to a subquery so that its columns are computed once, however often they are used."""
 
 NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
   (SELECT name FROM taskmq_queues q WHERE q.queue_id=h.queue_id) AS name
   FROM taskmq_handlers h ORDER BY handler_id DESC LIMIT 1) newest"""
-"""With its queue: a number may come again once that is deleted."""
+"""Select the newest handler with its queue, because an id may be reused after the queue is deleted."""
 _PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
   WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
 _STEPS = f"""WITH RECURSIVE {", ".join(steps(name, bounded=True) for name in STEPPED)}
 {"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in STEPPED)}{NEWEST}"""
 _BITS = 32
-"""A line is given as one number: that of its queue shifted by so many bits, plus that of its handler."""
+"""A ready list is passed as one number: its queue id shifted left by this many bits, plus its handler id."""
 
 
 def given_lines(dialect: Dialect) -> str:
-    """The parameter ``:lines`` as a table for ``standing``."""
+    """Return the parameter ``:lines`` as a table for ``standing``."""
     return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.given('lines')}) g"
 
 
 def _competing(heads: str) -> str:
-    """How those compete that have a ``head``. ``sure``: something may start there, and the first has its priority."""
+    """Return a query that ranks the queues with a ``head``. ``sure`` means that the head is certain to start."""
     return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
     served/weight AS service, CASE WHEN {SURE} THEN 1 ELSE 0 END AS sure
   FROM ({heads} {_ONCE}) l {_ITS_QUEUE} WHERE head IS NOT NULL AND paused=0"""
@@ -154,14 +162,14 @@ _FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE su
 UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band, service, top
   FROM competing CROSS JOIN (SELECT band AS its, max(service) AS top FROM competing WHERE sure=1 GROUP BY band) b
   WHERE its=band AND sure=1 ORDER BY {_ORDER} LIMIT :most) f"""
-"""Those that must be opened, and the ``:most`` that come first. Twin of ``in_turn`` in policy/queue_ranking.py."""
+"""Select the queues that must be opened and the first ``:most`` others. Mirrors ``in_turn`` in policy/rivals.py."""
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
-"""All: MariaDB would look for them again for each of these questions, and its window functions are slower still."""
+"""Select all competing queues. MariaDB would recompute them for each subquery, and its window functions are slower."""
 _STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"
 
 
 def _occupied(dialect: Dialect) -> str:
-    """Those of ``:queues`` that have a task, and whether they have something rare."""
+    """Return a query for the ``:queues`` that have tasks, and whether each has rare state."""
     least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.given('queues')} {_ONCE}"
     return f"""SELECT n, least_state<{READY} OR {_STATE.format("DESC")}>{READY} OR flows>0 OR {ANY_EXPIRY}
   FROM ({least}) l CROSS JOIN taskmq_queues q WHERE least_state IS NOT NULL AND q.queue_id=n"""
@@ -174,12 +182,12 @@ competing AS ({_competing(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL 
 
 
 def only_heads(dialect: Dialect, lines: str) -> str:
-    """As ``standing``, for queues in which nothing is due or parked."""
+    """Like ``standing``, for queues that have nothing due or parked."""
     return f"{_with_heads(dialect, lines)} {_ALL}"
 
 
 def standing(dialect: Dialect, lines: str, *, first_only: bool) -> str:
-    """The ``Row``s of ``lines``, a table of handlers ``n`` and their queues ``x``, and of all else in ``:queues``."""
+    """Return a query for the ``Row`` values of ``lines`` (handlers ``n``, queues ``x``) and of ``:queues``."""
     moment = f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
     return f"""{_with_heads(dialect, lines)}
 SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {moment} END AS moment,
@@ -190,10 +198,10 @@ UNION ALL {_FIRST if first_only else _ALL}
 
 
 def found(first: Iterable[Line], others: Sequence[Row], most: int) -> Found:
-    """What lines in the order of their turns and the other rows say together."""
+    """Combine ready lists in serving order with the other rows."""
     lines: dict[str, Line] = {}
     for line in first:
-        lines.setdefault(line.name, line)  # a queue has several, and competes with the first
+        lines.setdefault(line.name, line)  # a queue competes with the first of its lists
     leaders: dict[int, float] = {}
     for row in others:
         if row.moment == 0:
@@ -202,7 +210,7 @@ def found(first: Iterable[Line], others: Sequence[Row], most: int) -> Found:
 
 
 def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
-    """What the row of ``NEWEST`` among these says."""
+    """Return the result of ``NEWEST`` among these rows."""
     return next((_Newest(*row[1:]) for row in rows if row[0] == "newest"), _Newest(0, 0, None))
 
 
@@ -213,7 +221,7 @@ NEWER = _NUMBERS.format("taskmq_handlers h JOIN taskmq_queues q LOOKUP q.queue_i
 
 
 class Crowd:
-    """The queues of a store, for those who subscribe to ``many`` of them."""
+    """Ranks a store's queues for subscriptions of at least ``many`` queues."""
 
     many = 50
 
@@ -224,22 +232,22 @@ class Crowd:
         self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
 
     def names(self, ask: Ask, names: Sequence[str], *, sure: bool) -> Sequence[str]:
-        """Those of these queues that tell whether there is work, and when; all if there are few. ``sure``: as below."""
+        """Return the queues that determine whether and when there is work, or all of them if there are few."""
         if len(names) < self.many:
             return names
         some = self.look(ask, names, 1, sure=sure)
         return [*{line.name for line in some.first}.union(name for name, _, _ in some.others)]
 
     def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
-        """How these queues stand, with the first ``most`` in turn. ``sure``: for a claim that takes whatever comes."""
+        """Rank these queues and return the first ``most``. ``sure`` means that the claim accepts every task."""
         known = self._numbers(ask, names)
         while True:
             newest, some = self._step(ask, known) if self._dialect.steps else self._leaf(ask, known)
             if (newer := self._caught_up(ask, known, newest)) is known:
                 break
             known = newer
-        looks = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
-        known.crowded = known.rest > 0 or looks >= known.few
+        to_examine = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
+        known.crowded = known.rest > 0 or to_examine >= known.few
         if some == {"queues": set(), "lines": set()}:
             return Found([], {}, [])
         given = known.given | self._pack(known.handlers, some)
@@ -257,46 +265,46 @@ class Crowd:
         return self._learn(ask, key) if known is None or known.end < monotonic() else known
 
     def _caught_up(self, ask: Ask, known: Numbers, newest: _Newest) -> Numbers:
-        """The numbers when this is the newest handler; the same object if they still hold."""
+        """Return the ids, updated for this newest handler. The same object is returned if it is still valid."""
         if newest == known.newest:
             return known
         return self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
 
     def _step(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
-        """The ``lines`` that have tasks and the ``queues`` that have something rare, unless they are too many."""
+        """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
         most = known.few
         resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
         rows = self._ask(ask, _STEPS, **known.bounds | resting, steps=most)
-        met = [row[:3] for row in rows if row[0] != "newest"]
-        tired = {kind for kind, _, step in met if step >= most}
+        seen = [row[:3] for row in rows if row[0] != "newest"]
+        truncated = {kind for kind, _, step in seen if step >= most}
         some = {}
-        if tired <= {"lined"}:
-            rare = {known.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in met if kind != "lined"}
+        if truncated <= {"lined"}:
+            rare = {known.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in seen if kind != "lined"}
             some["queues"] = known.queues.keys() & rare
-        if not resting and "lined" not in tired:
-            some["lines"] = known.handlers.keys() & {-x for kind, x, _ in met if kind == "lined"}
-        known.rest = REST if "lined" in tired else max(0, known.rest - 1)
+        if not resting and "lined" not in truncated:
+            some["lines"] = known.handlers.keys() & {-x for kind, x, _ in seen if kind == "lined"}
+        known.rest = REST if "lined" in truncated else max(0, known.rest - 1)
         return newest_of(rows), some
 
     def _leaf(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
-        """The same by pages, which only tell that a queue has some task; where they are too many, each is asked."""
-        bounds, met = dict(known.bounds), set[int]()
+        """Like ``_step``, by pages, which show only that a queue has tasks. With too many pages, check each queue."""
+        bounds, seen = dict(known.bounds), set[int]()
         for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
             rows = self._ask(ask, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
             page = {row[1]: row[2] for row in rows if row[0] != "newest"}
-            met |= known.queues.keys() & page
+            seen |= known.queues.keys() & page
             if sum(page.values()) < PAGE:
-                rare = met
+                rare = seen
                 break
             bounds["queue_id_above"] = max(page)
         else:
             known.rest = max(0, known.rest - 1) if known.rest else REST
             occupied = self._ask(ask, _occupied(self._dialect), queues=known.given["queues"])
-            met, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
-        return newest_of(rows), {"queues": rare, "lines": known.lines_of(met)}
+            seen, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
+        return newest_of(rows), {"queues": rare, "lines": known.lines_of(seen)}
 
     def _pack(self, handlers: dict[int, int], some: dict[str, set[int]]) -> dict[str, str]:
-        """Numbers of ``queues`` and ``lines`` as parameters."""
+        """Pack the ids of ``queues`` and ``lines`` as parameters."""
         return {
             what: self._dialect.pack_given(
                 (handlers[n] << _BITS) + n if what == "lines" else n for n in sorted(numbers)
@@ -305,7 +313,7 @@ class Crowd:
         }
 
     def _learn(self, ask: Ask, key: tuple[str, ...], known: Numbers | None = None) -> Numbers:
-        """Ask for the numbers of these queues; if some are ``known``, for newer ones."""
+        """Read the ids of these queues, or only the newer ids if some are ``known``."""
         newest = newest_of(self._ask(ask, NEWEST))
         if known is None:
             names, handlers, end = frozenset(key), dict[int, int](), monotonic() + LIFE
@@ -326,7 +334,7 @@ class Crowd:
             (known.id_of if known else {}) | {name: queue for name, queue, _ in rows},
             handlers,
             queues,
-            lines=1 + max(map(len, queues.values()), default=0),  # and the one of its partitions
+            lines=1 + max(map(len, queues.values()), default=0),  # plus one for the queue's partitions
             newest=newest,
             given=self._pack(handlers, {"queues": set(queues), "lines": set(handlers)}),
             bounds=between(queue_id=queues, handler_id=handlers, lane=[-handler for handler in handlers]),

@@ -1,7 +1,7 @@
-"""Quotas of a server's applications, and the tasks that they count: of all environments, each a namespace of its own.
+"""Statements for application quotas, which count tasks across all environments (one namespace each).
 
-The tables of applications and quotas are the server's (``server/database/tables.py``). Names of namespaces go from one
-statement to the next, for on MySQL the two sides have different collations.
+The application and quota tables belong to the server (``server/database/tables.py``). Namespace names are passed
+between statements instead of joined, because on MySQL the two sets of tables have different collations.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ WHERE q.namespace IN @namespaces AND c.kind IN ({", ".join(map(str, kinds))})
 def count_tasks(
     ask: Callable[..., Sequence[Sequence[Any]]], dialect: Dialect, application: str, kinds: Sequence[int]
 ) -> int:
-    """How many tasks of these kinds an application has."""
+    """Return the number of an application's tasks of these kinds."""
     namespaces = [row[0] for row in ask(NAMESPACES, application=application)]
     return sum(int(ask(_count(table, kinds), namespaces=namespaces)[0][0]) for table in dialect.counts)
 
 
 def allowance_of(rows: Sequence[QuotaRow]) -> Allowance:
-    """What a bound and a rate let in together, as far as they are among the rows; nothing is counted yet."""
+    """Combine the limit and the rate in these rows into an ``Allowance``, without counting tasks."""
     made = Allowance()
     for row in rows:
         if row.per_us is None:
@@ -53,7 +53,7 @@ def allowance_of(rows: Sequence[QuotaRow]) -> Allowance:
 
 
 class QuotaStatements:
-    """The statements of one transaction."""
+    """A session mixin for quotas."""
 
     namespace: str
     dialect: ClassVar[Dialect]

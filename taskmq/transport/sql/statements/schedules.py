@@ -1,4 +1,4 @@
-"""What is read and written of schedules, one text for all engines."""
+"""Portable statements for schedules."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from taskmq.transport.scheduling import ScheduleRow
 from taskmq.transport.sql.statements.dialect import Dialect
 
 COLUMNS = "name, queue, revision, due_at, versions, body"
-"""As the fields of a ScheduleRow; its state is the body."""
+"""The columns in the order of ScheduleRow's fields. ``body`` holds its ``state``."""
 _OF = "WHERE namespace=:namespace AND name"
 REVISIONS = f"SELECT name, revision FROM taskmq_schedules {_OF} IN @names ORDER BY name"
 ADD = f"""
@@ -34,7 +34,7 @@ FAR = f"SELECT {COLUMNS} FROM {_DUE}>:far ORDER BY due_at DESC LIMIT :limit"
 
 
 class ScheduleStatements:
-    """The statements of one transaction."""
+    """A session mixin for schedules."""
 
     namespace: str
     dialect: ClassVar[Dialect]

@@ -1,7 +1,7 @@
-"""Which tasks fit some conditions, by id: the newest first, or the oldest.
+"""Search for tasks by conditions, ordered by id: newest first or oldest first.
 
-No index has the tasks of a handler, a tag or most states in this order. So a page may look at a range of ids alone: it
-shows what fits of these, and the next one goes on behind them.
+No index has the tasks of a handler, a tag or most states in id order. A page may therefore scan only a range of ids and
+return the matches in that range. The next page continues after the range.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _COLUMNS = ("queue", *_SHARED, *_OF_TASK, *_OF_HISTORY)
 
 
 def _select(table: str, own: Sequence[str]) -> str:
-    """Tasks and ended tasks with the same columns in the same order."""
+    """Return a SELECT that has the same columns in the same order for unfinished and finished tasks."""
     columns = [f"t.{name}" for name in _SHARED]
     columns += [f"t.{name}" if name in own else f"NULL AS {name}" for name in (*_OF_TASK, *_OF_HISTORY)]
     return f"SELECT q.name AS queue, {', '.join(columns)} FROM {table} t JOIN taskmq_queues q USING (queue_id)"
@@ -43,11 +43,11 @@ HISTORY = _select("taskmq_history", _OF_HISTORY)
 
 
 def as_rows(rows: Iterable[Sequence[Any]]) -> list[Row]:
-    """What these statements select, as ``inspect.task_info`` takes it."""
+    """Convert the results of these statements to rows for ``inspect.task_info``."""
     return [dict(zip(_COLUMNS, row, strict=True)) for row in rows]
 
 
-# What a waiting task's state is depends on the time alone (inspect.py).
+# A waiting task's visible state depends only on the time (inspect.py).
 _LATER = f"(t.state<>{RUNNING} AND t.retry_at IS NOT NULL AND t.retry_at>:now)"
 _SCHEDULED = f"(t.state<>{RUNNING} AND t.available_at>:now AND NOT {_LATER})"
 _STATES = {
@@ -64,7 +64,7 @@ _SEARCH = {
     "created_from": "t.created_at>=:created_from",
     "created_to": "t.created_at<:created_to",
 }
-"""A condition of Search by its field."""
+"""The SQL condition for each field of Search."""
 BY_ID = f" WHERE t.id IN @ids AND {ours('t')}"
 _ASKED = "t.id, t.queue_id, t.state, t.handler, t.code, t.priority, t.created_at, t.available_at, t.limit_key, t.tags"
 _WITHOUT_JOIN = (
@@ -75,7 +75,7 @@ _QUEUE = "(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND nam
 
 
 def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row], str | None]:
-    """One page of tasks, and the cursor of the next one."""
+    """Return one page of tasks and the cursor of the next page."""
     backwards = not (isinstance(params, Search) and params.oldest_first)
     where, values = _conditions(params, dialect.has_tag)
     values |= {"now": now, "limit": params.limit + 1, "look": params.look}
@@ -101,11 +101,11 @@ def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row],
         if params.look is None:
             rows += as_rows(ask(f"{part.select} WHERE {conditions} {order} :limit", **values))
             continue
-        # The range comes first, and nothing is joined: a planner without numbers would rather read a whole queue.
-        looked_at = _ids(part, id_range).replace("t.id", part.asked, 1)
+        # Select the id range first, without joins. A planner without statistics would otherwise scan a whole queue.
+        scanned = _ids(part, id_range).replace("t.id", part.asked, 1)
         for column, same in _WITHOUT_JOIN:
             conditions = conditions.replace(column, same)
-        found = ask(f"SELECT t.id FROM ({looked_at} {order} :look) t WHERE {conditions} {order} :limit", **values)
+        found = ask(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
         if found:
             rows += as_rows(ask(part.select + BY_ID, ids=[row[0] for row in found]))
     rows.sort(key=itemgetter("id"), reverse=backwards)
@@ -113,10 +113,12 @@ def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row],
 
 
 class _Part(NamedTuple):
-    """One of the two tables.
+    """The query fragments for one of the two task tables.
 
-    ``select`` ``states``  what selects from it, and which states are meant there
-    ``ids`` ``asked``      where the ids of these are, and the columns that conditions ask for
+    * ``select``: the SELECT clause.
+    * ``states``: the condition for the requested states.
+    * ``ids``: the FROM and WHERE clauses that find candidate ids.
+    * ``asked``: the columns that the conditions use.
     """
 
     select: str
@@ -151,7 +153,7 @@ def _ids(part: _Part, id_range: Sequence[str]) -> str:
 
 
 def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
-    """What must hold whatever the state is, and its parameters."""
+    """Return the conditions that do not depend on the state, and their parameters."""
     conditions, values = ["q.namespace=:namespace"], {}
     for column, value in (("q.name", params.queue), ("t.handler", params.handler), ("t.code", params.partition)):
         if value is not None:
@@ -167,6 +169,6 @@ def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
             if value is not None:
                 conditions.append(condition)
                 values[name] = value
-        if params.limit_key is not None:  # behind it there may be terms
+        if params.limit_key is not None:  # the stored key may be followed by rate terms
             values |= {"limit_key_marked": params.limit_key + MARK, "limit_key_next": params.limit_key + " "}
     return conditions, values

@@ -1,7 +1,6 @@
-"""The statements that are not on the hot path: settings, operators, housekeeping. One text for all engines.
+"""Portable statements that are not on the hot path: settings, operator actions and maintenance.
 
-An engine brings ``_ask`` and ``_tell`` to run them, its ``Dialect``, and its own text where a dialect has no common
-one.
+An engine provides ``_ask`` and ``_tell`` to run them, a ``Dialect``, and its own SQL where no portable form exists.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ UPDATE taskmq_queues SET aging_us=:aging_us, weight=:weight, max_running=:max_ru
 WHERE queue_id=:queue
 """
 FLOW_IDS = "SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue"
-# Each state has an index of its own. An UPDATE along them would wait for what users' open transactions have published.
+# Each state has its own index. An UPDATE that scanned them would wait for rows in callers' open transactions.
 SEQS_OF_QUEUE = "SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={}"
 SEQS_OF_LANES = "SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={}"
 REKEY = "UPDATE taskmq_tasks SET aging_us=:aging, rtag=0 WHERE seq IN #seqs"
 _PIECE = 500
-"""Lanes, or tasks, in one of these statements."""
+"""Maximum number of ready lists or tasks in one of these statements."""
 CLOSE = "UPDATE taskmq_queues SET max_queued=0 WHERE queue_id=:queue"
 _RECORD = "h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state"
 OLD_RECORDS = f"""
@@ -119,7 +118,7 @@ DELETE_QUEUE = tuple(
 
 
 class Rare(StageStatements, ScheduleStatements, QuotaStatements):
-    """The rare statements of a session."""
+    """A session mixin with the statements that are not on the hot path."""
 
     dialect: ClassVar[Dialect]
     delete_keys: ClassVar[str] = DELETE_KEYS
@@ -129,14 +128,14 @@ class Rare(StageStatements, ScheduleStatements, QuotaStatements):
     pause_text: ClassVar[str] = PAUSE
     also_of_queue: ClassVar[tuple[str, ...]] = ()
     also_of_namespace: ClassVar[tuple[str, ...]] = ()
-    """What an engine keeps beside the common tables."""
+    """Statements that delete from an engine's additional tables."""
 
     def _count(self, statement: str, /, **parameters: Any) -> int:
-        """How many rows a statement has changed."""
+        """Run a statement and return the number of rows changed."""
         raise NotImplementedError
 
     def entrance(self, message: Message) -> Entrance | None:
-        """None: an engine that others write to at the same time has another way."""
+        """Return None. Engines with concurrent writers use ``plain`` instead."""
         return None
 
     # ── settings ──
@@ -167,7 +166,7 @@ class Rare(StageStatements, ScheduleStatements, QuotaStatements):
     def pause(self, queue: str, paused: bool) -> None:
         self._tell(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
 
-    # ── looking ──
+    # ── queries ──
 
     def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
         return tasks_by_id(partial(self._ask, ids=task_ids, namespace=self.namespace))
@@ -246,7 +245,7 @@ class Rare(StageStatements, ScheduleStatements, QuotaStatements):
         return {task_id: (queue, code) for task_id, queue, code in rows}
 
     def guard_names(self, names: Sequence[str]) -> None:
-        """Nobody publishes without the lock."""
+        """Do nothing. By default, enqueueing always takes the queue lock."""
 
     def delete_queue(self, queue: str) -> bool:
         self.guard_names([queue])

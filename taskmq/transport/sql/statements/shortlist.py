@@ -1,8 +1,8 @@
-"""What a database server is asked for a shortlist of very many queues (networked/shortlist.py).
+"""The queries that build a shortlist from a large set of queues on a database server (servers/shortlist.py).
 
-The indexes over all queues must not tempt a planner when one queue is meant, in statements of earlier versions either.
-So PostgreSQL's have conditions that no other statement implies, and MySQL's begin with a column of few values that no
-other statement asks for.
+Single-queue statements, including those of earlier versions, must not use the cross-queue indexes. On PostgreSQL, these
+indexes therefore have conditions that no other statement implies. On MySQL, they begin with a low-cardinality column
+that no other statement filters on.
 """
 
 from __future__ import annotations
@@ -15,25 +15,26 @@ from taskmq.transport.sql.statements.fragments import exists
 from taskmq.transport.sql.statements.queue_ranking import NEWEST, PAGE, SURE
 
 STRANGER, AWAY, IN_BAND = "012"
-"""``:marks`` has one of these for each number from the first queue of a subscription to its last."""
+"""``:marks`` has one of these characters for each queue id from a subscription's first to its last."""
 DUE_AT_ONCE = 1000
-"""While so many things are due in the whole database, no shortlist is made."""
+"""No shortlist is built while at least this many timers are due in the whole database."""
 
 BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
 QUEUE = f"served/weight, name, queue_id, {SURE}"
 
 
 Having = Callable[[str, str, str], str]
-"""``having(given, table, condition)`` asks for the given numbers ``n`` that have such a row."""
+"""``having(given, table, condition)`` returns a query for the given numbers ``n`` that have a matching row."""
 
 
 class Statements:
-    """An engine's questions, made of its words for what is ``due``, and for tasks ``in_line`` and their ``order``.
+    """An engine's shortlist queries, built from its SQL for ``due`` timers, ready tasks and their ``order``.
 
-    ``indexed``   how many of the indexes it has
-    ``news``      queues in which something is due, and how much; whether ``urgent`` has anything; the newest handler
-    ``urgent``    a page of the tasks whose sort keys begin with one of ``:heads``, counted by that and by queue
-    ``arrivals``  which ``:lanes``, and partitions of which ``:queues``, have such a ``:head``; ``any_arrivals``: any
+    * ``indexed``: counts the shortlist indexes that exist.
+    * ``news``: selects the due timers by queue, whether ``urgent`` has rows, and the newest handler.
+    * ``urgent``: counts one page of the tasks whose sort keys begin with one of ``:heads``, by head and queue.
+    * ``arrivals``: selects the ``:lanes``, and the ``:queues`` with partitions, that have a task with this ``:head``.
+    * ``any_arrivals``: the same for any head.
     """
 
     def __init__(self, *, indexed: str, due: Sequence[str], in_line: str, order: str, having: Having) -> None:
@@ -49,7 +50,7 @@ UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWES
 
 
 def count_unsure(dialect: Dialect) -> str:
-    """How many of ``:queues`` have a limit or a rate."""
+    """Return a query that counts the ``:queues`` that have a limit or a rate."""
     queues = f"{dialect.given('queues')} CROSS JOIN taskmq_queues q LOOKUP q.queue_id=n"
     return f"SELECT count(*) FROM {queues} WHERE NOT ({SURE})"
 

@@ -1,4 +1,4 @@
-"""Stepping through an index that holds one kind of thing, from queue to queue: those without it cost nothing."""
+"""Skip scans of partial indexes. A scan jumps from queue to queue, so queues without entries cost nothing."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ STEPPED = {
     "parked": ("handler_id", "taskmq_tasks", f"state={PARKED}"),
     "lined": ("lane", "taskmq_tasks", f"state={READY}"),
 }
-"""What is looked for: the number that its index begins with, its table, and what is true of it."""
+"""For each scan: the index's leading column, its table and its condition."""
 
 
 def between(**columns: Collection[int]) -> dict[str, int]:
-    """The parameters of steps that are bounded by the least and the greatest of these numbers."""
+    """Return the parameters that bound a skip scan to the range of these ids."""
     above = {f"{column}_above": min(numbers, default=1) - 1 for column, numbers in columns.items()}
     return above | {f"{column}_last": max(numbers, default=0) for column, numbers in columns.items()}
 
 
 def steps(name: str, *, bounded: bool = False) -> str:
-    """A recursive table of this name, with the numbers ``x`` that its index has: at most ``:steps`` of them."""
+    """Return a recursive CTE with up to ``:steps`` distinct values ``x`` of the index's leading column."""
     column, source, condition = STEPPED[name]
     if bounded:
         condition += f" AND {column}<=:{column}_last"

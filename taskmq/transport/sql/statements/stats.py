@@ -1,4 +1,4 @@
-"""A queue as it stands, from the counts and the looks that queries.py takes."""
+"""Build a queue's statistics from the results of queries.py."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_READY, COUNT_RETRYI
 from taskmq.transport.sql.queue_config import decode_config
 
 OVERDUE, RETRY_OVERDUE, RETRY_IN_LINE = 10, 11, 12
-"""Kinds beside those of constants.py, for tasks whose count lags behind the time: due for the first time, due again and
-not promoted yet; in line, but waiting for the end of a delay."""
+"""Count kinds, in addition to those in codes.py, for tasks whose stored state lags behind the clock.
+
+They are: first due but not promoted, due for a retry but not promoted, and in a ready list but still delayed.
+"""
 
 Counts = dict[tuple[int, int], int]
-"""(kind, priority) → tasks of a queue."""
+"""A queue's task counts by (kind, priority)."""
 
 
 def queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], oldest: dict[int, int]) -> QueueStats:
-    """``row``: queue_id, name, config, paused, served, flows, when a rate lets the next task start."""
+    """Build the statistics. ``row`` is (queue_id, name, config, paused, served, flows, next_start_at)."""
     _, name, config, paused, served, flows, next_start_at = row
 
     def total(kind: int) -> int:

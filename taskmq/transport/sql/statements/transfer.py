@@ -1,4 +1,4 @@
-"""Waiting tasks as another store can take them, with what is kept of their keys."""
+"""Read waiting tasks and their idempotency keys, to move them to another store."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ NAMES = (*COLUMNS, "queue", "key", "digest", "until")
 
 
 def message(row: Mapping[str, Any], now: int) -> Message:
-    """The message that makes a task again; ``row`` by NAMES."""
+    """Return the message that recreates a task. ``row`` is keyed by NAMES."""
     return Message(
         id=row["id"],
         queue=row["queue"],

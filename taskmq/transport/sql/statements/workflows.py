@@ -1,7 +1,7 @@
-"""The statements about stages of workflows (policy/workflow.py), one text for all engines.
+"""Portable statements for workflow stages (policy/steps.py).
 
-No statement of a plain task is here. A database that was made before there were workflows may lack the table; then only
-these fail, and say what to do.
+Tasks outside workflows never use these statements. A database created before workflows existed may lack the table. Only
+these statements then fail, with an error that says how to add it.
 """
 
 from __future__ import annotations
@@ -64,28 +64,28 @@ _edges = msgspec.json.Decoder(tuple[Edge, ...]).decode
 
 
 def stage(row: Sequence[Any]) -> Stage:
-    """A stage of its columns."""
+    """Build a stage from its columns."""
     first, last, size, waits, opens, root = row
     return Stage(first=first, last=last, size=size, waits=waits, opens=_edges(opens) if opens else (), root=root)
 
 
 class StageStatements(ParkedLines):
-    """A session's stages."""
+    """A session mixin for workflow stages."""
 
     dialect: ClassVar[Dialect]
 
     def stage_of(self, workflow: str, number: int) -> Stage | None:
-        """The stage of a step; not locked, so that only what never changes of it counts."""
+        """Return a step's stage without locking it. Only its immutable fields are reliable."""
         rows = self._ask(STAGE_OF, namespace=self.namespace, workflow=workflow, number=number)
         return stage(rows[0]) if rows else None
 
     def lock_stages(self, workflow: str, firsts: Iterable[int]) -> list[Stage]:
-        """Those that begin with these steps, locked in order."""
+        """Lock, in order, and return the stages that begin with these steps."""
         wanted = {"namespace": self.namespace, "workflow": workflow, "firsts": sorted(set(firsts))}
         return [stage(row) for row in self._ask(STAGES_AT + self.dialect.lock, **wanted)]
 
     def add_stages(self, workflow: str, stages: Iterable[Stage], look_at: int) -> None:
-        """Store new ones."""
+        """Insert stages."""
         for new in stages:
             opens = msgspec.json.encode(new.opens).decode() if new.opens else None
             values = {"first": new.first, "last": new.last, "size": new.size, "waits": new.waits}
@@ -100,13 +100,13 @@ class StageStatements(ParkedLines):
             )
 
     def write_stages(self, workflow: str, stages: Iterable[Stage]) -> None:
-        """Store what changes of them."""
+        """Update the mutable fields of stages."""
         for one in stages:
             values = {"first": one.first, "size": one.size, "waits": one.waits}
             self._tell(WRITE, namespace=self.namespace, workflow=workflow, **values)
 
     def look_at_workflow(self, workflow: str, when: int) -> None:
-        """Somebody should look at it then."""
+        """Set the time of a workflow's next check."""
         self._tell(LOOK, namespace=self.namespace, workflow=workflow, look_at=when)
 
     def look_sooner(self, workflow: str, when: int) -> None:
@@ -114,50 +114,50 @@ class StageStatements(ParkedLines):
         self._tell(LOOK_SOONER, namespace=self.namespace, workflow=workflow, look_at=when)
 
     def forget_workflow(self, workflow: str | None) -> None:
-        """Delete the stages of one; None: of all."""
+        """Delete the stages of one workflow, or of all workflows for None."""
         if workflow is None:
             self._tell(FORGET_ALL, namespace=self.namespace)
         else:
             self._tell(FORGET, namespace=self.namespace, workflow=workflow)
 
-    # ── what is still to be opened: steps -first to last ──
+    # ── ranges of steps still to open, stored as stages with a negated ``first`` ──
 
     def left_to_open(self, workflow: str) -> tuple[int, int] | None:
-        """Steps whose turn has come, and which have not been opened yet."""
+        """Return a range of steps that are runnable but not yet opened."""
         rows = self._ask(LEFT, namespace=self.namespace, workflow=workflow)
         return (-rows[0][0], rows[0][1]) if rows else None
 
     def leave_to_open(self, workflow: str, first: int, last: int) -> None:
-        """Note such steps."""
+        """Record a range of steps for a later transaction to open."""
         self.add_stages(workflow, [Stage(first=-first, last=last, size=0, waits=0)], 0)
 
     def take_to_open(self, workflow: str, first: int) -> None:
-        """They are about to be opened."""
+        """Remove a recorded range of steps that is about to be opened."""
         self._tell(DROP, namespace=self.namespace, workflow=workflow, firsts=[-first])
 
     # ── tasks ──
 
     def waiting_steps(self, first: str, last: str, limit: int) -> list[WaitingTask]:
-        """Steps of these ids that wait, in order."""
+        """Return the waiting steps in this range of ids, in order."""
         return [WaitingTask(*row) for row in self._ask(WAITING, first=first, last=last, limit=limit)]
 
     def waiting_root(self, task_id: str) -> WaitingTask | None:
-        """A task that waits for its workflow to end."""
+        """Return the task if it is waiting for its workflow to finish."""
         rows = self._ask(ROOT, root=task_id, namespace=self.namespace)
         return WaitingTask(*rows[0]) if rows else None
 
     def open_tasks(self, seqs: Sequence[int], now: int) -> None:
-        """Tasks that waited are due, each after its own delay."""
+        """Make waiting steps due, each after its own delay."""
         self._tell(OPEN, seqs=seqs, now=now)
 
     def open_in_line(self, seq: int, now: int) -> None:
-        """The same of one that stands in line, in an ordered partition that waits with it."""
+        """Like ``open_tasks``, for a task that blocks an ordered partition from within its ready list."""
         self._tell(OPEN_IN_LINE, seq=seq, now=now)
 
     def write_body(self, seq: int, body: str) -> None:
-        """What a task carries from now on."""
+        """Replace a task's body."""
         self._tell(WRITE_BODY, seq=seq, body=body)
 
     def relabel(self, seq: int, lane: int, handler_id: int, version: str | None, body: str) -> None:
-        """A task is of another version of its handler from now on, in the lane of that, and has this body."""
+        """Move a task to another version of its handler and that version's ready list, and replace its body."""
         self._tell(RELABEL, seq=seq, lane=lane, handler_id=handler_id, version=version, body=body)
