@@ -1,11 +1,11 @@
 """The SQL stores. They share one schema and one claim rule, and differ only in the SQL of frequent statements.
 
 * ``transport``: runs each operation as one short transaction.
-* ``verbs``: the logic of each operation.
+* ``operations``: the logic of each operation.
 * ``engine`` and ``session``: the interfaces that each database implements.
 * ``rows``: the records that pass between operations and engines.
 * ``schema``: tables and migrations.
 * ``statements``: SQL that the engines share.
 * ``sqlite``, ``postgresql`` and ``mysql``: the engines.
-* ``servers``: code shared by PostgreSQL and MySQL.
+* ``networked``: code shared by PostgreSQL and MySQL.
 """

@@ -64,7 +64,7 @@ class Queries(Protocol):
         ...
 
     def waiting(self, queues: Sequence[str], after: int, limit: int) -> list[Row]:
-        """Return the waiting tasks of these queues in ``seq`` order, for ``statements.moving``."""
+        """Return the waiting tasks of these queues in ``seq`` order, for ``statements.transfer``."""
         ...
 
     def queues_with(self, handler: str, now: int) -> list[str]:

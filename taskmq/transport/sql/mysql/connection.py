@@ -1,7 +1,7 @@
-"""The MySQL and MariaDB engine. Most of it is in ``server``.
+"""The MySQL and MariaDB engine. The base class is in ``networked``.
 
-There is no notice between processes: an idle worker asks every 40 ms whether something can be claimed, which costs the
-server 0.1 ms; a publish in its own process wakes it at once.
+There are no notifications between processes. An idle worker polls every 40 ms, which costs the server 0.1 ms each time.
+Enqueueing in the worker's own process wakes it immediately.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ SETUP = (
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
     f"SET SESSION sql_mode='{MODE}', innodb_lock_wait_timeout={{waits}}",
 )
-# A probe for work is a few looks into indexes; turned into a temporary table it is a scan of all that is ready.
-# MySQL cannot end a session for idling in a transaction only, so there one that idles is ended after a while.
+# A poll is a few index lookups, but materialized as a temporary table it would scan all ready tasks. MySQL has no
+# timeout for idle transactions alone, so it uses a timeout for all idle sessions.
 MARIADB = (
     "SET SESSION optimizer_switch='exists_to_in=off,materialization=off,semijoin=off', idle_transaction_timeout={still}"
 )
@@ -75,7 +75,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return connection
 
     def _is_silent(self) -> bool:
-        """Asked with a whole login, because MySQL shuts out a host that often breaks one off."""
+        """Probe the server with a complete login, because MySQL blocks hosts that abort too many handshakes."""
         try:
             self.driver.connect(
                 {**self.settings.parameters, "connect_timeout": HEARD}, self.settings.tls, HEARD
@@ -98,10 +98,10 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _usable(self, connection: MysqlConnection) -> bool:
         return bool(connection.open) and not self.driver.in_transaction(connection)
 
-    def _answers(self, connection: MysqlConnection, rested: float) -> bool:
-        news = select.poll()
-        news.register(self.driver.socket(connection), select.POLLIN)
-        return not news.poll(0) and super()._answers(connection, rested)  # unasked, a server says goodbye only
+    def _answers(self, connection: MysqlConnection, idle_seconds: float) -> bool:
+        poller = select.poll()
+        poller.register(self.driver.socket(connection), select.POLLIN)
+        return not poller.poll(0) and super()._answers(connection, idle_seconds)  # unsolicited data means a disconnect
 
     def _allow(self, connection: MysqlConnection, seconds: float) -> None:
         self.driver.allow(connection, seconds)
@@ -132,7 +132,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return POLLED
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
-        """Run ``work`` in a user's transaction; waiting workers see it when they look next after its commit."""
+        """Run ``work`` in the caller's transaction. Workers see the tasks at their first poll after the commit."""
         self._check()
         driver = self.driver
         user = driver_connection(connection, driver.connection, driver.named, driver.twin)
@@ -146,14 +146,14 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return result
 
     def checkup(self) -> list[Finding]:
-        from taskmq.transport.sql.mysql.diagnostics import checkup  # for operators only: no worker pays for it
+        from taskmq.transport.sql.mysql.diagnostics import checkup  # imported lazily; workers never need it
 
         with self._reader() as connection:
             return checkup(lambda statement: self._rows(connection, statement, {}), self.namespace)
 
 
 def connect(settings: Settings, answer: float | None = None) -> MysqlConnection:
-    """A connection that is set up as the statements expect it; ``answer``: seconds that one may take."""
+    """Open a connection with the session settings that the statements need. ``answer`` is the read timeout."""
     driver = settings.driver
 
     def enter() -> MysqlConnection:
@@ -172,10 +172,10 @@ def connect(settings: Settings, answer: float | None = None) -> MysqlConnection:
 
 
 def is_mariadb(connection: MysqlConnection) -> bool:
-    """Which of the two it is."""
+    """Return whether the server is MariaDB rather than MySQL."""
     return "mariadb" in str(connection.get_server_info()).lower()
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> SqlTransport:
-    """The store of a ``mysql://`` or ``mariadb://`` URL."""
+    """Open the store at a ``mysql://`` or ``mariadb://`` URL."""
     return SqlTransport(MysqlEngine(Settings(url), namespace, clock))

@@ -1,4 +1,4 @@
-"""What can be wrong with a MySQL or MariaDB database, for ``taskmq doctor``."""
+"""Checks of a MySQL or MariaDB database, for ``taskmq doctor``."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from taskmq.transport.base import Finding
 
 Ask = Callable[[str], Sequence[Sequence[Any]]]
 OLD_TRANSACTION = 300
-"""Seconds after which an open transaction is worth a word."""
+"""Seconds after which an open transaction is reported."""
 _LOCAL = "convert_tz(utc_timestamp(), '+00:00', 'SYSTEM')"
-"""What trx_started goes by, whatever the session's time zone is."""
+"""The current time in the system time zone, which trx_started uses regardless of the session's zone."""
 
 
 def checkup(ask: Ask, namespace: str) -> list[Finding]:
-    """Everything found wrong with the database."""
+    """Return all problems found with the database."""
     return [*durability(ask), *replica(ask), *old_transactions(ask)]
 
 
 def durability(ask: Ask) -> Iterator[Finding]:
-    """Commits that do not wait for the disk."""
+    """Report settings under which commits do not wait for the disk."""
     level = int(ask("SELECT @@innodb_flush_log_at_trx_commit")[0][0])
     if level != 1:
         yield Finding(
@@ -32,7 +32,7 @@ def durability(ask: Ask) -> Iterator[Finding]:
 
 
 def replica(ask: Ask) -> Iterator[Finding]:
-    """A server that takes no writes."""
+    """Report a read-only server."""
     if int(ask("SELECT @@read_only")[0][0]):
         yield Finding(
             check="replica",
@@ -43,7 +43,7 @@ def replica(ask: Ask) -> Iterator[Finding]:
 
 
 def old_transactions(ask: Ask) -> Iterator[Finding]:
-    """A transaction that has been open for long; looked for only where this user may."""
+    """Report a long-running transaction, if this user is allowed to see it."""
     try:
         rows = ask(
             "SELECT trx_mysql_thread_id, coalesce(p.user, ''), coalesce(p.host, ''), "
@@ -51,7 +51,7 @@ def old_transactions(ask: Ask) -> Iterator[Finding]:
             "LEFT JOIN information_schema.processlist p ON p.id=trx_mysql_thread_id "
             f"WHERE trx_started<={_LOCAL}-INTERVAL {OLD_TRANSACTION} SECOND ORDER BY trx_started LIMIT 1"
         )
-    except Exception:  # the right PROCESS is not everybody's
+    except Exception:  # the user may lack the PROCESS privilege
         return
     for thread, user, host, seconds in rows:
         yield Finding(

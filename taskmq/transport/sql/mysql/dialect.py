@@ -1,4 +1,4 @@
-"""How MySQL and MariaDB spell what engines spell differently."""
+"""The SQL dialect of MySQL and MariaDB."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ COUNTS = ("taskmq_counts", "taskmq_count_deltas")
 DIALECT = Dialect(
     value=lambda name: f"%({name})s",
     among=lambda name: f"IN %({name})s",
-    pack=lambda values: tuple(values) or (None,),  # an empty list cannot be said; NULL is among nothing
+    pack=lambda values: tuple(values) or (None,),  # IN () is invalid; IN (NULL) matches nothing
     same="<=>",
     lock=" FOR UPDATE",
     skip=" FOR UPDATE SKIP LOCKED",
@@ -28,18 +28,18 @@ DIALECT = Dialect(
 )
 
 NEXT_DUE = DIALECT.text(next_due("least"))
-"""When something of these queues falls due."""
+"""The query for the next due time of some queues."""
 
 
 def numbers(values: Iterable[int]) -> str:
-    """A list behind IN; the numbers are ours, so they are text at once."""
+    """Format a list for IN. The integers come from the store, so they are safe to inline."""
     return f"({', '.join(map(str, values)) or 'NULL'})"
 
 
 def records(names: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[str, list[Any]]:
-    """Rows as a table ``r`` with these columns, and its parameters.
+    """Return SQL for the rows as a table ``r`` with these columns, and its parameters.
 
-    MariaDB has neither arrays nor column names for VALUES; JSON_TABLE was left out because the two disagree on nulls.
+    MariaDB has neither arrays nor column names for VALUES, and the two servers treat nulls in JSON_TABLE differently.
     """
     first = ", ".join(f"%s AS {name}" for name in names)
     more = f"SELECT {', '.join(['%s'] * len(names))}"
@@ -48,5 +48,5 @@ def records(names: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[str, l
 
 
 def listed(values: Iterable[int]) -> str:
-    """Numbers as a table ``r`` with the column ``seq``."""
+    """Return SQL for the numbers as a table ``r`` with the column ``seq``."""
     return f"({' UNION ALL '.join(f'SELECT {value} AS seq' for value in values)}) r"

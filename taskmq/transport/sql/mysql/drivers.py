@@ -1,7 +1,7 @@
-"""The drivers that speak to MySQL and MariaDB, and what differs between them: PyMySQL, and mysqlclient (``MySQLdb``).
+"""Adapters for the two MySQL and MariaDB drivers: PyMySQL and mysqlclient (``MySQLdb``).
 
-``mysql://`` and ``mariadb://`` are PyMySQL, which is everywhere; ``mysql+mysqldb://`` is mysqlclient, where it is
-installed. A driver is imported when its URL is opened.
+``mysql://`` and ``mariadb://`` use PyMySQL, and ``mysql+mysqldb://`` uses mysqlclient. A driver is imported when its
+URL is opened.
 """
 
 from __future__ import annotations
@@ -27,30 +27,30 @@ Parameters = Sequence[Any] | Mapping[str, Any]
 
 
 class MysqlCursor(Protocol):
-    """A cursor that gives rows as tuples."""
+    """A cursor that returns rows as tuples."""
 
     description: Any
     rowcount: int
     lastrowid: Any
 
     def mogrify(self, query: str, args: Any = None) -> str:
-        """The statement with its parameters in it."""
+        """Return the statement with its parameters interpolated."""
         ...
 
     def execute(self, query: str, args: Any = None) -> Any:
-        """Run a statement, or several."""
+        """Run one or more statements."""
         ...
 
     def nextset(self) -> Any:
-        """Go to the answer of the next statement; true if there is one."""
+        """Advance to the next statement's result, and return a true value if there is one."""
         ...
 
     def fetchall(self) -> Sequence[tuple[Any, ...]]:
-        """All rows of the answer."""
+        """Return all rows of the result."""
         ...
 
     def fetchone(self) -> tuple[Any, ...] | None:
-        """The next row."""
+        """Return the next row."""
         ...
 
     def __enter__(self) -> MysqlCursor: ...
@@ -64,34 +64,34 @@ class MysqlConnection(Protocol):
     open: Any
 
     def cursor(self) -> MysqlCursor:
-        """A cursor of the connection's own kind."""
+        """Return a cursor of the connection's default class."""
         ...
 
     def autocommit(self, on: bool) -> Any:
-        """Whether each statement is a transaction."""
+        """Turn autocommit on or off."""
         ...
 
     def get_autocommit(self) -> Any:
-        """The same, asked."""
+        """Return whether autocommit is on."""
         ...
 
     def get_server_info(self) -> Any:
-        """The server's version."""
+        """Return the server's version."""
         ...
 
     def rollback(self) -> Any:
-        """Undo the transaction."""
+        """Roll back the transaction."""
         ...
 
     def close(self) -> Any:
-        """End it."""
+        """Close the connection."""
         ...
 
 
 class Tls(NamedTuple):
-    """How a connection is encrypted. A given ``ca`` means that the server must have a certificate of it.
+    """TLS settings. If ``ca`` is given, the server's certificate must be signed by it.
 
-    ``identity``: the certificate must be the host's, too, and not somebody else's from the same CA.
+    With ``identity``, the certificate must also match the host name.
     """
 
     ca: str | None
@@ -101,43 +101,43 @@ class Tls(NamedTuple):
 
 
 class Driver(Protocol):
-    """One of the two."""
+    """The interface of both driver adapters."""
 
     error: type[Exception]
-    """The root of its errors; they carry the server's number and words."""
+    """The base class of the driver's errors, which carry the server's error number and message."""
     connection: type[Any]
     named: str
-    """A user's connection, for messages."""
+    """A description of the driver's connection class, for messages."""
     twin: str
-    """The package of an async driver with the same errors, if there is one."""
+    """The package of an async driver that raises the same errors, or an empty string."""
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
-        """A connection in autocommit that takes several statements at a time; an answer may take so many seconds."""
+        """Open an autocommit connection with multi-statement support. ``answer`` is the read timeout in seconds."""
         ...
 
     def allow(self, connection: Any, answer: float) -> None:
-        """Another limit for answers, where the driver can change it."""
+        """Change the read timeout, if the driver allows it."""
         ...
 
     def watch(self, connection: Any, lookout: Lookout) -> None:
-        """Ask the lookout while an answer is late, where the driver lets us."""
+        """Consult ``lookout`` while a response is overdue, if the driver allows it."""
         ...
 
     def socket(self, connection: Any) -> int:
-        """The number of its socket."""
+        """Return the file descriptor of the connection's socket."""
         ...
 
     def cursor(self, connection: Any) -> MysqlCursor:
-        """A plain cursor, whatever the connection's own are."""
+        """Return a tuple cursor, regardless of the connection's default cursor class."""
         ...
 
     def in_transaction(self, connection: Any) -> bool:
-        """Whether a transaction is open, as far as the driver knows."""
+        """Return whether a transaction is open, as far as the driver knows."""
         ...
 
 
 class _Answers(io.RawIOBase):
-    """What PyMySQL reads from: a socket whose timeout is only a ``HUSH``. An answer may take ``limit`` seconds."""
+    """A socket reader for PyMySQL that probes for a failover at each socket timeout, for up to ``limit`` seconds."""
 
     def __init__(self, line: socket.socket, limit: float, lookout: Lookout) -> None:
         self._line = line
@@ -152,13 +152,13 @@ class _Answers(io.RawIOBase):
         while True:
             try:
                 return self._line.recv_into(buffer)
-            except TimeoutError as error:  # with a number it is the system that has given up
+            except TimeoutError as error:  # an errno means that the operating system gave up
                 if error.errno or monotonic() - began >= self.limit or self._lookout.gone(began):
                     raise
 
 
 class PyMysql:
-    """PyMySQL."""
+    """The PyMySQL adapter."""
 
     named = "a pymysql.Connection"
     twin = "aiomysql"
@@ -174,7 +174,7 @@ class PyMysql:
             ) from error
 
         class TidyConnection(pymysql.connections.Connection):
-            """Closes its socket also when nobody answers on it, which the driver forgets."""
+            """A connection that closes its Unix socket if connecting fails, which the driver does not do."""
 
             def connect(self, sock: Any = None) -> None:
                 if sock is None and self.unix_socket:
@@ -185,7 +185,7 @@ class PyMysql:
                     except OSError as error:
                         sock.close()
                         raise pymysql.OperationalError(2002, error.strerror or str(error)) from error
-                    self._secure = True  # as the driver does: a password may be sent over it
+                    self._secure = True  # as in the driver: the password may be sent over this socket
                 super().connect(sock)
                 if not self.unix_socket:
                     line: socket.socket = self._sock  # type: ignore[attr-defined]
@@ -193,7 +193,7 @@ class PyMysql:
                         line.setsockopt(socket.IPPROTO_TCP, option, value)
 
             def _create_ssl_ctx(self, sslp: Any) -> Any:
-                """Where nothing is verified, all connections share one: to load the system's certificates is slow."""
+                """Share one context among unverified connections, because loading system certificates is slow."""
                 return super()._create_ssl_ctx(sslp) if sslp else self._unverified()  # type: ignore[misc]
 
             @classmethod
@@ -209,14 +209,17 @@ class PyMysql:
         self._open = SERVER_STATUS.SERVER_STATUS_IN_TRANS
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
-        """A connection."""
-        words = {**parameters, "password": parameters["password"].encode()}  # of a text it makes latin-1
+        """Open a connection."""
+        arguments = {
+            **parameters,
+            "password": parameters["password"].encode(),
+        }  # the driver would encode a str as latin-1
         if tls.ca is not None:
-            words |= {"ssl_ca": tls.ca, "ssl_verify_cert": True, "ssl_verify_identity": tls.identity}
-        wait = parameters["connect_timeout"]  # who accepts a connection may be silent all the same
+            arguments |= {"ssl_ca": tls.ca, "ssl_verify_cert": True, "ssl_verify_identity": tls.identity}
+        wait = parameters["connect_timeout"]  # a server may accept the connection and then not respond
         try:
-            made = self._connection(
-                **words,
+            created = self._connection(
+                **arguments,
                 ssl_cert=tls.cert,
                 ssl_key=tls.key,
                 charset="utf8mb4",
@@ -232,39 +235,39 @@ class PyMysql:
                 "without TLS this MySQL server is told passwords encrypted, which needs 'cryptography': "
                 + how_to_install("mysql")
             ) from error
-        made._read_timeout = answer
-        return made  # type: ignore[no-any-return]
+        created._read_timeout = answer
+        return created  # type: ignore[no-any-return]
 
     def allow(self, connection: Any, answer: float) -> None:
-        """The driver looks at it before each answer."""
-        answers = getattr(connection._rfile, "raw", None)
-        if isinstance(answers, _Answers):
-            answers.limit, answer = answer, min(answer, HUSH)
+        """Change the read timeout, which the driver applies before each read."""
+        reader = getattr(connection._rfile, "raw", None)
+        if isinstance(reader, _Answers):
+            reader.limit, answer = answer, min(answer, HUSH)
         connection._read_timeout = answer
 
     def watch(self, connection: Any, lookout: Lookout) -> None:
-        """Over TCP only: a local socket is closed with its server."""
+        """Install the probing reader, for TCP only. A Unix socket is closed when its server exits."""
         if not connection.unix_socket:
             connection._rfile.close()
             connection._rfile = io.BufferedReader(_Answers(connection._sock, connection._read_timeout, lookout))
 
     def socket(self, connection: Any) -> int:
-        """As the driver has it."""
+        """Return the file descriptor of the connection's socket."""
         return int(connection._sock.fileno())
 
     def cursor(self, connection: Any) -> MysqlCursor:
-        """A cursor."""
+        """Return a tuple cursor."""
         kind = _aiomysql_cursor() if isinstance(connection, Awaited) else self._cursor
-        made: MysqlCursor = connection.cursor(kind)
-        return made
+        created: MysqlCursor = connection.cursor(kind)
+        return created
 
     def in_transaction(self, connection: Any) -> bool:
-        """What the server's last answer said."""
+        """Return the transaction status from the server's last response."""
         return bool(connection.server_status & self._open)
 
 
 class MysqlClient:
-    """mysqlclient. It does not say whether a transaction is open, so one in autocommit counts as having none."""
+    """The mysqlclient adapter. It cannot detect transactions, so an autocommit connection counts as having none."""
 
     named = "a MySQLdb connection"
     twin = ""
@@ -292,7 +295,7 @@ class MysqlClient:
         self._cursor = PlainCursor
         self._flag = CLIENT.MULTI_STATEMENTS | CLIENT.MULTI_RESULTS
         self._modern = MySQLdb.version_info[0] >= 2
-        """Whether it knows ``ssl_mode``; before, only an option file could say it."""
+        """Whether the driver supports ``ssl_mode``. Older versions need an option file."""
         self._options: Any = None
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
@@ -304,45 +307,45 @@ class MysqlClient:
             given |= self._verifying(tls.identity)
         if answer is not None:
             given |= dict.fromkeys(("read_timeout", "write_timeout"), math.ceil(answer))
-        made: MysqlConnection = self.connection(**given, charset="utf8mb4", autocommit=True, client_flag=self._flag)
-        return made
+        created: MysqlConnection = self.connection(**given, charset="utf8mb4", autocommit=True, client_flag=self._flag)
+        return created
 
     def _verifying(self, identity: bool) -> dict[str, Any]:
-        """Words that make the driver look at whose certificate it is, which it does not do for a CA alone."""
+        """Return the arguments that make the driver verify the certificate, which a CA alone does not."""
         if self._modern:
             return {"ssl_mode": "VERIFY_IDENTITY" if identity else "VERIFY_CA"}
         if not identity:
             return {}
         if self._options is None:
-            self._options = NamedTemporaryFile("w", prefix="taskmq-", suffix=".cnf")  # noqa: SIM115  # as long as we
+            self._options = NamedTemporaryFile("w", prefix="taskmq-", suffix=".cnf")  # noqa: SIM115  # kept open
             self._options.write("[taskmq]\nssl-verify-server-cert=1\n")
             self._options.flush()
         return {"read_default_file": self._options.name, "read_default_group": "taskmq"}
 
     def cursor(self, connection: Any) -> MysqlCursor:
-        made: MysqlCursor = connection.cursor(self._cursor)
-        return made
+        created: MysqlCursor = connection.cursor(self._cursor)
+        return created
 
     def allow(self, connection: Any, answer: float) -> None:
-        """It stays as it was when the connection was opened."""
+        """Do nothing, because the timeout is fixed when the connection is opened."""
 
     def watch(self, connection: Any, lookout: Lookout) -> None:
-        """It waits inside its C library."""
+        """Do nothing, because the driver waits inside its C library."""
 
     def socket(self, connection: Any) -> int:
-        """As the driver says."""
+        """Return the file descriptor of the connection's socket."""
         return int(connection.fileno())
 
     def in_transaction(self, connection: Any) -> bool:
-        """Nobody knows."""
+        """Return False, because the driver does not expose the transaction status."""
         return False
 
 
 @cache
 def _aiomysql_cursor() -> type[Any]:
-    """A plain cursor of aiomysql, which takes lists as PyMySQL's does, and is quiet.
+    """Return an aiomysql cursor class that accepts lists as PyMySQL does and emits no warnings.
 
-    Its own makes Python warnings of the server's notes: a key is taken.
+    The default class turns server notes, such as an ignored duplicate key, into Python warnings.
     """
 
     class PlainCursor(import_module("aiomysql").Cursor):  # type: ignore[misc]
@@ -363,13 +366,13 @@ def _aiomysql_cursor() -> type[Any]:
 
 @cache
 def pymysql_driver() -> Driver:
-    """PyMySQL."""
+    """Return the PyMySQL adapter."""
     return PyMysql()
 
 
 @cache
 def mysqldb_driver() -> Driver:
-    """mysqlclient; raises ConfigError where it is not installed."""
+    """Return the mysqlclient adapter. Raise ConfigError if mysqlclient is not installed."""
     return MysqlClient()
 
 

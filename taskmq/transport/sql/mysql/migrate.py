@@ -1,7 +1,7 @@
-"""Bringing a MySQL or MariaDB database to the schema of this version.
+"""Migrate the schema of a MySQL or MariaDB database.
 
-DDL commits by itself here, so a step is not all or nothing. What of it had been done when it was interrupted is
-recognised by the server's answer – the column, the index, the constraint is there already – and passed over.
+DDL commits implicitly, so a step is not atomic. When an interrupted step is run again, errors that say that a column,
+index or constraint already exists are ignored.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, 
 from taskmq.transport.sql.schema.plan import store_plan
 
 MARIADB, MYSQL = "utf8mb4_nopad_bin", "utf8mb4_0900_bin"
-"""The collation that compares bytes, by either server's name for it."""
+"""Each server's name for the collation that compares bytes."""
 _DEADLOCK = 1213
 _DONE = frozenset({1060, 1061, 1091, 1826, 3822})
-"""There is such a column, index or constraint; there is none to be dropped."""
+"""Errors meaning that a column, index or constraint already exists, or that there is none to drop."""
 
 
 def lock_name(database: str) -> str:
-    """Of the lock that migrators take. MySQL allows 64 characters, which the database's name alone may have."""
+    """Return the name of the migration lock. It is hashed because MySQL allows only 64 characters."""
     return f"taskmq migrate {sha1(database.encode(), usedforsecurity=False).hexdigest()}"  # SHA1() is gone in MySQL 9.6
 
 
 class MysqlBackend:
-    """One connection in autocommit. ``error``: the root of its driver's errors."""
+    """Runs migrations on one autocommit connection. ``error`` is the base class of the driver's errors."""
 
     def __init__(self, cursor: MysqlCursor, error: type[Exception]) -> None:
         self._cursor = cursor
@@ -53,16 +53,16 @@ class MysqlBackend:
         return [name for name in names if self.ask(f"{there} '{name}' IN (table_name, index_name) LIMIT 1") is None]
 
     def together(self, statements: Sequence[str]) -> None:
-        """One after another; each gives way when it does not get its locks at once."""
+        """Run statements one by one, retrying each that cannot get its locks quickly."""
         for statement in statements:
             self._patiently(statement)
 
     def alone(self, statement: str) -> None:
-        """As any other: an index is built beside the table, but wants it for itself when it begins and ends."""
+        """Run a statement with retries. An online index build still locks the table at its start and end."""
         self._patiently(statement)
 
     def fill(self, fill: Fill) -> None:
-        """A deadlock is found at once here, and the statement is the one that is run again."""
+        """Run a backfill. The server detects deadlocks immediately, and the statement is then retried."""
         for rows in fill.pages(self.ask):
             self._patiently(f"UPDATE {fill.table} SET {fill.assignments} WHERE {rows}")
 
@@ -84,7 +84,7 @@ class MysqlBackend:
 
 
 def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
-    """The migrator of a ``mysql://`` or ``mariadb://`` URL."""
+    """Return the migrator for a ``mysql://`` or ``mariadb://`` URL."""
     settings = Settings(url)
     driver = settings.driver
 

@@ -1,4 +1,4 @@
-"""A statement of a packet, and its answer."""
+"""One statement of a multi-statement packet, and its result."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskmq.transport.sql.mysql.drivers import MysqlCursor
 
 
 class Sent:
-    """A statement that is kept back; what it gave, once it has been sent."""
+    """A deferred statement, and its result once it has been sent."""
 
     __slots__ = ("first_id", "rowcount", "rows", "text")
 
@@ -16,7 +16,7 @@ class Sent:
         self.text = text
 
     def take(self, cursor: MysqlCursor) -> None:
-        """Keep the answer that the cursor has come to."""
+        """Store the cursor's current result."""
         self.rows: list[tuple[Any, ...]] = list(cursor.fetchall()) if cursor.description else []
         self.rowcount = cursor.rowcount
         self.first_id = int(cursor.lastrowid or 0)

@@ -1,14 +1,15 @@
-"""One transaction on MySQL or MariaDB. Locks, snapshots and exchanges are as on PostgreSQL (its session.py).
+"""The MySQL and MariaDB implementation of ``Session``. Locking and round trips follow postgresql/session.py.
 
-What differs by necessity: there are no advisory locks that end with a transaction, so each queue has a row in
-``taskmq_guards`` – publishes without the queue's lock share it, ``delete_queue`` takes it – and the row without a name
-is the lock of all limits (one more: user_transaction.py). There are no sequences in MySQL, so numbers come from the
-AUTO_INCREMENT of a table that is always empty. Several statements are sent in one packet, which is what saves exchanges
-here.
+These things differ:
 
-What makes MariaDB slow is that it plans every statement anew: 0.25 ms for the look at a queue, 0.5 ms for a hundred
-ids. A publish of a hundred reaches half the rate of a bare INSERT. Rejected: to take 1,024 numbers with the look at the
-queue instead of one for each task (a fifth faster, but then the sequence has gaps, as on no other store).
+* There are no transaction-scoped advisory locks, so each queue has a row in ``taskmq_guards``. Enqueueing without the
+  queue lock takes a shared lock on that row, and ``delete_queue`` takes an exclusive one. The row with an empty name is
+  the lock for all limits. user_transaction.py uses one more guard.
+* MySQL has no sequences, so seqs come from the AUTO_INCREMENT of a table that is always empty.
+* Round trips are saved by sending several statements in one packet.
+
+MariaDB plans every statement again on each execution, which takes 0.25 ms for reading a queue and 0.5 ms for a hundred
+ids. Enqueueing a hundred tasks therefore reaches half the rate of a bare INSERT.
 """
 
 from __future__ import annotations
@@ -59,11 +60,11 @@ from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL, Rare
 SLOTS = 16
 LONG_SLOTS = range(SLOTS, 1 << 15)
 LIMITS, BIRTHS = "", "*"
-"""The guards of all limits, and of queues that are younger than a transaction: names that no queue has."""
+"""The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
 
 
 class MysqlSession(ServerTime, Rare):
-    """One transaction on one cursor. ``begin``: the statements that open it; ``held``: its time, in tests."""
+    """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
@@ -91,32 +92,32 @@ class MysqlSession(ServerTime, Rare):
         self._cursor = cursor
         self._pending = [Sent(statement) for statement in begin]
         self._foreseen: tuple[list[int], Sent] | None = None
-        """Tasks that were asked for in the packet of the lock."""
+        """The tasks that were prefetched with the lock."""
         self._limits_locked = False
 
-    # ── exchanges ──
+    # ── round trips ──
 
     def _text(self, statement: str, parameters: Parameters) -> str:
         return self._cursor.mogrify(statement, parameters) if parameters else statement
 
     def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
-        """Send it with the next question; its answer is there after that."""
+        """Defer a statement until the next query. Its result is available after that."""
         sent = Sent(self._text(statement, parameters))
         self._pending.append(sent)
         return sent
 
     def _now(self, statement: str, parameters: Parameters = ()) -> Sent:
-        """Send it, after all that was kept back."""
+        """Send the deferred statements and this one."""
         sent = self._later(statement, parameters)
         self.send()
         return sent
 
     def _rows(self, statement: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
-        """The rows of a question, after all that was kept back."""
+        """Send the deferred statements and this query, and return the query's rows."""
         return self._now(statement, parameters).rows
 
     def send(self) -> None:
-        """Send what was kept back, in one packet, and leave the end of the transaction to others."""
+        """Send the deferred statements in one packet, without committing."""
         pending, self._pending = self._pending, []
         if pending:
             self._exchange(pending)
@@ -129,7 +130,7 @@ class MysqlSession(ServerTime, Rare):
             cursor.nextset()
 
     def commit(self) -> None:
-        """Send what was kept back, and commit."""
+        """Send the deferred statements and commit."""
         self._later("COMMIT")
         self.committing = True
         self.send()
@@ -168,7 +169,7 @@ class MysqlSession(ServerTime, Rare):
         tasks = self._later(statements.BY_SEQ.format(numbers(seqs)), (self.namespace,)) if seqs else None
         queues, handlers = self._later(statements.QUEUES, parameters), self._now(statements.HANDLERS, parameters)
         self._foreseen = None if tasks is None else (list(seqs), tasks)
-        if len(locked.rows) < len(queues.rows):  # another session has made one in between: it is there, but not ours
+        if len(locked.rows) < len(queues.rows):  # a queue was created concurrently and is not locked yet
             return self._read_queues(parameters, seqs)
         rows = _queue_rows(queues.rows, handlers.rows)
         self._read_clock(rows)
@@ -233,15 +234,15 @@ class MysqlSession(ServerTime, Rare):
         self._later(statements.GUARD, (self.namespace, sorted({*names, BIRTHS})))
 
     def guards(self, names: Iterable[str]) -> set[str]:
-        """Those of these names that have a guard."""
+        """Return those of these names that have a guard row."""
         return {row[0] for row in self._rows(statements.GUARDS, (self.namespace, sorted(names)))}
 
     def add_guards(self, names: Iterable[str]) -> None:
-        """Give each of these names a guard."""
+        """Create a guard row for each of these names."""
         for name in sorted(names):
             self._later(statements.NEW_SHARED_GUARD, (self.namespace, name))
 
-    # ── flows ──
+    # ── partitions ──
 
     def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
         return self._flows(statements.FLOWS_BY_CODE, (queue_id, list(codes))) if codes else []
@@ -264,7 +265,7 @@ class MysqlSession(ServerTime, Rare):
         gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
         old = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
         new = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
-        if gone:  # first: a partition may have been born again under the same code
+        if gone:  # delete first, because a partition may have been recreated with the same code
             self._later(statements.DELETE_FLOWS.format(listed(gone)))
         if old:
             self._join(statements.UPDATE_FLOWS, statements.FLOW_NAMES, old)
@@ -272,19 +273,19 @@ class MysqlSession(ServerTime, Rare):
             self._insert(statements.INSERT_FLOWS, new)
 
     def _join(self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *before: Any) -> None:
-        """A statement over the rows as a table; ``before``: its parameters in front of it."""
+        """Defer a statement that joins the rows as a table. ``before`` are the parameters that precede the table."""
         table, values = records(names, rows)
         self._later(statement.format(table), [*before, *values])
 
     def _insert(self, statement: str, rows: Sequence[Sequence[Any]]) -> Sent:
-        """Rows as VALUES; what is no text is written here, for the driver takes its time with each value."""
+        """Defer an INSERT of the rows. Values other than strings are inlined, because the driver escapes slowly."""
         places, texts = [], []
         for row in rows:
             texts += [value for value in row if isinstance(value, str)]
             places.append(", ".join([_place(value) for value in row]))
         return self._later(statement.format(f"({'), ('.join(places)})"), texts)
 
-    # ── lines ──
+    # ── ready lists ──
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key]:
         return [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
@@ -309,7 +310,7 @@ class MysqlSession(ServerTime, Rare):
         new, step = self._later(statements.NEW_SEQS.format(", ".join(["()"] * count))), 1
         if count == 1:
             self.send()
-        else:  # several servers may share the numbers, each with every second one or so
+        else:  # in a multi-primary setup, the increment may be greater than 1
             step = self._rows(statements.SEQ_STEP)[0][0]
         seqs = range(new.first_id, new.first_id + count * step, step)
         self._later(statements.OLD_SEQS.format(listed(seqs)))
@@ -356,9 +357,9 @@ class MysqlSession(ServerTime, Rare):
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
-        foreseen, self._foreseen = self._foreseen, None
-        if foreseen is not None and foreseen[0] == seqs:
-            return [TaskRow(*row) for row in foreseen[1].rows]
+        prefetched, self._foreseen = self._foreseen, None
+        if prefetched is not None and prefetched[0] == seqs:
+            return [TaskRow(*row) for row in prefetched[1].rows]
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
         return self._tasks(statement.format(numbers(seqs)), (self.namespace,)) if seqs else []
 
@@ -464,7 +465,7 @@ def _place(value: Any) -> str:
 
 
 def _queue_rows(queues: Sequence[tuple[Any, ...]], handlers: Sequence[tuple[Any, ...]]) -> list[QueueRow]:
-    """Queues with their handlers, which come apart: MySQL's JSON_ARRAYAGG promises no order, and costs more."""
+    """Combine queues with their separately read handlers. JSON_ARRAYAGG is slower and guarantees no order."""
     of: dict[int, list[tuple[Any, ...]]] = {}
     for queue_id, *handler in handlers:
         of.setdefault(queue_id, []).append(tuple(handler))

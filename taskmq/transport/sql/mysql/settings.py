@@ -1,4 +1,4 @@
-"""A ``mysql://`` or ``mariadb://`` URL."""
+"""Parse a ``mysql://`` or ``mariadb://`` URL."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _FILES = ("ssl_ca", "ssl_cert", "ssl_key")
 _KNOWN = ("pool", "timeout", "read_timeout", "connect_timeout", "unix_socket", *_FILES, "ssl_verify_identity")
 
 MODE = "STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION"
-"""What a server's sql_mode says must not change what our statements mean."""
+"""The sql_mode of the store's sessions, so that the server's default cannot change the meaning of statements."""
 
 
 class Settings:
-    """A parsed ``mysql://user:password@host:3306/database?pool=4`` URL; raises ConfigError with the way out.
+    """A parsed ``mysql://user:password@host:3306/database?pool=4`` URL. An invalid URL raises ConfigError.
 
-    Its scheme names the driver: ``mysql+mysqldb://`` is mysqlclient.
+    The scheme selects the driver: ``mysql+mysqldb://`` uses mysqlclient.
     """
 
     def __init__(self, url: str) -> None:

@@ -1,4 +1,4 @@
-"""Shortlists of very many queues on MySQL and MariaDB (networked/shortlist.py)."""
+"""Shortlists for large sets of queues on MySQL and MariaDB (networked/shortlist.py)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, QUEUE, S
 
 
 def _having(given: str, table: str, condition: str) -> str:
-    """A join with DISTINCT stops at the first task of a line, and is quicker than a subquery."""
+    """Use a join with DISTINCT, which stops at a ready list's first task and is faster than a subquery."""
     return f"SELECT DISTINCT n FROM {DIALECT.given(given)} STRAIGHT_JOIN {table} WHERE {condition}"
 
 
@@ -38,7 +38,7 @@ ORDER BY CASE WHEN NOT ({SURE}) THEN -{NEVER} WHEN served/weight>:top THEN -serv
 
 
 class MysqlCrowd(ShortlistedCrowd):
-    """A crowd whose rows the server sorts."""
+    """A ranker that lets the server sort the queue rows."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)

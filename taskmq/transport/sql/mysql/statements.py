@@ -1,11 +1,11 @@
-"""The text of the hot statements for MySQL and MariaDB.
+"""The hot-path statements for MySQL and MariaDB.
 
-There are no partial indexes, so the state stands in the index and in each statement as a literal. There is no UPDATE
-with RETURNING, so what was claimed is read after it was marked. There is no LATERAL in MariaDB, so the heads of
-several lines are a UNION.
+There are no partial indexes, so the state is an index column and a literal in each statement. There is no UPDATE …
+RETURNING, so claimed tasks are read after they are marked. MariaDB has no LATERAL, so the heads of several ready lists
+are read with a UNION.
 
-What writes finds its rows by a join with the list of their numbers. With ``IN`` a small table is scanned, hint or no
-hint, and a scan waits for rows that are none of its business, those of a user's open transaction among them.
+Writes find their rows by joining a list of ids. With ``IN``, a small table is scanned regardless of hints, and the scan
+waits for locks on unrelated rows, including those of a caller's open transaction.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ _FLOW = (
 # ── queues ──
 
 CLOCK = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))"
-"""The server's time when the statement began. Whatever goes by local time, as UNIX_TIMESTAMP(NOW()) does, is an hour
-wrong for an hour in autumn, when the clocks are put back."""
+"""The server's time at the start of the statement.
+
+It avoids local time, because UNIX_TIMESTAMP(NOW()) is wrong by an hour when daylight saving time ends.
+"""
 _WANTED = "namespace=%(namespace)s AND name IN %(names)s"
 LOCK = f"""
 SELECT queue_id FROM taskmq_queues FORCE INDEX (uq_taskmq_queues_name) WHERE {_WANTED} ORDER BY name FOR UPDATE
 """
-"""All take their locks in the order of this index."""
+"""All transactions lock queues in the order of this index."""
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
   CAST(CASE WHEN max_running IS NULL THEN 0 ELSE {counted(COUNT_RUNNING, tables=COUNTS)} END AS SIGNED), max_queued,
@@ -52,7 +54,7 @@ SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, pause
   {CLOCK}
 FROM taskmq_queues q WHERE {_WANTED} ORDER BY queue_id
 """
-"""For publishes without the lock: what they do not ask is left out, for a statement is planned each time."""
+"""QUEUES for enqueueing without the lock. Unused columns are omitted, because every execution is planned again."""
 HANDLERS = f"""
 SELECT h.queue_id, h.handler_id, h.name, h.version, h.keyed FROM taskmq_handlers h JOIN taskmq_queues q USING (queue_id)
 WHERE q.{_WANTED.replace("AND name", "AND q.name")} ORDER BY h.handler_id
@@ -60,7 +62,7 @@ WHERE q.{_WANTED.replace("AND name", "AND q.name")} ORDER BY h.handler_id
 NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (%s, %s) ON DUPLICATE KEY UPDATE name=name"
 NEW_GUARD = "INSERT INTO taskmq_guards(namespace, name) VALUES (%s, %s) ON DUPLICATE KEY UPDATE name=name"
 NEW_SHARED_GUARD = "INSERT IGNORE INTO taskmq_guards(namespace, name) VALUES (%s, %s)"
-"""Where it is there, this one waits for nobody who shares it."""
+"""If the row exists, this does not wait for holders of a shared lock."""
 WRITE_QUEUE = """
 UPDATE taskmq_queues SET served=%s, v=%s, j=%s, utag=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
   limited=%s WHERE queue_id=%s
@@ -74,7 +76,7 @@ WAITING = " UNION ALL ".join(
     f"SELECT n FROM {table} FORCE INDEX (PRIMARY) WHERE handler_id IN {{0}} AND kind IN {{1}}" for table in COUNTS
 )
 UNCOMMITTED = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
-"""For the next statement, where that stands alone."""
+"""Applies to the next statement, which must run outside a transaction."""
 ADD_DELTAS = """
 INSERT INTO taskmq_count_deltas(handler_id, kind, priority, n, slot) VALUES {} ON DUPLICATE KEY UPDATE n=n+VALUES(n)
 """
@@ -88,7 +90,7 @@ GUARD_KEPT = GUARD_SEEN.replace(")", " LOCK IN SHARE MODE)")
 GUARDS = "SELECT name FROM taskmq_guards WHERE namespace=%s AND name IN %s"
 GUARD = "SELECT name FROM taskmq_guards WHERE namespace=%s AND name IN %s ORDER BY name FOR UPDATE"
 
-# ── flows, lines ──
+# ── partitions, ready lists ──
 
 FLOWS_BY_CODE = f"SELECT {_FLOW} FROM taskmq_flows FORCE INDEX (uq_taskmq_flows_code) WHERE queue_id=%s AND code IN %s"
 FLOWS_BY_ID = f"SELECT {_FLOW} FROM taskmq_flows WHERE flow_id IN {{}}"
@@ -176,7 +178,7 @@ SET {", ".join(f"t.{name}=r.{name}" for name in UPDATE_NAMES[:-2])},
   t.attempt_log=coalesce(r.attempt_log, t.attempt_log), t.worker=NULL, t.started_at=NULL, t.batch=NULL, t.position=NULL,
   t.run_lane=NULL, t.started=0
 """
-# The order of assignments over several tables is not promised: what depends on the old value comes before.
+# A multi-table UPDATE does not guarantee the order of assignments, so the one that needs the old value runs first.
 RENEW = (
     "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started_at=%s WHERE t.started=0",
     "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started=1",

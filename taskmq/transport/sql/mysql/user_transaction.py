@@ -1,12 +1,12 @@
-"""A user's transaction on MySQL or MariaDB.
+"""Enqueueing in the caller's transaction on MySQL or MariaDB.
 
-The user's connection is as its owner has set it up: its rows may be dictionaries, it may know no packets of several
-statements, and its ``sql_mode`` may give quotes and empty strings other meanings. So statements go one by one over
-cursors of our own, inside a savepoint, and a mode that would change them is put aside for so long.
+The caller's connection may return dictionaries, lack multi-statement support, or have a ``sql_mode`` that changes the
+meaning of quotes and empty strings. Statements therefore run one by one on separate cursors inside a savepoint, and an
+incompatible mode is replaced temporarily.
 
-At REPEATABLE READ a lock on a row that is not there is one on the gap, in which others may want to add theirs; and with
-``innodb_snapshot_isolation`` the server undoes the whole transaction when it locks what has changed since its first
-read. So it locks nothing but guards (session.py) that are there, and that it can see.
+At REPEATABLE READ, locking a missing row locks the gap and blocks other inserts. With ``innodb_snapshot_isolation``,
+locking a row that changed after the snapshot rolls back the whole transaction. This module therefore locks only guards
+(session.py) that exist and are visible to the transaction.
 """
 
 from __future__ import annotations
@@ -32,32 +32,32 @@ _SET_MODE = "SET SESSION sql_mode=%s"
 
 @contextmanager
 def within(cursor: MysqlCursor, settings: Settings) -> Iterator[None]:
-    """A savepoint of the connection's transaction, in which our statements mean what they say."""
+    """Open a savepoint in the caller's transaction, with a ``sql_mode`` that suits the store's statements."""
     with cursor:
         cursor.execute("SELECT DATABASE(), @@sql_mode")
         database, mode = cursor.fetchone() or ("", "")
         if database != settings.database:
             raise InvalidArgument(f"the connection is to {database}, and the tasks are in {settings.where}")
-        odd = "STRICT_" not in mode or not _HARMLESS.issuperset(mode.split(","))
+        incompatible = "STRICT_" not in mode or not _HARMLESS.issuperset(mode.split(","))
         cursor.execute("SAVEPOINT taskmq")
         try:
-            if odd:
+            if incompatible:
                 cursor.execute(_SET_MODE, (MODE,))
             yield
         except BaseException:
             with suppress(
                 settings.driver.error
-            ):  # the server may have undone all of the transaction, savepoint included
+            ):  # the server may have rolled back the whole transaction, including the savepoint
                 cursor.execute("ROLLBACK TO SAVEPOINT taskmq")
             raise
         finally:
-            if odd:
+            if incompatible:
                 cursor.execute(_SET_MODE, (mode,))
         cursor.execute("RELEASE SAVEPOINT taskmq")
 
 
 class GuestSession(MysqlSession):
-    """The statements of a publish in a transaction that is not ours."""
+    """A session that enqueues in the caller's transaction."""
 
     def __init__(self, cursor: MysqlCursor, namespace: str, own: Own) -> None:
         super().__init__(cursor, namespace, (), None)
@@ -69,7 +69,7 @@ class GuestSession(MysqlSession):
             super()._exchange([sent])
 
     def keep_queues(self, names: Sequence[str]) -> None:
-        """Share the guards of these queues; for those that are born since the first read, the one of all births."""
+        """Take shared locks on these queues' guards, using the common guard for queues newer than the snapshot."""
         wanted = {*names, BIRTHS}
         missing = wanted - self.own.look(lambda session: _ours(session).guards(wanted))
         if missing:
@@ -78,33 +78,33 @@ class GuestSession(MysqlSession):
         self._one_by_one(statements.GUARD_KEPT, {name if name in seen else BIRTHS for name in names})
 
     def _one_by_one(self, statement: str, names: Collection[str]) -> list[tuple[Any, ...]]:
-        """The guards of these names. With IN a small table is scanned, and a scan locks all of it."""
+        """Select each guard separately. With IN, a small table is scanned and all its rows are locked."""
         values = [value for name in sorted(names) for value in (self.namespace, name)]
         return self._rows(" UNION ALL ".join([statement] * len(names)), values) if names else []
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
-        """Store new tasks, and choose the slot of their counts: one that no transaction has had for long."""
+        """Insert tasks, and choose a delta slot for their counts that no recent transaction has used."""
         super().append_tasks(rows)
         self.slots = [LONG_SLOTS[(rows[0].seq or 0) % len(LONG_SLOTS)]]
 
     def count_waiting(self, handler_ids: Sequence[int]) -> int:
-        """How many tasks of these handlers wait or are due later.
+        """Return the number of these handlers' ready or scheduled tasks.
 
-        Their queue is locked, so what is not committed there is this transaction's. It is counted from outside, without
-        a lock: here that would be one on gaps, in which others count.
+        Their queue is locked, so any uncommitted rows belong to this transaction. The count uses a dirty read on
+        another connection, because a locking read here would lock gaps that other transactions insert into.
         """
         self.send()
-        question = statements.WAITING.format(numbers(handler_ids), numbers(COUNT_QUEUED))
+        query = statements.WAITING.format(numbers(handler_ids), numbers(COUNT_QUEUED))
 
         def count(session: Session) -> int:
             ours = _ours(session)
             ours._later(statements.UNCOMMITTED)
-            return sum(row[0] for row in ours._rows(question))
+            return sum(row[0] for row in ours._rows(query))
 
         return self.own.look(count)
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
-        """Take those of these keys that nobody has."""
+        """Take the free keys and return how many."""
         added = self._insert(statements.ADD_KEYS, sorted(rows))
         self.send()
         return added.rowcount

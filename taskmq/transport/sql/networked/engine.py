@@ -63,7 +63,7 @@ class ServerEngine(ABC, Generic[C]):
     * ``where``: the server's description, for messages.
     * ``size``: the number of write connections.
     * ``patience``: seconds to wait for a connection.
-    * ``answer``: the read timeout in seconds (away.py).
+    * ``answer``: the read timeout in seconds (timeouts.py).
     * ``clock``: replaces the server's clock in tests.
     """
 

@@ -7,8 +7,8 @@ with due timers or more urgent tasks, found through cross-queue indexes, and tho
 
 The state kept from the previous claim is only a guess, which each ranking verifies. A wrong guess costs time but never
 changes the order, so writers of any taskmq version need not report anything. All queues are examined
-(statements/standing.py) if verification fails, if ``taskmq migrate up`` has not created the indexes, and whenever the
-subscription is refreshed: every five seconds, and when one of its queues gets a new handler.
+(statements/queue_ranking.py) if verification fails, if ``taskmq migrate up`` has not created the indexes, and whenever
+the subscription is refreshed: every five seconds, and when one of its queues gets a new handler.
 """
 
 from __future__ import annotations

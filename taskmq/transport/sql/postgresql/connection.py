@@ -1,4 +1,4 @@
-"""The PostgreSQL engine: its connections, and how its processes hear of one another. The rest is in ``server``."""
+"""The PostgreSQL engine: connections and notifications between processes. The base class is in ``networked``."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ T = TypeVar("T")
 K = TypeVar("K", bound=psycopg.Connection[Any])
 
 LISTENED, POLLED = 1.0, 0.05
-"""Seconds between an idle worker's looks: while the server passes notices on, and where it does not."""
+"""An idle worker's poll interval in seconds, with and without a working LISTEN connection."""
 VERSION = """
 SELECT max(version), (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
   WHERE c.oid=to_regclass('taskmq_schema')) FROM taskmq_schema
@@ -52,7 +52,7 @@ _IDLE = psycopg.pq.TransactionStatus.IDLE
 
 
 class PgEngine(ServerEngine[PipelineConnection]):
-    """A PostgreSQL database, with a listener beside the other connections."""
+    """A PostgreSQL database, with an additional connection for LISTEN."""
 
     name = "postgresql"
     fast: ClassVar[bool] = True
@@ -81,7 +81,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _connect(self) -> PipelineConnection:
         options = {**PLANS, **self.settings.limits()} if self.settings.prepared else {}
         connection = plain_connection(self.settings, PipelineConnection, options)
-        connection.adapters.register_dumper(int, Int8Dumper)  # one type for all numbers: one plan a statement
+        connection.adapters.register_dumper(int, Int8Dumper)  # a single integer type gives each statement a single plan
         if self.settings.prepared:
             connection.prepare_threshold = 0
         connection.exchanger = Exchanger(connection, self.settings.prepared)
@@ -89,13 +89,13 @@ class PgEngine(ServerEngine[PipelineConnection]):
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         if self.settings.several and address:
             connection.exchanger.gone = lambda _: self._gone((host, port), (address, port))
-        elif address:  # by its name, which may lead elsewhere after a failover
+        elif address:  # probe by name, which may resolve elsewhere after a failover
             self._lookout = self._lookout or Lookout(partial(is_silent, (host, port), HEARD))
             connection.exchanger.gone = self._lookout.gone
         return connection
 
     def _gone(self, host: tuple[str, int], address: tuple[str, int]) -> bool:
-        """Whether a host is silent; then the others are asked first."""
+        """Return whether a host is unresponsive. If so, new connections try the other hosts first."""
         gone = is_silent(address, HEARD)
         if gone:
             self.settings.leave(*host)
@@ -123,7 +123,8 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _undo(self, connection: PipelineConnection) -> None:
         try:
             if connection.info.transaction_status != _IDLE:
-                connection.exchanger.run([Sent("ROLLBACK", ())])  # psycopg's own forgets all that was prepared
+                # psycopg's rollback() would discard the prepared statements
+                connection.exchanger.run([Sent("ROLLBACK", ())])
         except psycopg.Error:
             connection.close()
 
@@ -141,7 +142,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         ((version, self._schema),) = self._look(lambda connection: self._rows(connection, VERSION, {}))
         return version or 0
 
-    # ── news ──
+    # ── notifications ──
 
     def _open_ears(self) -> None:
         self._listener = Listener(self._connect) if self.settings.listen else None
@@ -158,7 +159,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
             self._listener.close()
 
     def _notify(self, name: str, payload: str) -> None:
-        with self._writers.connection() as connection:  # which has just published: there is one
+        with self._writers.connection() as connection:  # a write has just finished, so a connection exists
             connection.exchanger.run([Sent("SELECT pg_notify(%s, %s)", (name, payload))])
 
     def _new_crowd(self, namespace: str) -> PgCrowd:
@@ -168,7 +169,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return LISTENED if self._listener is not None and self._listener.hears(self._channel) else POLLED
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
-        """Wake this process's waiters now and others' soon."""
+        """Wake this process's waiters now, and notify other processes shortly."""
         names = None if queues is None else list(queues)
         super().signal(names)
         if self._notifier is not None and names == []:
@@ -199,26 +200,26 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return result
 
     def checkup(self) -> list[Finding]:
-        from taskmq.transport.sql.postgresql.diagnostics import checkup  # for operators only: no worker pays for it
+        from taskmq.transport.sql.postgresql.diagnostics import checkup  # imported lazily; workers never need it
 
         with self._reader() as connection:
             return checkup(connection, self.settings, self.namespace)
 
 
 def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, str] | None = None) -> K:
-    """A connection in autocommit as the URL describes it, with these settings of its session."""
+    """Open an autocommit connection for the URL, with ``options`` as session settings."""
     silence = {"tcp_user_timeout": round(min(settings.answer, SILENT) * 1000)}
     parameters: dict[str, Any] = {"application_name": "taskmq", **ALIVE, **silence, **settings.parameters}
     parameters["client_encoding"] = "UTF8"
     if options:
         more = " ".join(f"-c {name}={value}" for name, value in options.items())
-        parameters["options"] = f"{more} {parameters.get('options', '')}".strip()  # the last one counts: the user's
+        parameters["options"] = f"{more} {parameters.get('options', '')}".strip()  # the user's come last and win
 
     def connect() -> K:
         try:
             return kind.connect(**parameters, autocommit=True)
         except psycopg.Error as error:
-            settings.door.known |= "FATAL: " in str(error)  # so says a server
+            settings.door.known |= "FATAL: " in str(error)  # only a PostgreSQL server reports this
             raise refused(error, settings.where) from error
 
     connection = settings.door.enter(connect)
@@ -229,5 +230,5 @@ def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, st
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> SqlTransport:
-    """The store of a ``postgresql://`` URL."""
+    """Open the store at a ``postgresql://`` URL."""
     return SqlTransport(PgEngine(Settings(url), namespace, clock))

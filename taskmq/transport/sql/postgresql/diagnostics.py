@@ -1,4 +1,4 @@
-"""What can be wrong with a PostgreSQL database, for ``taskmq doctor``."""
+"""Checks of a PostgreSQL database, for ``taskmq doctor``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from taskmq.transport.sql.postgresql.settings import Settings
 Connection = psycopg.Connection[tuple[Any, ...]]
 
 OLD_TRANSACTION = 300
-"""Seconds after which an open transaction is worth a word: no row that was deleted since can be cleaned away."""
+"""Seconds after which an open transaction is reported. It prevents vacuum from removing deleted rows."""
 LATE = 10
 
 OLDEST = f"""
@@ -58,7 +58,7 @@ GROUP BY kind ORDER BY kind DESC
 
 
 def checkup(connection: Connection, settings: Settings, namespace: str) -> list[Finding]:
-    """Everything found wrong with the database."""
+    """Return all problems found with the database."""
     return [
         *replica(connection),
         *rights(connection),
@@ -76,7 +76,7 @@ def _setting(connection: Connection, name: str) -> str:
 
 
 def replica(connection: Connection) -> Iterator[Finding]:
-    """A server that takes no writes."""
+    """Report a read-only replica."""
     row = connection.execute("SELECT pg_is_in_recovery()").fetchone()
     if row and row[0]:
         yield Finding(
@@ -88,7 +88,7 @@ def replica(connection: Connection) -> Iterator[Finding]:
 
 
 def rights(connection: Connection) -> Iterator[Finding]:
-    """What this user may not do; the server's own error names the table, and not the right."""
+    """Report missing privileges. The server's own error names the table but not the privilege."""
     for kind, missing, schema, user in connection.execute(RIGHTS).fetchall():
         yield Finding(
             check="rights",
@@ -99,7 +99,7 @@ def rights(connection: Connection) -> Iterator[Finding]:
 
 
 def durability(connection: Connection) -> Iterator[Finding]:
-    """Commits that do not wait for the disk."""
+    """Report settings under which commits do not wait for the disk."""
     for name in ("fsync", "full_page_writes"):
         if _setting(connection, name) == "off":
             yield Finding(
@@ -118,7 +118,7 @@ def durability(connection: Connection) -> Iterator[Finding]:
 
 
 def pooler(connection: Connection, settings: Settings) -> Iterator[Finding]:
-    """A pooler between, which the URL does not know of."""
+    """Report a connection pooler that the URL is not configured for."""
     if settings.prepared and is_pooled(connection):
         yield Finding(
             check="pooler",
@@ -129,22 +129,22 @@ def pooler(connection: Connection, settings: Settings) -> Iterator[Finding]:
 
 
 def old_transactions(connection: Connection) -> Iterator[Finding]:
-    """A transaction that has been open for long."""
+    """Report a long-running transaction."""
     row = connection.execute(OLDEST).fetchone()
     if row:
         pid, user, program, state, seconds = row
-        who = f"pid {pid}" + (f", user {user}" if user else "") + (f", {program}" if program else "")
+        session = f"pid {pid}" + (f", user {user}" if user else "") + (f", {program}" if program else "")
         yield Finding(
             check="snapshot",
             level="warning",
-            text=f"a transaction has been open for {seconds // 60:,} minutes ({who}, {state}): nothing that was "
+            text=f"a transaction has been open for {seconds // 60:,} minutes ({session}, {state}): nothing that was "
             "deleted since can be cleaned away, and claims get slower and slower",
             fix=f"end it: SELECT pg_terminate_backend({pid}); and set idle_in_transaction_session_timeout",
         )
 
 
 def vacuum(connection: Connection) -> Iterator[Finding]:
-    """Nobody cleans up."""
+    """Report disabled autovacuum and bloated tables."""
     off = [row[0] for row in connection.execute(NO_VACUUM).fetchall()]
     if _setting(connection, "autovacuum") == "off":
         off = ["all tables"]
@@ -166,7 +166,7 @@ def vacuum(connection: Connection) -> Iterator[Finding]:
 
 
 def promotion(connection: Connection, namespace: str) -> Iterator[Finding]:
-    """Tasks that fell due and did not come into their line, although there are workers."""
+    """Report due tasks that were not promoted although workers are running."""
     row = connection.execute(LATE_TASKS, (namespace, namespace)).fetchone()
     if row and row[0]:
         yield Finding(

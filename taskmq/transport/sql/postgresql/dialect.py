@@ -1,4 +1,4 @@
-"""How PostgreSQL spells what engines spell differently."""
+"""PostgreSQL's SQL dialect."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from taskmq.transport.sql.statements.fragments import next_due
 
 COUNTS = ("taskmq_counts", "taskmq_count_deltas")
 
-# A look for each key, as in the check of a publish: by statistics of few keys a join was turned round, and ``= ANY``
-# became a filter; the keys of all queues were read, or all of one.
+# One index lookup for each key. If statistics show few keys, PostgreSQL reverses a plain join or turns ``= ANY`` into a
+# filter, and then reads all keys of one queue or of all queues.
 KEYED = """
 SELECT idem_key, task_id, digest FROM unnest(:keys::text[]) r(key) CROSS JOIN LATERAL (
   SELECT idem_key, task_id, digest, expires_at FROM taskmq_keys
@@ -26,7 +26,7 @@ LOOKUP = r"CROSS JOIN LATERAL (SELECT * FROM \2 \3 WHERE \4 OFFSET 0) \3"
 
 
 def integers(values: Iterable[int | None]) -> str:
-    """An array of numbers as text, which is several times as fast as the driver's way."""
+    """Format integers as an array literal, which is several times faster than the driver's adapter."""
     return "{" + ",".join("NULL" if value is None else str(value) for value in values) + "}"
 
 
@@ -48,4 +48,4 @@ DIALECT = Dialect(
 )
 
 NEXT_DUE = DIALECT.text(next_due("least"))
-"""When something of these queues falls due."""
+"""The query for the next due time of some queues."""

@@ -1,4 +1,4 @@
-"""PostgreSQL's errors in the words of taskmq, with the way out."""
+"""Convert PostgreSQL errors to taskmq errors that suggest a fix."""
 
 from __future__ import annotations
 
@@ -11,31 +11,34 @@ from taskmq.errors import ConfigError, InvalidArgument, StoreFull, TaskMQError, 
 from taskmq.transport.reconnect import Mendable, ServerAway
 
 CONFLICTS = frozenset({"40001", "40P01"})
-"""Serialization failure, deadlock: the transaction was undone and may be run again."""
+"""Serialization failure and deadlock. The transaction was rolled back and can be retried."""
 READ_ONLY = "25006"
 _LOCKED = "55P03"
-"""A lock that did not come."""
+"""A lock timeout."""
 MET = ("ix_taskmq_tasks_id", "taskmq_keys_pkey")
-"""The indexes in which a task meets itself, when its publish is sent again while the first one is still under way, and
-a key one that a user's transaction has just taken."""
+"""Unique indexes whose violation can be retried.
+
+They are violated when a task is resent while its first insert is in progress, or when a caller's transaction has just
+taken a key.
+"""
 
 _GONE = frozenset({"57P01", "57P02", "57P03", "08000", "08003", "08006", "25P03", "57P05"})
-"""The session was ended: by an administrator, a crash, a restart, or for idling."""
+"""The session was terminated by an administrator, a crash, a restart or an idle timeout."""
 _FULL = frozenset({"53100", "53400", "54000"})
 _CANNOT_GROW = "could not extend file"
-"""A file system's largest file, or a quota of the server's user, is no state of its own."""
+"""The message for a file size limit or an operating system quota, which have no SQLSTATE of their own."""
 _WAITED = frozenset({_LOCKED, "57014"})
 
 
 def may_run_again(error: psycopg.Error) -> bool:
-    """Whether the transaction was undone by others' doing and is worth another try."""
+    """Return whether the transaction was aborted by a conflict and can be retried."""
     if error.sqlstate == "23505":
         return error.diag.constraint_name in MET
     return error.sqlstate in CONFLICTS or error.sqlstate == _LOCKED
 
 
 def lost(error: psycopg.Error) -> bool:
-    """Whether it was the connection that ended."""
+    """Return whether the error means that the connection was lost."""
     if error.sqlstate is not None:
         return error.sqlstate in _GONE
     return isinstance(error, (psycopg.OperationalError, psycopg.InterfaceError))
@@ -43,7 +46,7 @@ def lost(error: psycopg.Error) -> bool:
 
 @contextmanager
 def map_errors(say: Callable[[psycopg.Error], TaskMQError] | None = None) -> Iterator[None]:
-    """Turn driver errors into TransportError and its kin; everything else passes."""
+    """Convert driver errors to taskmq errors, and let other exceptions propagate."""
     try:
         yield
     except psycopg.Error as error:
@@ -51,8 +54,8 @@ def map_errors(say: Callable[[psycopg.Error], TaskMQError] | None = None) -> Ite
 
 
 def translate_for_guest(error: psycopg.Error) -> TaskMQError:
-    """The same in a user's transaction, which we cannot run again."""
-    said = _said(error)
+    """Like ``translate``, for an error in the caller's transaction, which the store cannot retry."""
+    detail = _said(error)
     if error.sqlstate == "25P02":
         return TransportError(
             "a statement of your transaction has failed before, and the server takes no more of it: "
@@ -60,7 +63,7 @@ def translate_for_guest(error: psycopg.Error) -> TaskMQError:
         )
     if error.sqlstate in CONFLICTS:
         return TransportUnavailable(
-            f"your transaction met another one ({said}): roll it back, and run that transaction again"
+            f"your transaction met another one ({detail}): roll it back, and run that transaction again"
         )
     if error.sqlstate == "23505":
         return InvalidArgument("a message of this publish is in your transaction already: make one for each task")
@@ -68,68 +71,68 @@ def translate_for_guest(error: psycopg.Error) -> TaskMQError:
 
 
 def translate(error: psycopg.Error) -> TaskMQError:
-    """The error of taskmq that says what this one means."""
+    """Return the taskmq error for a driver error."""
     state = error.sqlstate or ""
-    said = _said(error)
+    detail = _said(error)
     if state == "42501":
-        return TransportError(f"the database user may not do this: {said}; taskmq doctor says what to grant")
-    if state == "42P01":  # the server hides a schema from who may not use it
+        return TransportError(f"the database user may not do this: {detail}; taskmq doctor says what to grant")
+    if state == "42P01":  # a schema is invisible to users without USAGE
         return Mendable(
-            f"the database has no taskmq schema ({said}): run taskmq migrate up, "
+            f"the database has no taskmq schema ({detail}): run taskmq migrate up, "
             "or if that was done, GRANT USAGE ON SCHEMA to this user"
         )
     if state == "3F000":
         return Mendable(
-            f"the search_path names no schema that this user may use ({said}): "
+            f"the search_path names no schema that this user may use ({detail}): "
             "CREATE SCHEMA, or GRANT USAGE, CREATE ON SCHEMA to this user"
         )
     if state == "42703":
-        return Mendable(f"the database has the schema of another taskmq ({said}): run taskmq migrate up")
+        return Mendable(f"the database has the schema of another taskmq ({detail}): run taskmq migrate up")
     if state in (READ_ONLY, "25P02"):
         return TransportError(
             "the server takes no writes: it is a replica, or default_transaction_read_only is on; "
             "let the URL point to the primary (?target_session_attrs=read-write)"
         )
-    if state in _FULL or said.startswith(_CANNOT_GROW):
-        return StoreFull(f"the database cannot grow: {said}; nothing was stored")
+    if state in _FULL or detail.startswith(_CANNOT_GROW):
+        return StoreFull(f"the database cannot grow: {detail}; nothing was stored")
     if state in _WAITED:
         return TransportUnavailable(
-            f"{said}: some transaction holds what this one needs (see pg_stat_activity); nothing was stored, try again"
+            f"{detail}: another transaction holds a needed lock (see pg_stat_activity); nothing was stored, try again"
         )
     if state in CONFLICTS:
-        return TransportUnavailable(f"the transaction met others again and again ({said}); nothing was stored")
+        return TransportUnavailable(f"the transaction conflicted repeatedly ({detail}); nothing was stored")
     if state == "53300":
         return TransportUnavailable("the server has no connection left (max_connections); nothing was stored")
     if lost(error):
-        return ServerAway(f"the connection to the server was lost ({said}); nothing was stored")
-    return TransportError(f"PostgreSQL: {said}")
+        return ServerAway(f"the connection to the server was lost ({detail}); nothing was stored")
+    return TransportError(f"PostgreSQL: {detail}")
 
 
 def refused(error: psycopg.Error, where: str) -> TaskMQError:
-    """Why no connection came about; ``where`` names the server without secrets."""
-    said = _said(error)
-    low = said.lower()
+    """Return the taskmq error for a failed connection attempt. ``where`` describes the server without secrets."""
+    detail = _said(error)
+    low = detail.lower()
     if "password authentication failed" in low or "no password supplied" in low or "pg_hba.conf" in low:
-        return Mendable(f"{where}: the server refuses this user: {said}; check user, password and pg_hba.conf")
+        return Mendable(f"{where}: the server refuses this user: {detail}; check user, password and pg_hba.conf")
     if "certificate" in low:
-        way = "sslmode=verify-ca takes one of another host" if "host name" in low else "sslrootcert=FILE names its CA"
-        return Mendable(f"{where}: no connection with TLS: {said}; {way}")
+        hint = "sslmode=verify-ca takes one of another host" if "host name" in low else "sslrootcert=FILE names its CA"
+        return Mendable(f"{where}: no connection with TLS: {detail}; {hint}")
     if "does not support ssl" in low:
-        return Mendable(f"{where}: no connection with TLS: {said}; set ssl=on at the server, or change sslmode")
+        return Mendable(f"{where}: no connection with TLS: {detail}; set ssl=on at the server, or change sslmode")
     if "role" in low and "does not exist" in low:
-        return Mendable(f"{where}: {said}; create it, or name another user in the URL")
+        return Mendable(f"{where}: {detail}; create it, or name another user in the URL")
     if "database" in low and "does not exist" in low:
-        return Mendable(f"{where}: {said}; create it: createdb, then taskmq migrate up")
+        return Mendable(f"{where}: {detail}; create it: createdb, then taskmq migrate up")
     if "permission denied for database" in low:
-        return Mendable(f"{where}: {said}; grant CONNECT to the user")
+        return Mendable(f"{where}: {detail}; grant CONNECT to the user")
     if "unsupported startup parameter" in low or "command-line options" in low:  # pgbouncer, Amazon's RDS Proxy
-        return ConfigError(f"{where}: {said}; a pooler is in between: add ?prepared=off to the URL")
+        return ConfigError(f"{where}: {detail}; a pooler is in between: add ?prepared=off to the URL")
     if "invalid connection option" in low or "bad value" in low or ("invalid" in low and "value" in low):
-        return ConfigError(f"{where}: {said}")
-    return ServerAway(f"{where}: no connection: {said}")
+        return ConfigError(f"{where}: {detail}")
+    return ServerAway(f"{where}: no connection: {detail}")
 
 
 def _said(error: psycopg.Error) -> str:
-    """The server's words on one line."""
+    """Return the server's message on one line."""
     text = error.diag.message_primary or str(error) or type(error).__name__
     return " ".join(text.split())

@@ -1,6 +1,4 @@
-"""The fast path's statements on PostgreSQL: what operations/fast_path.py says of plain tasks and queues, decided by the
-server.
-"""
+"""PostgreSQL's fast-path statements. The server itself checks the conditions in operations/fast_path.py."""
 
 from __future__ import annotations
 
@@ -31,7 +29,7 @@ from taskmq.transport.sql.rows import ClaimedTask, PlainClaim, PlainSuccess, Pla
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, counted, first
 
 _NOW = f"coalesce(%(now)s::bigint, {CLOCK})"
-"""The server's time as the statement begins, which is after the wait for a lock; tests say another one."""
+"""The server's time at the start of the statement, which is after any lock wait. Tests can override it."""
 _RUNS = f"state+0={RUNNING}"
 _MINE = (
     f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS} AND g.code IS NULL AND g.limit_key IS NULL"
@@ -41,7 +39,7 @@ _MINE = (
 
 
 def _succeed(condition: str = "", more: str = "") -> str:
-    """Successes; ``more`` is done with the tasks that are ``gone``."""
+    """Return the statement that records successes. ``more`` adds CTEs that use the deleted tasks in ``gone``."""
     return f"""
 {given_tasks(records(PlainSuccess, "%(rows)s"), _MINE + condition)},
   gone AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place AND t.epoch=r.epoch AND t.{_RUNS}
@@ -59,7 +57,7 @@ SELECT seq FROM gone
 
 
 SUCCEED_PLAIN = _succeed()
-"""Who has locked a task meanwhile may have changed it: then its epoch or state says so when the wait is over."""
+"""If another transaction had locked and changed a task, the epoch and state check rejects it after the wait."""
 _COUNTS = f"json_to_recordset(%(counts)s::json) AS w({record_columns(StageCount)})"
 _STAGE = "s.namespace=%(namespace)s AND s.workflow=w.workflow AND s.first=w.first"
 LOCK_STAGES = f"SELECT 1 FROM taskmq_stages s JOIN {_COUNTS} ON {_STAGE} ORDER BY s.workflow, s.first FOR UPDATE OF s"
@@ -70,7 +68,7 @@ SUCCEED_STEPS = _succeed(
     FROM {_COUNTS} JOIN (SELECT left(id, 26) AS workflow, count(*) AS n FROM gone GROUP BY 1) ended USING (workflow)
     WHERE {_STAGE})""",
 )
-"""Behind a lock of these stages. Each waits for more ends than these, so nobody's turn comes with them."""
+"""Runs after LOCK_STAGES, and only if every stage still waits for other steps, so that no step becomes due."""
 CLAIM_PLAIN = f"""
 WITH
   -- the queue, if it is plain; room: how many tasks max_running leaves
@@ -103,7 +101,7 @@ _PLAIN = PlainTask.__struct_fields__
 
 
 def _resolved(name: str) -> str:
-    """A time of PlainTask."""
+    """Return the expression that resolves one of PlainTask's times."""
     return f"CASE WHEN r.{name}<=0 THEN now-r.{name} ELSE r.{name} END"
 
 
@@ -147,12 +145,12 @@ SELECT count(*) FROM stored
 
 
 class PlainStatements:
-    """What a session has of the fast path."""
+    """A session mixin for the fast path."""
 
     namespace: str
     slots: range
     held: int | None
-    """What stands for the server's time in tests."""
+    """Replaces the server's time in tests."""
 
     def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
         raise NotImplementedError
@@ -207,7 +205,7 @@ class PlainStatements:
             rows = sent.rows
             if not rows:
                 return None
-            rows.sort(key=lambda row: row[5])  # by its place in the claim
+            rows.sort(key=lambda row: row[5])  # by position in the claim
             tasks = [ClaimedTask(*row[6:]) for row in rows if row[5] is not None]
             return PlainClaim(tasks, *rows[0][:5])
 

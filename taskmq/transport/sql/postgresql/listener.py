@@ -1,12 +1,12 @@
-"""News between processes: LISTEN on one connection, NOTIFY at most every few milliseconds. Essay: wake-ups.
+"""Notifications between processes: LISTEN on one connection, and rate-limited NOTIFY.
 
-A NOTIFY takes a lock that all commits of the server's notifying transactions share, and wakes every listener; sixteen
-processes that notified with each publish lost a quarter of their rate, and more than half with sixteen listeners beside
-them. So it is sent apart from the transaction, after its commit, and at most once in 25 ms by a process: the first one
-at once, what follows within that time in one more at its end. (With 50 ms, tasks that came 30 ms apart had to wait.)
-A listener that hears of a queue only looks whether something can be claimed.
+NOTIFY takes a server-wide lock at commit and wakes every listener. Notifying on every enqueue costs 16 processes a
+quarter of their throughput, and more than half if 16 listeners are present. Each process therefore notifies after the
+commit, outside the transaction, and at most once every 25 ms. The first notification is sent immediately, and later
+ones in the interval are combined into one at its end. A notified waiter only checks whether something can be claimed.
 
-Nothing depends on a notice: a waiter looks once a second anyway, and every 50 ms while its process cannot listen.
+Correctness does not depend on notifications. A waiter polls once a second anyway, and every 50 ms while its process
+cannot listen.
 """
 
 from __future__ import annotations
@@ -27,40 +27,40 @@ from taskmq.transport.sql.networked.wakeup import Bells
 from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, Sent
 
 QUIET, LONG_QUIET = 0.025, 0.25
-"""Seconds between two notices of a process, and before one that says only that tasks have ended."""
+"""Minimum seconds between a process's notifications, and before one that only reports finished tasks."""
 ENDED = "!"
-"""In the place of queues; no queue has this name."""
+"""The payload that only reports finished tasks. It is not a valid queue name."""
 FIRST_RETRY, LAST_RETRY = 0.1, 2.0
 LONGEST = 7000
-"""Bytes of a payload; the server takes 8000."""
+"""Maximum payload size in bytes. The server's limit is 8000."""
 
 
 def channel(schema: str, namespace: str) -> str:
-    """The channel on which a namespace's processes speak; a database may have several schemas of taskmq."""
+    """Return a namespace's channel name. It includes the schema, because a database may have several."""
     return f"taskmq_{blake2b(f'{schema}/{namespace}'.encode(), digest_size=8).hexdigest()}"
 
 
 class Listener:
-    """A thread with a connection that rings this process's bells when others have published."""
+    """A thread with a LISTEN connection, which wakes this process's waiters when another process enqueues."""
 
     def __init__(self, connect: Callable[[], PipelineConnection]) -> None:
         self.token = uuid.uuid4().hex[:12]
         self._connect = connect
         self._bells: dict[str, Bells] = {}
-        """Who is to hear of a channel's notices."""
+        """The waiters for each channel."""
         self._heard: set[str] = set()
-        """Channels whose notices come through now."""
+        """The channels that are currently being listened to."""
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
         self._closed = False
         self._ear, self._mouth = -1, -1
 
     def hears(self, name: str) -> bool:
-        """Whether this channel's notices come through now."""
+        """Return whether this channel's notifications are currently being received."""
         return name in self._heard
 
     def listen(self, name: str, bells: Bells) -> None:
-        """Begin to listen to this channel, if nobody has yet."""
+        """Start listening to this channel, unless already listening."""
         if name in self._bells:
             return
         with self._mutex:
@@ -90,42 +90,42 @@ class Listener:
                 pause = min(LAST_RETRY, 2 * pause)
 
     def _tune(self, connection: PipelineConnection) -> None:
-        """Listen to the channels that are new."""
+        """Run LISTEN for newly added channels."""
         with self._mutex:
             new = self._bells.keys() - self._heard
         for name in new:
             connection.exchanger.run([Sent(f"LISTEN {name}", ())])
             self._heard.add(name)
-            self._bells[name].ring()  # what was said before is not heard any more
+            self._bells[name].ring()  # notifications sent before LISTEN were missed
 
     def _hear(self, connection: PipelineConnection) -> None:
-        """Until it is closed or the connection ends."""
-        line = connection.pgconn
-        ears = select.poll()
-        ears.register(line.socket, select.POLLIN)
-        ears.register(self._ear, select.POLLIN)
+        """Dispatch notifications until the listener is closed or the connection is lost."""
+        pgconn = connection.pgconn
+        poller = select.poll()
+        poller.register(pgconn.socket, select.POLLIN)
+        poller.register(self._ear, select.POLLIN)
         while not self._closed:
-            spoken = ears.poll(connection.exchanger.limit * 1000)
-            if not spoken:
-                connection.exchanger.run([Sent("SELECT 1", ())])  # so long silent: is anybody there?
-            elif any(ear == self._ear for ear, _ in spoken):
+            events = poller.poll(connection.exchanger.limit * 1000)
+            if not events:
+                connection.exchanger.run([Sent("SELECT 1", ())])  # check that the idle connection is alive
+            elif any(fd == self._ear for fd, _ in events):
                 os.read(self._ear, 4096)
                 self._tune(connection)
-            line.consume_input()
-            news: dict[str, set[str] | None] = {}
-            while notice := line.notifies():
+            pgconn.consume_input()
+            notified: dict[str, set[str] | None] = {}
+            while notice := pgconn.notifies():
                 token, _, names = notice.extra.decode().partition(" ")
                 if token == self.token:
                     continue
                 name = notice.relname.decode()
-                queues = news.setdefault(name, set())
+                queues = notified.setdefault(name, set())
                 if names != ENDED:
-                    news[name] = None if queues is None or not names else queues | set(names.split(","))
-            for name, queues in news.items():
+                    notified[name] = None if queues is None or not names else queues | set(names.split(","))
+            for name, queues in notified.items():
                 self._bells[name].ring(queues)
 
     def close(self) -> None:
-        """End the thread and its connection."""
+        """Stop the thread and close its connection."""
         with self._mutex:
             if self._closed:
                 return
@@ -138,7 +138,7 @@ class Listener:
 
 
 class Notifier:
-    """Tells other processes which queues have news; ``send`` sends one notice on a channel."""
+    """Notifies other processes of queues with new work. ``send`` sends one notification on a channel."""
 
     def __init__(self, send: Callable[[str, str], None], name: str, listener: Listener | None) -> None:
         self._send = send
@@ -150,14 +150,14 @@ class Notifier:
         self._timer: threading.Timer | None = None
 
     def tell(self, queues: Sequence[str] | None) -> None:
-        """These queues have news, None for any. Now, or a moment later together with more."""
+        """Announce work in these queues, or in any queue for None. The notification may be delayed and combined."""
         with self._mutex:
             self._news = None if queues is None or self._news is None else self._news | set(queues)
             payload = self._due()
         self._speak(payload)
 
     def tell_ended(self) -> None:
-        """Tasks have ended: news for who waits for one, if nothing was said lately; he looks by himself before long."""
+        """Announce that tasks have finished, unless a notification was sent recently. Watchers also poll."""
         with self._mutex:
             if self._last + LONG_QUIET > time.monotonic():
                 return
@@ -165,12 +165,12 @@ class Notifier:
         self._speak(f"{self._token} {ENDED}")
 
     def notice(self, queues: Sequence[str]) -> tuple[str, str]:
-        """Channel and payload of a notice that somebody else sends, and that this process is to hear, too."""
+        """Return channel and payload for a notification that the caller sends and this process also receives."""
         names = ",".join(queues)
         return self._name, f"- {names if len(names) < LONGEST else ''}"
 
     def _due(self) -> str | None:
-        """What is to be said now; under the lock. Where it is too early for the next notice, a timer sees to it."""
+        """Return the payload to send now, or start a timer if it is too early. The caller holds the mutex."""
         if self._news == set():
             return None
         wait = self._last + QUIET - time.monotonic()
@@ -195,11 +195,11 @@ class Notifier:
 
     def _speak(self, payload: str | None) -> None:
         if payload is not None:
-            with suppress(psycopg.Error, TaskMQError):  # whoever waits looks by itself before long
+            with suppress(psycopg.Error, TaskMQError):  # waiters also poll
                 self._send(self._name, payload)
 
     def close(self) -> None:
-        """Say what is still to be said."""
+        """Send any pending notification."""
         with self._mutex:
             timer, self._timer = self._timer, None
             payload = None if self._news == set() else self._take()

@@ -1,4 +1,4 @@
-"""Bringing a PostgreSQL database to the schema of this version."""
+"""Migrate the schema of a PostgreSQL database."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _ONE_AT_A_TIME = "SELECT pg_try_advisory_lock(hashtextextended('taskmq migrate',
 
 
 class PgBackend:
-    """One connection in autocommit."""
+    """Runs migrations on one autocommit connection."""
 
     def __init__(self, connection: psycopg.Connection[tuple[Any, ...]], where: str) -> None:
         self._connection = connection
         self._where = where
 
     def lock(self) -> None:
-        """Ask again and again: an index that is built alone waits for every statement, also for one that waits."""
+        """Poll for the migration lock. CREATE INDEX CONCURRENTLY would wait for a statement that blocked on it."""
         if is_pooled(self._connection):
             raise ConfigError(
                 f"{self._where} is a pooler: a migration wants the server itself, for it keeps a lock and settings on "
@@ -44,12 +44,12 @@ class PgBackend:
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        broken = "SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid"  # what an interrupted CREATE INDEX left
+        broken = "SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid"  # left by an interrupted CREATE INDEX
         there = "SELECT to_regclass('{0}') WHERE NOT EXISTS ({1}=to_regclass('{0}'))"
         return [name for name in names if self.ask(there.format(name, broken)) is None]
 
     def together(self, statements: Sequence[str]) -> None:
-        """In one transaction, which gives way when it does not get its locks at once."""
+        """Run statements in one transaction, which rolls back and retries if it cannot get its locks quickly."""
         self._wait_at_most(LOCK)
         for _ in range(TRIES):
             with suppress(psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
@@ -62,9 +62,9 @@ class PgBackend:
         raise TransportUnavailable(f"a table was in use for {TRIES * 2 * LOCK:.0f} s: {_LEFT_OPEN}")
 
     def fill(self, fill: Fill) -> None:
-        """Pass over what others have locked, and come again.
+        """Backfill, skipping locked rows and returning to them later.
 
-        Who waits for nobody is in no deadlock, which would cost somebody a second.
+        Never waiting for a row avoids deadlocks, which take a second to detect.
         """
         self._wait_at_most(LOCK)
         for rows in fill.pages(self.ask):
@@ -82,17 +82,17 @@ class PgBackend:
         raise TransportUnavailable(f"rows of {fill.table} were locked for {PASSES * PAUSE:.0f} s: {_LEFT_OPEN}")
 
     def alone(self, statement: str) -> None:
-        """Outside of a transaction, however long it has to wait for others."""
+        """Run a statement outside a transaction, without a lock timeout."""
         self._wait_at_most(0)
         self._connection.execute(statement, prepare=False)
 
     def _wait_at_most(self, seconds: float) -> None:
-        """For a lock; 0: for ever."""
+        """Set the lock timeout. 0 disables it."""
         self._connection.execute(f"SET lock_timeout='{seconds:g}s'")
 
 
 def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
-    """The migrator of a ``postgresql://`` URL."""
+    """Return the migrator for a ``postgresql://`` URL."""
     settings = Settings(url)
 
     @contextmanager

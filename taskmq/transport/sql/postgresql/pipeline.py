@@ -1,13 +1,12 @@
-"""Statements in one exchange, over the driver's lower level (``psycopg.pq``).
+"""Send several statements in one round trip, using libpq's pipeline mode directly (``psycopg.pq``).
 
-psycopg's own pipeline sends each statement as soon as it has been given to it. That is a write for each, and on a busy
-machine the server, woken by the first, takes the processor from the client between two of them: five small statements
-took 0.35 ms of the client's processor, and 6 ms by the clock while others were at work. Kept in libpq's buffer until
-all are there, and their rows loaded by psycopg's loaders, the same five take 0.04 ms and 0.4 to 1 ms.
+psycopg's own pipeline writes each statement immediately. On a busy machine, the server then preempts the client between
+writes: five small statements take 0.35 ms of client CPU and 6 ms of wall time. Buffered in libpq and sent together,
+they take 0.04 ms and 0.4 to 1 ms.
 
-Every statement is prepared when it first runs with these types of parameters, in the exchange that needs it, up to some
-hundreds of them, for searches have many texts; behind a pooler in transaction mode none is. All numbers are ``bigint``,
-whatever their size: one plan a statement.
+Each statement is prepared the first time that it runs with given parameter types, in the same round trip. The number of
+prepared statements is capped, because searches generate many different texts. Behind a pooler in transaction mode,
+nothing is prepared. All integers are sent as ``bigint``, so that each statement has one plan.
 """
 
 from __future__ import annotations
@@ -30,35 +29,35 @@ Parameters = Sequence[Any] | Mapping[str, Any]
 Rows = list[tuple[Any, ...]]
 
 MOST = 400
-"""Statements that are prepared on a connection."""
+"""Maximum number of prepared statements on a connection."""
 
 _Prepared = tuple[bytes, tuple[int, ...]]
 """A statement with the types of its parameters."""
 _UNKNOWN, _BIGINT, _DOUBLE, _TEXTS = 0, 20, 701, 1009
-"""Types of parameters, by their numbers in the server's catalogue; of a text or NULL the server finds out itself."""
+"""Parameter type OIDs. The server infers the type of a string or NULL."""
 _PLACE = re.compile(r"%(?:\((\w+)\))?s")
 _TO_BE_QUOTED = re.compile(r'(["\\])')
 
 
 class Sent:
-    """A statement that is kept back, and its answer once it has been sent."""
+    """A deferred statement, and its result once it has been sent."""
 
     __slots__ = ("count", "failed", "parameters", "rows", "statement")
 
     rows: Rows
     count: int
-    """How many rows it has changed or found."""
+    """The number of rows changed or returned."""
 
     def __init__(self, statement: str, parameters: Parameters) -> None:
         self.failed = False
-        """Whether the server has refused it."""
+        """Whether the server rejected the statement."""
         self.statement = statement
         self.parameters = parameters
 
 
 @lru_cache(1024)
 def _compiled(statement: str) -> tuple[bytes, tuple[str, ...]]:
-    """The text in the server's words, and the names of its parameters in order; none where they have no names."""
+    """Return the statement with ``$n`` placeholders, and its parameter names in order (empty if positional)."""
     names: list[str] = []
     count = 0
 
@@ -75,9 +74,9 @@ def _compiled(statement: str) -> tuple[bytes, tuple[str, ...]]:
 
 
 def _bound(value: Any) -> tuple[int, bytes | None]:
-    """A parameter's type and its text."""
+    """Return a parameter's type OID and encoded value."""
     if isinstance(value, str):
-        if "\0" in value:  # where a C string ends
+        if "\0" in value:  # NUL would terminate the C string
             raise psycopg.DataError("text for PostgreSQL cannot contain NUL (0x00)")
         return _UNKNOWN, value.encode()
     if isinstance(value, int):
@@ -91,21 +90,21 @@ def _bound(value: Any) -> tuple[int, bytes | None]:
 
 
 _Expected = tuple[Sent, _Prepared | None]
-"""Whose answer comes next: a statement's, or before it that of its preparation."""
+"""An expected result: that of a statement or, if the key is set, of its preparation."""
 
 
 class NotSent(psycopg.OperationalError):
-    """The connection had ended before anything was sent."""
+    """The connection was lost before anything was sent."""
 
 
 class PipelineConnection(psycopg.Connection[tuple[Any, ...]]):
-    """A connection of ours; its text is UTF-8."""
+    """A UTF-8 connection owned by the store."""
 
     exchanger: Exchanger
 
 
 class Exchanger:
-    """The exchanges of one connection. ``prepared``: whether a session outlives a transaction."""
+    """Runs pipelines on one connection. ``prepared`` means that the session persists between transactions."""
 
     def __init__(self, connection: PipelineConnection, prepared: bool) -> None:
         self._connection = connection
@@ -113,21 +112,22 @@ class Exchanger:
         self._prepared = prepared
         self._names: dict[_Prepared, bytes] = {}
         self._fresh: dict[_Prepared, bytes] = {}
-        """Those whose preparation has been sent and not been answered."""
+        """The statements whose preparation has been sent but not confirmed."""
         self._made = 0
         self.limit = ANSWER
-        """Seconds that an answer may take."""
+        """The read timeout in seconds."""
         self.gone: Callable[[float], bool] | None = None
-        """Asked after each ``HUSH`` of an answer, with the moment at which the wait began: whether to give up."""
+        """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self._loader = Transformer(connection)
         self._news = select.poll()
         self._news.register(self._line.socket, select.POLLIN)
 
     def run(self, statements: Sequence[Sent]) -> None:
-        """Send them all, and take their answers; raises the first one's error, after which none has taken effect.
+        """Send the statements and read their results. Raise the first error, if any.
 
-        Unless the transaction had begun before, or begins and ends among them. An exchange that is interrupted closes
-        the connection: what comes out of it next would be somebody else's answers.
+        After an error no statement has taken effect, unless the transaction began earlier or both began and ended
+        within this call. An interrupt closes the connection, because its pending results would otherwise reach the next
+        caller.
         """
         self._probe()
         clean = False
@@ -144,20 +144,20 @@ class Exchanger:
             raise error
 
     def _probe(self) -> None:
-        """Raise NotSent where the server has gone: in an exchange that also commits, nobody would know afterwards."""
-        line = self._line
-        if line.status != pq.ConnStatus.OK:
+        """Raise NotSent if the connection is already lost. After sending COMMIT, the outcome would be unknown."""
+        pgconn = self._line
+        if pgconn.status != pq.ConnStatus.OK:
             raise NotSent("the connection is closed")
         try:
             while self._news.poll(0):
-                line.consume_input()
+                pgconn.consume_input()
         except psycopg.OperationalError as error:
             self._connection.close()
             raise NotSent(str(error)) from error
 
     def _send(self, statements: Sequence[Sent]) -> list[_Expected]:
-        """All statements and the sync behind them; what their answers belong to, in order."""
-        line, names = self._line, self._names
+        """Queue the statements and a sync, and return the expected results in order."""
+        pgconn, names = self._line, self._names
         expected: list[_Expected] = []
         fresh: dict[_Prepared, bytes] = {}
         for sent in statements:
@@ -172,19 +172,19 @@ class Exchanger:
             if name is None and self._prepared and self._made < MOST:
                 self._made += 1
                 name = fresh[key] = b"taskmq_%d" % self._made
-                line.send_prepare(name, text, types)
+                pgconn.send_prepare(name, text, types)
                 expected.append((sent, key))
             if name is None:
-                line.send_query_params(text, texts, types)
+                pgconn.send_query_params(text, texts, types)
             else:
-                line.send_query_prepared(name, texts)
+                pgconn.send_query_prepared(name, texts)
             expected.append((sent, None))
-        line.pipeline_sync()
+        pgconn.pipeline_sync()
         self._fresh = fresh
         return expected
 
     def _receive(self, expected: Sequence[_Expected]) -> psycopg.Error | None:
-        """Every answer; the first error."""
+        """Read all results and return the first error."""
         self._flush()
         error: psycopg.Error | None = None
         for sent, key in expected:
@@ -194,7 +194,7 @@ class Exchanger:
                 raise error or lost from None
             status = result.status
             if status == pq.ExecStatus.FATAL_ERROR:
-                if result.error_field(pq.DiagnosticField.SQLSTATE) is None:  # libpq says it, and not the server
+                if result.error_field(pq.DiagnosticField.SQLSTATE) is None:  # raised by libpq, not the server
                     raise error or psycopg.OperationalError(result.get_error_message())
                 error = error or error_from_result(result)
                 sent.failed = True
@@ -208,27 +208,27 @@ class Exchanger:
                 else:
                     sent.rows = []
         if error is None or self._line.status == pq.ConnStatus.OK:
-            self._next()  # of the sync
+            self._next()  # the result of the sync
         return error
 
     def _flush(self) -> None:
-        """Give everything to the network; the server may have to be read from before it takes more."""
-        line = self._line
-        if line.flush() == 0:
+        """Write all buffered data. The server may accept more only after its responses have been read."""
+        pgconn = self._line
+        if pgconn.flush() == 0:
             return
         wait = select.poll()
-        wait.register(line.socket, select.POLLIN | select.POLLOUT)
-        while line.flush() != 0:
+        wait.register(pgconn.socket, select.POLLIN | select.POLLOUT)
+        while pgconn.flush() != 0:
             for _, event in self._await(wait):
                 if event & ~select.POLLOUT:
-                    line.consume_input()
+                    pgconn.consume_input()
 
-    def _await(self, news: select.poll) -> list[tuple[int, int]]:
-        """Wait for the server; nobody says that a host is gone, or that a firewall has forgotten a connection."""
+    def _await(self, poller: select.poll) -> list[tuple[int, int]]:
+        """Wait for the server with a timeout, because a dead host or a dropped connection raises no error."""
         began, passed = monotonic(), 0.0
         while passed < self.limit:
-            patience = self.limit - passed
-            if events := news.poll(1000 * (patience if self.gone is None else min(patience, HUSH))):
+            remaining = self.limit - passed
+            if events := poller.poll(1000 * (remaining if self.gone is None else min(remaining, HUSH))):
                 return events
             passed = monotonic() - began
             if passed < self.limit and self.gone is not None and self.gone(began):
@@ -236,21 +236,21 @@ class Exchanger:
         raise psycopg.OperationalError(f"no answer for {monotonic() - began:.1f} s")
 
     def _next(self) -> Any:
-        """The next result; between those of two statements there is an empty one."""
-        line = self._line
+        """Return the next result, skipping the empty one that separates statements."""
+        pgconn = self._line
         while True:
-            while line.is_busy():
+            while pgconn.is_busy():
                 self._await(self._news)
-                line.consume_input()
-            result = line.get_result()
+                pgconn.consume_input()
+            result = pgconn.get_result()
             if result is not None:
                 return result
-            if line.status == pq.ConnStatus.BAD:
+            if pgconn.status == pq.ConnStatus.BAD:
                 raise psycopg.OperationalError("the connection was lost")
 
 
 def is_pooled(connection: psycopg.Connection[Any]) -> bool:
-    """Whether a pooler is in between: the server's session is not the one that was opened."""
+    """Return whether the connection goes through a pooler, which shows as a different backend PID."""
     row = connection.execute("SELECT pg_backend_pid()").fetchone()
     return row is not None and row[0] != connection.info.backend_pid
 

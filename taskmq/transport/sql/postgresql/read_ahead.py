@@ -1,4 +1,4 @@
-"""Heads that were read in the exchange of the lock, for the claim that is about to ask for them."""
+"""A cache of the heads that were prefetched with the queue lock, for the claim that follows."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from taskmq.transport.sql.rows import FlowRow, QueueRow
 
 
 class Ahead:
-    """The first ``look`` keys of some lines and the first ``look`` flows of some queues, until something changes them.
+    """The first ``look`` keys of some ready lists and partitions of some queues, valid until they change.
 
-    Answers None for what it does not know.
+    Lookups return None on a cache miss.
     """
 
     def __init__(self) -> None:
         self.clear()
 
     def clear(self) -> None:
-        """A line has changed."""
+        """Invalidate everything, after a ready list has changed."""
         self._look = 0
         self._lines: dict[int, list[Key]] = {}
         self._flows: dict[int, list[tuple[Any, ...]]] = {}
 
     def forget_flows(self) -> None:
-        """A flow has changed."""
+        """Invalidate the partitions, after one has changed."""
         self._flows = {}
 
     def take(
@@ -37,9 +37,9 @@ class Ahead:
         flows: Sequence[tuple[Any, ...]],
         look: int,
     ) -> None:
-        """What was read of these queues: (lane, key …) and (queue_id, flow …).
+        """Store the prefetched rows of these queues: (lane, key …) and (queue_id, partition …).
 
-        Of a queue that another session made while they were read, there may be lines without the queue: left out.
+        Rows of a queue that another session created during the read are ignored.
         """
         self._look = look
         self._lines = {-row[0]: [] for queue in queues for row in msgspec.json.decode(queue.handlers)}
@@ -52,12 +52,12 @@ class Ahead:
                 self._flows[queue_id].append(tuple(flow))
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key] | None:
-        """Keys of a line, if they are known."""
+        """Return keys of a ready list, if they are cached."""
         keys = self._lines.get(lane)
         return None if keys is None or not self._knows(len(keys), offset, limit) else keys[offset : offset + limit]
 
     def flows_in_turn(self, queue_id: int, offset: int, limit: int) -> list[FlowRow] | None:
-        """Flows of a queue, if they are known; new objects each time."""
+        """Return new row objects for a queue's partitions, if they are cached."""
         flows = self._flows.get(queue_id)
         if flows is None or not self._knows(len(flows), offset, limit):
             return None

@@ -1,27 +1,25 @@
-"""One transaction on PostgreSQL. Essay: locks, snapshots and exchanges.
+"""The PostgreSQL implementation of ``Session``.
 
-*Locks.* Every verb that decides anything locks the rows of its queues first, in id order, and keeps them until its
-commit: whoever holds a queue's row is alone with its tasks, flows and counts, as SQLite's writer is with its file, so
-the same bodies serve both. Deciding without the lock and repairing afterwards was measured and lost
-(operations/reserve.py). Concurrency limits may be shared by queues; who touches them takes one lock for all limits of
-the namespace, after its queues: keys are found while a claim looks at heads, so they cannot be locked in order one by
-one.
+*Locks.* Every operation that makes a decision first locks its queues' rows in id order, and holds them until it
+commits. The holder of a queue's row has exclusive access to its tasks, partitions and counts, as SQLite's writer has to
+its file, so both engines share the same operations. Queues may share concurrency limits. A claim discovers limit keys
+while it reads heads and so cannot lock them in order. It takes a single lock for all limits of the namespace instead,
+after its queues.
 
-*Snapshots.* Under READ COMMITTED each statement sees what was committed when it began. A statement that waits for a
-lock has begun before: what it reads beside the locked row is as old as the wait. So the lock is a statement of its
-own, and what is to be true is read by the next one, in the same exchange.
+*Snapshots.* Under READ COMMITTED, each statement sees what was committed when it began. A statement that waits for a
+lock therefore reads stale data from all other rows. The lock is a separate statement, and the next statement in the
+same round trip reads the current data.
 
-*Exchanges.* What only writes is kept back (``_later``) and sent with the next question, or with COMMIT, as one
-pipeline. BEGIN, the lock, the queues and the first heads of their lines are one exchange; what the claim marked comes
-back with the COMMIT, as a promise. So a claim and a settle are two in all, and what is plain is one
-(operations/fast_path.py).
+*Round trips.* Writes are deferred (``_later``) and pipelined with the next query or with COMMIT. BEGIN, the lock, the
+queue rows and the first heads take one round trip. The claimed tasks come back with COMMIT, as a ``Promise``. A claim
+or a settle thus takes two round trips, and the fast path takes one (operations/fast_path.py).
 
-*Without the lock.* A plain publish looks at its queue, and where nothing but its own row is to change – no partition,
-no key, no limit, no bound, nothing due that would have to come first – it adds the task and counts it in
-``taskmq_count_deltas``, in one statement. It holds a shared advisory lock of the queue's name, which meets only
-``delete_queue``. One thing can go wrong: the unpartitioned flow runs empty, or the first partition is born, between the
-look and the commit. Then a task stands in a line that has not joined; the next claim looks, and lets it join
-(operations/reserve.py). How users' transactions publish: operations/publish_in_transaction.py.
+*Without the lock.* A plain enqueue is one statement. It checks that only its own row will change (no partition, key,
+limit, ``max_queued`` or due timer), inserts the task and counts it in ``taskmq_count_deltas``. It holds a shared
+advisory lock on the queue's name, which conflicts only with ``delete_queue``. One race remains: between the check and
+the commit, the unpartitioned tasks may run out or the first partition may be created. The task is then in a ready list
+that is not in the serving order, and the next claim detects this and adds it (operations/reserve.py). For enqueueing in
+the caller's transaction, see operations/publish_in_transaction.py.
 """
 
 from __future__ import annotations
@@ -68,9 +66,9 @@ from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.shared import Rare
 
 SLOTS = 16
-"""Rows among which the deltas of one count are spread."""
+"""Number of rows over which the deltas of one count are spread."""
 LONG_SLOTS = range(SLOTS, 1 << 15)
-"""For transactions of users, which may be open for long: nobody is to wait for them. Housekeeping folds them."""
+"""Slots for callers' transactions, which may stay open for long and must not block others. Maintenance merges them."""
 
 
 def _json(rows: Sequence[msgspec.Struct]) -> str:
@@ -78,13 +76,13 @@ def _json(rows: Sequence[msgspec.Struct]) -> str:
 
 
 def key_columns(rows: Sequence[KeyRow]) -> Parameters:
-    """The rows as the columns that WRITE_KEYS takes."""
+    """Convert rows to the column arrays that WRITE_KEYS takes."""
     queues, keys, tasks, digests, ends = zip(*sorted(rows), strict=True)
     return (integers(queues), list(keys), list(tasks), list(digests), integers(ends))
 
 
 class PgSession(PlainStatements, ServerTime, Rare):
-    """One transaction on one connection. ``begin``: the statements that open it; ``held``: its time, in tests."""
+    """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
@@ -107,31 +105,31 @@ class PgSession(PlainStatements, ServerTime, Rare):
         self._pending = [Sent(statement, ()) for statement in begin]
         self._ahead = Ahead()
         self._foreseen: tuple[list[int], Sent] | None = None
-        """Tasks that were asked for in the exchange of the lock."""
+        """The tasks that were prefetched with the lock."""
         self._limits_locked = False
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
         self.guest: Guest | None = None
         self.fast: FastSession | None = self
         self.slots = range(SLOTS)
-        """Where deltas of counts go."""
+        """The slots for count deltas."""
 
-    # ── exchanges ──
+    # ── round trips ──
 
     def _later(self, statement: str, parameters: Parameters = ()) -> Sent:
-        """Send it with the next question; its answer is there after that."""
+        """Defer a statement until the next query. Its result is available after that."""
         sent = Sent(statement, parameters)
         self._pending.append(sent)
         return sent
 
     def _rows(self, statement: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
-        """The rows of a question, after all that was kept back."""
+        """Send the deferred statements and this query, and return the query's rows."""
         sent = self._later(statement, parameters)
         self.send()
         return sent.rows
 
     def send(self) -> None:
-        """Send what was kept back, in one exchange, and leave the end of the transaction to others."""
+        """Send the deferred statements in one round trip, without committing."""
         pending, self._pending = self._pending, []
         if pending:
             self._exchange(pending)
@@ -141,9 +139,10 @@ class PgSession(PlainStatements, ServerTime, Rare):
         self._connection.exchanger.run(pending)
 
     def commit(self) -> None:
-        """Send what was kept back, and commit.
+        """Send the deferred statements and commit.
 
-        ``committing`` stays set where nobody knows: not when nothing was sent, nor when something before was refused.
+        On an error, ``committing`` stays set only if the outcome is unknown. It is cleared if nothing was sent or an
+        earlier statement was rejected.
         """
         before = self._pending[:]
         self._later("COMMIT")
@@ -184,7 +183,7 @@ class PgSession(PlainStatements, ServerTime, Rare):
         return rows
 
     def _lock(self, parameters: Mapping[str, Any], look: int, seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
-        """How many rows were locked, and the rows; one that another session made in between is there, but not ours."""
+        """Return the number of locked rows, and the rows. A queue created concurrently is returned but not locked."""
         locked, found = self._later(statements.LOCK, parameters), self._later(statements.QUEUES, parameters)
         if look:
             lines, flows = (
@@ -242,13 +241,13 @@ class PgSession(PlainStatements, ServerTime, Rare):
             )
 
     def fold_deltas(self, limit: int) -> None:
-        """Bring the deltas of users' transactions into the few rows of all others."""
+        """Merge the deltas of callers' transactions into the regular slots."""
         self._later(statements.FOLD_DELTAS, (limit, random.randrange(SLOTS)))
 
     def guard_names(self, names: Sequence[str]) -> None:
         self._later(statements.GUARD, ([f"{self.namespace}:{name}" for name in sorted(set(names))],))
 
-    # ── flows ──
+    # ── partitions ──
 
     def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
         return self._flows(statements.FLOWS_BY_CODE, (list(codes), queue_id)) if codes else []
@@ -275,14 +274,14 @@ class PgSession(PlainStatements, ServerTime, Rare):
         gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
         old = [flow_values(flow, queue_id, aging) for flow in flows if not flow.new and not flow.gone]
         new = [flow_values(flow, queue_id, aging) for flow in flows if flow.new and not flow.gone]
-        if gone:  # first: a partition may have been born again under the same code
+        if gone:  # delete first, because a partition may have been recreated with the same code
             self._later(statements.DELETE_FLOWS, (integers(gone),))
         if old:
             self._later(statements.UPDATE_FLOWS, (_json(old),))
         if new:
             self._later(statements.INSERT_FLOWS, (_json(new),))
 
-    # ── lines ──
+    # ── ready lists ──
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key]:
         known = self._ahead.line(lane, offset, limit)
@@ -346,9 +345,9 @@ class PgSession(PlainStatements, ServerTime, Rare):
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
-        foreseen, self._foreseen = self._foreseen, None
-        if lock and foreseen is not None and foreseen[0] == seqs:
-            return [TaskRow(*row) for row in foreseen[1].rows]
+        prefetched, self._foreseen = self._foreseen, None
+        if lock and prefetched is not None and prefetched[0] == seqs:
+            return [TaskRow(*row) for row in prefetched[1].rows]
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
         return self._tasks(statement, (integers(seqs), self.namespace)) if seqs else []
 
@@ -382,7 +381,7 @@ class PgSession(PlainStatements, ServerTime, Rare):
             self._later(statements.RENEW, (_json(rows), now))
 
     def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
-        if rows:  # none of them stands in a line
+        if rows:  # none is in a ready list, so the read-ahead cache stays valid
             self._later(statements.SUCCEED, (_json(rows), now, now, keep))
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:

@@ -1,4 +1,4 @@
-"""A ``postgresql://`` URL: what of it is libpq's, and what is ours."""
+"""Parse a ``postgresql://`` URL into libpq's parameters and taskmq's own options."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from taskmq.transport.server_probe import POSTGRESQL, Door
 from taskmq.transport.sql.networked.timeouts import ANSWER, CONNECT, OPTIONS, stands_still, waits
 
 POOL = 4
-"""Connections that write, beside the one for heartbeats, those that read, and the listener."""
+"""The default number of write connections. Lease renewals, reads and the listener use additional ones."""
 PATIENCE = 30.0
 
 PLANS = {
@@ -29,36 +29,39 @@ PLANS = {
     "enable_incremental_sort": "off",
     "plan_cache_mode": "force_generic_plan",
 }
-"""A queue's tables change faster than their statistics: planned when a table was empty, a statement would scan it when
-it has a million rows. The hot statements have one right plan each – nested loops over index ranges, in the order of
-the index – so our own connections leave the planner nothing else. JIT compiled for 10–150 ms in each claim."""
+"""Planner settings for the store's own connections.
+
+Queue tables change faster than their statistics, so a plan made for an empty table could scan a million rows. Each hot
+statement has one correct plan, nested loops over index ranges in index order, and these settings disable the
+alternatives. JIT compilation would add 10 to 150 ms to each claim.
+"""
 ALIVE = {
     "connect_timeout": CONNECT,
     "keepalives_idle": reconnect.ALIVE["TCP_KEEPIDLE"],
     "keepalives_interval": reconnect.ALIVE["TCP_KEEPINTVL"],
     "keepalives_count": reconnect.ALIVE["TCP_KEEPCNT"],
 }
-"""What libpq is told unless the URL says otherwise: so firewalls do not forget a connection that idles."""
+"""Default libpq parameters. Keepalives stop firewalls from dropping idle connections."""
 SOON = 5.0
-"""Seconds that an answer may take where the URL names another host, which may have taken over."""
+"""The default read timeout in seconds if the URL lists several hosts, to speed up failover."""
 TAKEN_OVER = {"target_session_attrs": "read-write", "connect_timeout": 2}
-"""What libpq is told then: wanted is the one that takes writes, and one that is gone is asked each time."""
+"""Default libpq parameters for several hosts: select the primary, and skip a dead host quickly."""
 _OURS = ("prepared", "pool", "timeout", "read_timeout", "listen")
 _CREDENTIALS = ("user", "password", "sslpassword", "oauth_client_secret")
 
 
 class Settings:
-    """A parsed URL; raises ConfigError with the way out.
+    """A parsed URL. An invalid URL raises ConfigError.
 
-    ``prepared`` False: there is a pooler in transaction mode (pgbouncer) between, so nothing is left on a session – no
-    prepared statements, no settings, no LISTEN.
+    ``prepared=False`` is for a pooler in transaction mode, such as PgBouncer. The store then keeps no session state: no
+    prepared statements, settings or LISTEN.
     """
 
     def __init__(self, url: str) -> None:
         shown = without_secrets(url)
         parts = urlsplit(url)
         options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
-        ours = {name: value for name, value in options if name in _OURS}
+        own = {name: value for name, value in options if name in _OURS}
         # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
         userinfo = {"user": parts.username, "password": parts.password}
         credentials = {name: unquote(value) for name, value in userinfo.items() if value}
@@ -68,13 +71,13 @@ class Settings:
         rest = [(name, value) for name, value in options if name not in (*_OURS, *_CREDENTIALS)]
         hosts = parts.netloc.rpartition("@")[2]
         conninfo = f"postgresql://{hosts}{parts.path}?{urlencode(rest, quote_via=quote)}"
-        self.prepared = _switch(shown, "prepared", ours.get("prepared", "on"))
-        self.listen = _switch(shown, "listen", ours.get("listen", "on")) and self.prepared
+        self.prepared = _switch(shown, "prepared", own.get("prepared", "on"))
+        self.listen = _switch(shown, "listen", own.get("listen", "on")) and self.prepared
         self.several = "," in hosts or "," in dict(rest).get("host", "")
         try:
-            self.pool = int(ours.get("pool", POOL))
-            self.patience = float(ours.get("timeout", PATIENCE))
-            self.answer = float(ours.get("read_timeout", SOON if self.several else ANSWER))
+            self.pool = int(own.get("pool", POOL))
+            self.patience = float(own.get("timeout", PATIENCE))
+            self.answer = float(own.get("read_timeout", SOON if self.several else ANSWER))
         except ValueError:
             self.pool, self.patience, self.answer = 0, 0.0, 0.0
         if not 1 <= self.pool <= 1000 or not 0 < self.patience < 1e6 or not 0 < self.answer < 1e6:
@@ -82,8 +85,8 @@ class Settings:
         try:
             self.parameters = {**(TAKEN_OVER if self.several else {}), **conninfo_to_dict(conninfo), **credentials}
         except ProgrammingError as error:
-            said = " ".join(str(error).split())
-            raise ConfigError(f"{shown!r}: {said}; ours are {', '.join(_OURS)}") from error
+            detail = " ".join(str(error).split())
+            raise ConfigError(f"{shown!r}: {detail}; ours are {', '.join(_OURS)}") from error
         host, port = str(self.parameters.get("host") or ""), str(self.parameters.get("port") or "")
         if not all(port.isdigit() and 0 < int(port) < 65536 for port in filter(None, port.split(","))):
             raise ConfigError(f"{shown!r}: port {port} is not a number from 1 to 65535")
@@ -98,11 +101,11 @@ class Settings:
         )
 
     def prefer(self, host: str, port: int) -> None:
-        """Ask this one of the URL's hosts first from now on: the others may be gone without a word."""
+        """Try this host first from now on, because the others may be unresponsive."""
         self._ask([(host, port), *(place for place in self._places if place != (host, port))])
 
     def leave(self, host: str, port: int) -> None:
-        """Ask this one last from now on."""
+        """Try this host last from now on."""
         self._ask([*(place for place in self._places if place != (host, port)), (host, port)])
 
     def _ask(self, places: list[tuple[str, int]]) -> None:
@@ -112,13 +115,13 @@ class Settings:
             self.parameters = {**self.parameters, "host": ",".join(hosts), "port": ",".join(map(str, ports))}
 
     def limits(self) -> dict[str, str]:
-        """Settings of a session: a process that was stopped must not hold its queues for ever."""
-        still, wait = stands_still(self.answer), waits(self.answer)
-        return {"idle_in_transaction_session_timeout": f"{still}s", "lock_timeout": f"{wait}s"}
+        """Return session timeouts that stop a suspended process from holding queue locks indefinitely."""
+        idle, wait = stands_still(self.answer), waits(self.answer)
+        return {"idle_in_transaction_session_timeout": f"{idle}s", "lock_timeout": f"{wait}s"}
 
 
 def _places(hosts: list[str], ports: list[str]) -> list[tuple[str, int]]:
-    """The hosts that are named, with their ports: one each, or one for all."""
+    """Pair each host with its port. A single port applies to all hosts."""
     pairs = zip(hosts, ports if len(ports) == len(hosts) else ports[:1] * len(hosts), strict=True)
     return [(host, int(port or 5432)) for host, port in pairs if host]
 

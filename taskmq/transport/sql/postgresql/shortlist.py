@@ -1,8 +1,8 @@
-"""Shortlists of very many queues on PostgreSQL (networked/shortlist.py).
+"""Shortlists for large sets of queues on PostgreSQL (networked/shortlist.py).
 
-To sort the queues' rows takes the server half as long as a claim. So they are kept in order here, and only those are
-fetched that may have changed: a row names the transaction that wrote it (``xmin``), and a snapshot the oldest one that
-had not ended. A long-running transaction means that more rows are fetched, at worst all of them.
+Sorting the queue rows in the server takes half as long as a claim. This module keeps a sorted copy instead, and fetches
+only the rows that may have changed: those whose ``xmin`` is not older than the oldest transaction that was running at
+the previous read. A long-running transaction causes more rows to be fetched, at worst all of them.
 """
 
 from __future__ import annotations
@@ -39,22 +39,22 @@ WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name
     order="s1, queue_id",
     having=_having,
 )
-"""Leases are few and have no index over all queues: so a plain task of priority 0 is in none of these."""
+"""Leases are few and have no cross-queue index, so a plain task of priority 0 is in none of these indexes."""
 
 _ROWS = f"""SELECT {QUEUE}, paused FROM taskmq_queues WHERE {BETWEEN}
   AND CASE WHEN {{}} THEN get_byte((SELECT :marks::bytea), (queue_id-:queue_id_above-1)::int)<>{ord(STRANGER)} END
 UNION ALL SELECT 0, pg_postmaster_start_time()::text, txid_snapshot_xmin(txid_current_snapshot()), NULL, NULL"""
 ALL_ROWS = _ROWS.format("true")
 CHANGED_ROWS = _ROWS.format("age(xmin)<=(SELECT age(mod(:horizon, 4294967296)::text::xid))")
-"""Both have one more row, with the ``server`` and the ``horizon`` of a ``_Mirror``."""
+"""Both queries return an extra row with the ``server`` and ``horizon`` for a ``_Mirror``."""
 
 _SERVICE, _NAME = attrgetter("service"), attrgetter("name")
 
 
 class _Mirror:
-    """Rows of queues, with all that transactions before ``horizon`` have done to them on this ``server``.
+    """A copy of queue rows that reflects all transactions before ``horizon`` on this ``server``.
 
-    ``ranked``: by number, those that have no limit and are not paused; ``order``: the same by service and name.
+    ``ranked`` has the unpaused queues without limits, by id. ``order`` has the same queues sorted by service and name.
     """
 
     def __init__(self, server: str) -> None:
@@ -65,7 +65,7 @@ class _Mirror:
         self.unsure: dict[int, Rank] = {}
 
     def update(self, horizon: int, changed: Iterable[tuple[Rank, int]]) -> None:
-        """Take in these queues, paused or not."""
+        """Apply changed rows, given as (queue, paused)."""
         ranked, order, unsure = self.ranked, self.order, self.unsure
         for queue, paused in changed:
             unsure.pop(queue.number, None)
@@ -79,7 +79,7 @@ class _Mirror:
         self.horizon = horizon
 
     def front(self, guess: Guess, most: int) -> list[Rank]:
-        """As ``ShortlistedCrowd._front``."""
+        """Return the first ``most`` queues in the order that the base class's ``_front`` describes."""
         order, away = self.order, guess.band.away
         floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
         ordered = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
@@ -87,7 +87,7 @@ class _Mirror:
 
 
 class PgCrowd(ShortlistedCrowd):
-    """A crowd with mirrors of each subscription's rows: a thread takes one for itself while it looks."""
+    """A ranker that mirrors each subscription's rows. A thread uses a mirror exclusively while it ranks."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
@@ -108,7 +108,7 @@ class PgCrowd(ShortlistedCrowd):
         else:
             rows = self._ask(ask, CHANGED_ROWS, **known.bounds, marks=marks, horizon=mirror.horizon)
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
-        if mirror is not None and mirror.server != server:  # one that has taken over may lack the last transactions
+        if mirror is not None and mirror.server != server:  # after a failover, the latest transactions may be missing
             return self._refreshed(ask, known, marks, None)
         changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
         mirror = mirror or _Mirror(server)

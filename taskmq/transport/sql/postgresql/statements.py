@@ -1,21 +1,20 @@
-"""The text of PostgreSQL's hot statements.
+"""PostgreSQL's hot-path statements.
 
-Rows that are written travel as one JSON value (``json_to_recordset``): measured with 100 tasks of 27 columns 1.6 ms,
-against 2.1 ms for arrays, 4.0 and 12.5 ms for jsonb and json arrays of arrays, and 20 ms for a VALUES list; and it is
-one statement, prepared once, for any number of rows. Lists of numbers travel as the text of an array.
+Rows to write are passed as one JSON value (``json_to_recordset``), so one prepared statement serves any number of rows.
+Lists of numbers are passed as array literals.
 
-State numbers are literals: with a parameter in their place a generic plan cannot use the partial indexes. And what is
-found by its ``seq`` must not name its state in the same way (``state+0``): planned while there were few ready tasks,
-the claim walked the whole line for each of its tasks – 32 ms instead of 0.3 ms at 16,000 ready ones. Where one of
-several codes is looked for in an index behind the queue, ``code = ANY`` may become a filter over all codes of the queue
-(50,000 rows read for ten); ``LATERAL … LIMIT 1`` is a look for each.
+The statements are written to prevent these bad plans:
 
-A join with rows that are given may be turned round: analysed just when it had been drained, a table of 300,000 rows is
-planned as one of one row, read whole, and looked through for each. Named by a list as well, as an index condition, it
-was still planned as the list times itself (58 ms for 250 tasks). So the given rows look up the places of what they mean
-themselves (``_given``), one step into the index for each, and the join is by place (8 ms), which is quick one way only.
-A row that somebody else changes meanwhile gets another place, and is passed over without a word. So whatever is joined
-by its place was locked by a statement before, or is nobody else's to change while its queue is locked.
+* A generic plan cannot use a partial index if the state is a parameter, so states are literals.
+* A lookup by ``seq`` must not match a partial index, so it uses ``state+0``. Otherwise a plan made with few ready tasks
+  scans the whole ready list for each task: 32 ms instead of 0.3 ms with 16,000 ready tasks.
+* ``code = ANY`` may become a filter over all codes of a queue, reading 50,000 rows to find ten. ``LATERAL … LIMIT 1``
+  forces one lookup for each code.
+* A join with the given rows may be reversed if the table was analyzed while empty, and then scans the whole table. The
+  given rows therefore look up the ``ctid`` of their targets first (``_given``), and the join uses the ``ctid``.
+
+A row that another transaction updates gets a new ``ctid`` and is silently skipped. Every row joined by ``ctid`` must
+therefore be locked by an earlier statement or protected by its queue's lock.
 """
 
 from __future__ import annotations
@@ -49,17 +48,17 @@ from taskmq.transport.sql.statements.fragments import (
 
 
 def columns(*names: str, prefix: str = "") -> str:
-    """A list of columns."""
+    """Return a comma-separated column list."""
     return ", ".join(prefix + name for name in names)
 
 
 def records(struct: type[msgspec.Struct], parameter: str = "%s") -> str:
-    """The rows of the JSON parameter as a table ``r``."""
+    """Return the rows of a JSON parameter as a table ``r``."""
     return f"json_to_recordset({parameter}::json) AS r({record_columns(struct)})"
 
 
 def record_columns(struct: type[msgspec.Struct]) -> str:
-    """The columns of such a table, with their types."""
+    """Return the column definitions for a struct's fields."""
     names = {bool: "boolean", str: "text"}
     fields = []
     for field in msgspec.structs.fields(struct):
@@ -69,16 +68,16 @@ def record_columns(struct: type[msgspec.Struct]) -> str:
 
 
 def _given(rows: str, table: str, key: str, condition: str = "") -> str:
-    """What a statement begins with that joins a table with these rows, as ``r``, by ``ctid=r.place``.
+    """Return a CTE ``r`` of the given rows, which a statement can join to ``table`` with ``ctid=r.place``.
 
-    ``key``: a unique column of both. ``condition``: what else must be true of the table's row ``g``.
+    ``key`` is a unique column of both. ``condition`` further restricts the table's row ``g``.
     """
     place = f"SELECT g.ctid FROM {table} g WHERE g.{key}=r.{key}{condition}"
     return f"WITH r AS MATERIALIZED (SELECT r.*, ({place}) AS place FROM {rows})"
 
 
 def given_tasks(rows: str, condition: str = "") -> str:
-    """The same for rows that name tasks by ``seq``."""
+    """Like ``_given``, for rows that identify tasks by ``seq``."""
     return _given(rows, "taskmq_tasks", "seq", condition)
 
 
@@ -90,10 +89,10 @@ _FLOW = (
 # ── queues ──
 
 CLOCK = "(extract(epoch FROM statement_timestamp()) * 1000000)::bigint"
-"""The server's time when the statement began: after the wait for a lock that stood before it in the exchange."""
+"""The server's time at the start of the statement, which is after any lock wait earlier in the pipeline."""
 _WANTED = "namespace=%(namespace)s AND name = ANY(%(names)s)"
 _IN_ORDER = "ORDER BY queue_id+0"
-"""The number alone is the order of an index: rather than sort three queues the planner would walk all there are."""
+"""Without the +0, the planner would scan the whole primary key index to avoid sorting a few queues."""
 LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_WANTED} {_IN_ORDER} FOR UPDATE"
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
@@ -150,7 +149,7 @@ ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n
 GUARD_SHARED = "SELECT pg_advisory_xact_lock_shared(hashtextextended(n, 0)) FROM unnest(%s::text[]) n"
 GUARD = "SELECT pg_advisory_xact_lock(hashtextextended(n, 0)) FROM unnest(%s::text[]) n"
 
-# ── flows, lines ──
+# ── partitions, ready lists ──
 
 FLOWS_BY_CODE = f"""
 SELECT f.* FROM unnest(%s::text[]) c(code)
@@ -262,7 +261,7 @@ GONE = (*KEPT, "started_at", "attempts", "attempt_log")
 
 
 def _into_history(struct: type[msgspec.Struct], values: str, kept: str) -> str:
-    """Tasks leave their table and enter the history in one statement."""
+    """Return a statement that moves tasks to the history."""
     brought = struct.__struct_fields__[1:]
     gone = f"{columns(*GONE, prefix='t.')}, {', '.join(f'r.{name} AS r_{name}' for name in brought)}"
     return f"""
@@ -299,7 +298,7 @@ SELECT handler_id, limit_key, limit_n FROM (SELECT handler_id, limit_key, limit_
 
 
 def _of_limits(columns: str, table: str) -> str:
-    """The rows of these keys, a look for each (dialect.py: KEYED); OFFSET keeps it that way."""
+    """Return a query with one lookup for each key (see KEYED in dialect.py). OFFSET prevents flattening."""
     return f"""
 SELECT k.* FROM unnest(%s::text[]) r(key) CROSS JOIN LATERAL (
   SELECT {columns} FROM taskmq_{table} WHERE namespace=%s AND limit_key=r.key OFFSET 0) k
@@ -317,8 +316,8 @@ MOVE = "UPDATE taskmq_tasks SET state=%s WHERE seq = ANY(%s::bigint[])"
 
 # ── idempotency keys ──
 
-# A look for each, as for codes. Where ANALYZE or vacuum last found pages without a row – all deleted, or uncommitted
-# – the table is planned as one of one row, and a plain join was turned round: each publish read the keys of all queues.
+# One lookup for each key. If ANALYZE or vacuum last saw only deleted or uncommitted rows, the table is estimated at one
+# row. A plain join is then reversed, and each enqueue reads the keys of all queues.
 FIND_KEYS = """
 SELECT k.* FROM unnest(%s::bigint[], %s::text[]) r(queue_id, key)
 CROSS JOIN LATERAL (SELECT queue_id, idem_key, task_id, digest, expires_at FROM taskmq_keys
@@ -329,10 +328,9 @@ INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
 SELECT * FROM unnest(%s::bigint[], %s::text[], %s::text[], %s::text[], %s::bigint[])
 """
 ADD_KEYS = f"{WRITE_KEYS}ON CONFLICT DO NOTHING"
-# By the rows' places: of a join of the table with itself the planner, without statistics, made a walk over all keys for
-# each of them. And by nothing else: planned as one of one row, the table was walked by the index of a second condition,
-# over all keys whose time is over, for each batch. So what is deleted is locked before, instead of being looked at once
-# more; a key that somebody takes again just now is left out.
+# Delete by ctid only. Without statistics, a self-join scans all keys for each key, and a second condition makes each
+# batch scan all expired keys. The rows are therefore locked instead of rechecked, and a key that is being taken again
+# is skipped.
 DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_keys
   WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit FOR UPDATE SKIP LOCKED))

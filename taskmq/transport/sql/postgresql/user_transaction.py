@@ -1,8 +1,7 @@
-"""A user's transaction on PostgreSQL.
+"""Enqueueing in the caller's transaction on PostgreSQL.
 
-The user's connection is as its owner has set it up: its rows may be dictionaries, its search path another one, its
-statements few. So statements go one by one over a cursor of our own, inside a savepoint, and the search path is put
-back.
+The caller's connection may have its own row factory, search path and statement settings. Statements therefore run one
+by one on a separate cursor inside a savepoint, and the search path is restored afterwards.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ SET_PATH = "SELECT set_config('search_path', %s, true)"
 
 @contextmanager
 def within(connection: psycopg.Connection[Any], schema: str, where: str) -> Iterator[Cursor]:
-    """A cursor in a savepoint of the connection's transaction that finds the tables of this schema."""
+    """Yield a cursor inside a savepoint, with the search path set to find this schema's tables."""
     with connection.cursor(row_factory=tuple_row) as cursor:
         cursor.execute("SAVEPOINT taskmq")
         try:
@@ -56,7 +55,7 @@ def within(connection: psycopg.Connection[Any], schema: str, where: str) -> Iter
 
 
 class GuestSession(PgSession):
-    """The statements of a publish in a transaction that is not ours."""
+    """A session that enqueues in the caller's transaction."""
 
     def __init__(self, cursor: Cursor, namespace: str, own: Own) -> None:
         super().__init__(cursor.connection, namespace, (), None)
@@ -72,16 +71,16 @@ class GuestSession(PgSession):
             sent.rows, sent.count = cursor.fetchall() if cursor.description else [], cursor.rowcount
 
     def count_waiting(self, handler_ids: Sequence[int]) -> int:
-        """How many tasks of these handlers wait or are due later.
+        """Return the number of these handlers' ready or scheduled tasks.
 
-        Above READ COMMITTED the server refuses to lock a count that has changed since the first read, but says nothing
-        of one that is new. Then there are fewer here than were committed.
+        Above READ COMMITTED, the server refuses to lock a count row that changed after the snapshot, but does not
+        notice a new row. That case shows as a count lower than the committed one.
         """
         wanted = (integers(handler_ids), integers(COUNT_QUEUED))
 
         def count(session: PgSession, lock: str = "") -> int:
-            questions = [statements.WAITING.format(table) + lock for table in COUNTS]
-            return sum(row[0] for question in questions for row in session._rows(question, wanted))
+            queries = [statements.WAITING.format(table) + lock for table in COUNTS]
+            return sum(row[0] for query in queries for row in session._rows(query, wanted))
 
         waiting = count(self, " FOR SHARE")
         if waiting < self.own.look(lambda session: count(cast(PgSession, session))):
@@ -89,11 +88,11 @@ class GuestSession(PgSession):
         return waiting
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
-        """Take those of these keys that nobody has."""
+        """Take the free keys and return how many."""
         added = self._later(statements.ADD_KEYS, key_columns(rows))
         self.send()
         return added.count
 
     def tell(self, channel: str, payload: str) -> None:
-        """Send a notice with the commit."""
+        """Send a notification when the transaction commits."""
         self._later("SELECT pg_notify(%s, %s)", (channel, payload))

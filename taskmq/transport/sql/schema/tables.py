@@ -1,37 +1,40 @@
-"""The schema, once, for all SQL engines.
+"""The schema for all SQL engines.
 
-``tasks`` holds unfinished tasks only; an ended task moves to ``history`` in the transaction that ends it, so a
-million finished tasks slow nothing. ``flows`` has a row for each partition with something in line, running, retrying
-or blocked; all unpartitioned tasks of a queue are one flow too, kept as ``utag`` and ``ulive`` on the queue, so plain
-publishes and acks touch no shared row.
+``tasks`` holds only unfinished tasks. The transaction that finishes a task moves it to ``history``, so finished tasks
+do not slow down claims. ``flows`` has a row for each partition that is blocked or has ready, running or retrying tasks.
+A queue's unpartitioned tasks take turns like one partition, whose state is ``utag`` and ``ulive`` in the queue's row,
+so plain enqueues and acks touch no shared row.
 
-A line is ``(lane, s1, s2, seq)``: the sort key of model.md §4 within a lane. ``lane`` is the flow's id, or minus the
-handler's id for unpartitioned tasks – a line per handler, so that a claim finds the first task it can run – or NULL
-while a task waits for its first due time (an unborn partition has no row). A flow's id is the ``seq`` of the task that
-gave birth to it: unique without a second counter.
+Ready lists are ordered by ``(lane, s1, s2, seq)``, which is the sort key of model.md §4 within each list. ``lane`` is
+the ready-list id. For a partitioned task it is the partition's id. For an unpartitioned task it is the negated handler
+id, so that a claim can find the first task that it can run. It is NULL until the task is first due, because its
+partition may have no row yet. A partition's id is the ``seq`` of the task that created it, which is unique without a
+second counter.
 
-Short names, here and in rows.py
-    s1 s2 seq        a task's sort key: its place in its line
-    h1 h2 hseq       the sort key of a flow's first task, ``hhandler`` its handler
-    p1 p2 pseq       the sort key of an ordered flow's first parked task
-    k2 k3            the order of the flows' turns behind h1
-    v j              a queue's virtual time and join counter (policy/partition_fairness.py)
-    utag ulive       tag of the unpartitioned flow, and whether it has joined
-    elig             a flow whose head may be claimed; ``n_run`` ``n_wait`` its tasks running, and waiting aside
-    pweight pmax     what a task brings to its partition: weight and max_running
+Short column names, here and in rows.py:
 
-``taskmq_count_deltas`` exists where transactions write at the same time: what a publish counts without the lock of
-its queue goes there, into one of a few rows, so that publishers meet neither one another nor the claims. The truth
-is the sum of both tables. There tasks get their ``seq`` before they are written, from a sequence or ``taskmq_seqs``.
+* ``s1``, ``s2``, ``seq``: a task's sort key in its ready list.
+* ``h1``, ``h2``, ``hseq``, ``hhandler``: the sort key and handler of a partition's first task.
+* ``p1``, ``p2``, ``pseq``: the sort key of an ordered partition's first parked task.
+* ``k2``, ``k3``: the serving order of partitions after ``h1``.
+* ``v``, ``j``: a queue's virtual time and join counter (policy/partition_fairness.py).
+* ``utag``, ``ulive``: the tag of the unpartitioned tasks, and whether they are in the serving order.
+* ``elig``: whether a partition's head may be claimed.
+* ``n_run``, ``n_wait``: a partition's running tasks, and its tasks waiting outside the ready list.
+* ``pweight``, ``pmax``: the weight and max_running that a task sets on its partition.
 
-``ADDED`` are the tables that came later and that nothing older needs: an earlier taskmq works beside them, so they have
-no schema number of their own. SQLite files get them when they are opened, database servers by ``taskmq migrate up``.
-The same holds for the indexes that ``constants.py`` names.
+``taskmq_count_deltas`` exists only on database servers. Count changes made without the queue lock go to one of a few
+rows there, so that producers do not contend with each other or with claims. The true count is the sum of both tables.
+On servers, tasks get their ``seq`` before they are written, from a sequence or ``taskmq_seqs``.
 
-Times are microseconds since the epoch. No foreign keys.
+``ADDED`` lists later tables that earlier versions can ignore, and that therefore have no schema version. SQLite files
+get them when they are opened, and database servers through ``taskmq migrate up``. The same applies to the indexes named
+in ``constants.py``.
 
-Nothing that runs imports this module, for it needs SQLAlchemy. Databases are made from the SQL files beside it, one for
-each engine; ``make schema`` writes them anew after a change here.
+Timestamps are microseconds since the epoch. There are no foreign keys.
+
+This module needs SQLAlchemy and is not imported at run time. Databases are created from the SQL files next to it, one
+for each engine. Run ``make schema`` to regenerate them after a change here.
 """
 
 from __future__ import annotations
@@ -64,7 +67,7 @@ from taskmq.transport.sql.constants import ADDED_TABLES, BLOCK_END, MOMENT, STOP
 
 SERVERS = ("postgresql", "mysql")
 ENGINES = ("sqlite", *SERVERS)
-"""What a table or an index is made for; ``info`` names them where it is not for all."""
+"""All engines. A table or index that only some engines have lists them in ``info``."""
 
 metadata = MetaData()
 
@@ -72,7 +75,7 @@ _Big = BigInteger().with_variant(Integer, "sqlite")
 
 
 def _bytes(length: int) -> TypeEngine[str]:
-    """Text that is compared and ordered as bytes."""
+    """Return a string type that is compared and ordered as bytes."""
     return String(length).with_variant(String(length, collation="C"), "postgresql")
 
 
@@ -83,7 +86,7 @@ def _index(
     unique: bool = False,
     engines: Container[str] = ENGINES,
 ) -> None:
-    """An index over the rows of interest only, where the engine has such."""
+    """Define an index, which is partial on engines that support ``where``."""
     only = None if where is None else text(where)
     Index(name, *columns, unique=unique, sqlite_where=only, postgresql_where=only, info={"engines": engines})
 
@@ -256,8 +259,8 @@ _index(
     where="elig=1",
     engines=("sqlite",),
 )
-# A handler belongs to one queue. With the queue in front, a planner may take the index of all turns, and walk what
-# others are to run.
+# A handler belongs to one queue. If the index began with queue_id, a planner might choose the index of all partitions
+# instead, and scan those of other handlers.
 _index(
     "ix_taskmq_flows_of_handler",
     flows.c.hhandler,
@@ -373,7 +376,7 @@ _index(
     tasks.c.handler_id,
     where="state=1",
 )
-# Parked tasks: the turns of a line, the first task of a partition in it, and the last turn of that partition.
+# Parked tasks: the order of a parked list, a partition's first task in it, and that partition's largest tag.
 _PARKED_LINE = (tasks.c.handler_id, tasks.c.limit_key, tasks.c.limit_n)
 _KEY = (tasks.c.s1, tasks.c.s2)
 _IS_PARKED = "state=3"
@@ -558,7 +561,7 @@ samples = Table(
 )
 
 ADDED = tuple(metadata.tables[name] for name in ADDED_TABLES)
-"""Tables that came later, and that nothing older needs."""
+"""Tables that were added later and that earlier versions can ignore."""
 
 version = Table(
     "taskmq_schema",
@@ -586,4 +589,4 @@ seqs = Table(
 )
 
 SEQUENCES = (Sequence("taskmq_seq"), Sequence("taskmq_flow_seq", start=(1 << 61) + 1))
-"""PostgreSQL's numbers of tasks and of partitions."""
+"""PostgreSQL's sequences for tasks and partitions."""

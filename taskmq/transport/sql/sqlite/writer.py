@@ -1,8 +1,8 @@
 """SQLite's single writer: group commit within a process, and fair turns between processes.
 
 SQLite allows one writer at a time, and with ``synchronous=FULL`` each commit waits for the disk. Concurrent callers
-therefore share a transaction (``transport/group.py``). Each caller's statements run in their own SAVEPOINT, so an error
-rolls back and is raised for that caller only. A failed COMMIT is raised for the whole group.
+therefore share a transaction (``transport/group_commit.py``). Each caller's statements run in their own SAVEPOINT, so
+an error rolls back and is raised for that caller only. A failed COMMIT is raised for the whole group.
 
 Long calls, such as writing a hundred tasks, commit alone so that short calls do not wait for them at every step. A call
 counts as long based on the CPU time of recent calls (``connection.py``). Under a flood of writes, this halves the
@@ -12,7 +12,7 @@ Between processes, SQLite's busy handler backs off after every failure, so a pro
 writer. Writers therefore pass a *turnstile*: a file lock that is held while trying to begin a transaction and released
 once it has begun. A writer that has just committed finds the turnstile held by a waiting writer and cannot overtake it.
 The lock is polled with a deadline, so that a process suspended in a transaction causes a clear error instead of a hang.
-The error names the lock's holder (``holder.py``), and is raised early if the holder is suspended.
+The error names the lock's holder (``lock_owner.py``), and is raised early if the holder is suspended.
 """
 
 from __future__ import annotations

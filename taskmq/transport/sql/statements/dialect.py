@@ -38,7 +38,7 @@ class Dialect:
     * ``counts``: the tables whose sum is a handler's task count.
     * ``least``: the function that returns the smallest of its arguments.
     * ``given``: renders a parameter, packed by ``pack_given``, as a table ``g`` with the numeric column ``n``.
-    * ``steps``: whether the engine has partial indexes and can skip-scan them from queue to queue (steps.py).
+    * ``steps``: whether the engine has partial indexes and can skip-scan them from queue to queue (skip_scan.py).
     * ``keyed``: a query for the holders of ``:keys`` in a queue, if the portable query gets a bad plan.
     """
 

@@ -2,7 +2,7 @@
 
 To keep them cheap, they skip-scan the timer indexes (delays, leases, blocks and expiry) from queue to queue, so a queue
 without timers costs nothing. A namespace with few queues is checked queue by queue instead, because the skip scan would
-visit other namespaces' queues. MariaDB cannot skip-scan (standing.py), so it is always checked queue by queue, in
+visit other namespaces' queues. MariaDB cannot skip-scan (queue_ranking.py), so it is always checked queue by queue, in
 rounds if there are many. Claims process the timers of their own queues in any case.
 """
 

@@ -12,7 +12,7 @@ MariaDB cannot skip-scan. It reads short pages of the index of all tasks instead
 the previous page, and this module sorts the result.
 
 Idle queues cost nothing while few queues in the id range have work, and a few microseconds each otherwise. Claims avoid
-most of that cost (sqlite/ranking.py, servers/shortlist.py).
+most of that cost (sqlite/ranking.py, networked/shortlist.py).
 
 A queue's first handler is registered with its first task, so the cache is valid until a newer handler appears. A
 handler that commits after a newer one is found at the next full refresh.
@@ -162,7 +162,7 @@ _FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE su
 UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band, service, top
   FROM competing CROSS JOIN (SELECT band AS its, max(service) AS top FROM competing WHERE sure=1 GROUP BY band) b
   WHERE its=band AND sure=1 ORDER BY {_ORDER} LIMIT :most) f"""
-"""Select the queues that must be opened and the first ``:most`` others. Mirrors ``in_turn`` in policy/rivals.py."""
+"""Select the queues that must be opened and ``:most`` others. Mirrors ``in_turn`` in policy/queue_ranking.py."""
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
 """Select all competing queues. MariaDB would recompute them for each subquery, and its window functions are slower."""
 _STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"

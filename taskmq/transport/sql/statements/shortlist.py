@@ -1,4 +1,4 @@
-"""The queries that build a shortlist from a large set of queues on a database server (servers/shortlist.py).
+"""The queries that build a shortlist from a large set of queues on a database server (networked/shortlist.py).
 
 Single-queue statements, including those of earlier versions, must not use the cross-queue indexes. On PostgreSQL, these
 indexes therefore have conditions that no other statement implies. On MySQL, they begin with a low-cardinality column

@@ -13,7 +13,7 @@ from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_READY, COUNT_RETRYI
 from taskmq.transport.sql.queue_config import decode_config
 
 OVERDUE, RETRY_OVERDUE, RETRY_IN_LINE = 10, 11, 12
-"""Count kinds, in addition to those in codes.py, for tasks whose stored state lags behind the clock.
+"""Count kinds, in addition to those in constants.py, for tasks whose stored state lags behind the clock.
 
 They are: first due but not promoted, due for a retry but not promoted, and in a ready list but still delayed.
 """

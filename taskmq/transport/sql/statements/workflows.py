@@ -1,4 +1,4 @@
-"""Portable statements for workflow stages (policy/steps.py).
+"""Portable statements for workflow stages (policy/workflow.py).
 
 Tasks outside workflows never use these statements. A database created before workflows existed may lack the table. Only
 these statements then fail, with an error that says how to add it.
