@@ -1,1 +1,1 @@
-"""The store in Redis or Valkey: each verb is one Lua script on the server. Essay in ``transport.py``."""
+"""The Redis and Valkey store. Each operation is one Lua script on the server; ``transport.py`` explains the design."""

@@ -1,6 +1,7 @@
-"""The store as operators see it.
+"""The operator API of the Redis store.
 
-Reads are plain commands: a task is one record, so it is always complete, and a listing may be a moment old anyway.
+Reads are ordinary commands. Each task is a single record, so it is always read consistently, and a listing may be
+slightly stale.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.watch import Watching
 
 PAGE = 1000
-"""How much is read in one exchange."""
+"""Number of items read in one round trip."""
 
 CANCEL, REPLAY, PURGE = script("cancel"), script("replay"), script("purge")
 STATS, PARTITION, CONFIGURE = script("stats"), script("partition"), script("configure")
@@ -36,10 +37,10 @@ DELETE_QUEUE, WORKER = script("delete_queue"), script("worker")
 
 
 class RedisInspect:
-    """``Inspect`` over the keys.
+    """``Inspect`` for Redis.
 
-    A *home* is where keys live that one script can reach: a queue of a cluster, and on a single server everything,
-    which is the home "".
+    A *home* is a group of keys that one script can access. In a cluster, each queue is a home. On a single server, all
+    keys are in the home ``""``.
     """
 
     def __init__(self, runner: Runner, namespace: str, clock: Clock | None) -> None:
@@ -49,7 +50,7 @@ class RedisInspect:
         self._clock = clock
         self._watching = Watching(runner)
 
-    # ── how scripts are called ──
+    # ── calling scripts ──
 
     def _call(self, which: Script, *args: Any, home: str) -> Call:
         now = 0 if self._clock is None else self._clock.now()
@@ -59,33 +60,33 @@ class RedisInspect:
         return self._replies([self._call(which, *args, home=home)], again=again)[0]
 
     def _replies(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
-        """The replies of scripts."""
+        """Run scripts and return their replies."""
         return self._runner.scripts(calls, again=again)
 
     # ── homes ──
 
     def _home(self, queue: str) -> str:
-        """The home of a queue."""
+        """Return the home of a queue."""
         return ""
 
     def _at(self, home: str) -> Keys:
-        """The keys of a home."""
+        """Return the keys of a home."""
         return self._keys
 
     def _other_home(self, name: str) -> str:
-        """The home of what is no queue's."""
+        """Return the home of data that belongs to no queue."""
         return ""
 
     def _homes(self) -> list[str]:
-        """All homes."""
+        """Return all homes."""
         return [""]
 
     def _homes_of(self, task_ids: Sequence[str]) -> list[str | None]:
-        """The homes of tasks; None: there is no such task."""
+        """Return the home of each task, or None for a task known not to exist."""
         return [""] * len(task_ids)
 
     def _by_home(self, task_ids: Sequence[str]) -> dict[str, list[int]]:
-        """Which of these ids belong to which home, by their positions."""
+        """Group the positions of these ids by home."""
         found: dict[str, list[int]] = {}
         for at, home in enumerate(self._homes_of(task_ids)):
             if home is not None:
@@ -100,18 +101,18 @@ class RedisInspect:
         A script that stops early because the records are large is called again with the remaining ids.
         """
         by_home = self._by_home(task_ids)
-        answers = [missing] * len(task_ids)
+        results = [missing] * len(task_ids)
         while by_home:
             calls = [self._call(which, *first, *(task_ids[i] for i in at), home=home) for home, at in by_home.items()]
             replies = dict(zip(by_home, self._replies(calls, again=again), strict=True))
             for home, reply in replies.items():
                 for i, answer in zip(by_home[home], reply, strict=False):
-                    answers[i] = answer
+                    results[i] = answer
             by_home = {home: rest for home, at in by_home.items() if (rest := at[len(replies[home]) :])}
-        return answers
+        return results
 
     def _commands(self, commands: Sequence[Any]) -> list[Any]:
-        """The replies of reading commands, in exchanges of a reasonable size."""
+        """Run read commands in batches and return their replies."""
         replies: list[Any] = []
         for at in range(0, len(commands), PAGE):
             replies += self._runner.commands(commands[at : at + PAGE])
@@ -120,7 +121,7 @@ class RedisInspect:
     # ── tasks ──
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """The tasks of these ids."""
+        """Return the tasks with these ids."""
         stored = self._records(task_ids)
         return self._infos(task_ids, stored, self.now())
 
@@ -166,39 +167,39 @@ class RedisInspect:
         return {queue: records.config(text or b"") for queue, text in zip(queues, texts, strict=True)}
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        """Cancel tasks that wait, ask those that run to stop."""
+        """Cancel waiting tasks and ask running ones to stop."""
         if not task_ids:
             return []
         letters = [letter.decode() for letter in self._each_home(CANCEL, ("",), task_ids, b"")]
         return [None if not letter else records.ENDED.get(letter, TaskState.RUNNING) for letter in letters]
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-        """Queue dead letters again with a new budget and a new place."""
+        """Requeue dead letters with a new retry budget and a new position."""
         return [answer == 49 for answer in self._each_home(REPLAY, (queue or "",), task_ids, 48)]
 
     def purge(self, task_ids: Sequence[str]) -> int:
-        """Delete ended tasks' records now."""
+        """Delete the records of finished tasks."""
         return sum(self._each_home(PURGE, (), list(dict.fromkeys(task_ids)), 0, again=True))
 
     def watch(self, task_id: str, timeout: float) -> bool:
-        """Block until the task has ended or is gone."""
+        """Block until the task has finished or been deleted."""
         (home,) = self._homes_of([task_id])
         return home is None or self._watching.watch(self._at(home).task(task_id), timeout, _has_ended)
 
     # ── queues ──
 
     def queue_names(self, start: int = 0, count: int = 0) -> list[str]:
-        """The names of all queues, in the order in which they were first used; or of so many from there on."""
+        """Return ``count`` queue names from position ``start``, or all by default, in order of first use."""
         return [name.decode() for name in self._runner.command("ZRANGE", self._keys.queues, start, start + count - 1)]
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        """The named queues, or all."""
+        """Return statistics for the named queues, or for all queues."""
         names = sorted(queues or self.queue_names())
         if not names:
             self._runner.command("PING")
         now = self.now()
-        answers = self._replies([self._call(STATS, name, home=self._home(name)) for name in names], again=True)
-        return [_stats(name, answer, now) for name, answer in zip(names, answers, strict=True) if answer]
+        results = self._replies([self._call(STATS, name, home=self._home(name)) for name in names], again=True)
+        return [_stats(name, answer, now) for name, answer in zip(names, results, strict=True) if answer]
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         """Change some of a queue's settings."""
@@ -210,7 +211,7 @@ class RedisInspect:
         return self._revise(queue, changed).config
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
-        """Set queues as the app has them, except for what operators have set since."""
+        """Apply the app's queue settings, except those that operators have changed."""
         differences: dict[str, list[Difference]] = {}
         in_use = reordering.queues_to_sort(self, queues)
 
@@ -223,7 +224,7 @@ class RedisInspect:
         return [difference for name in queues for difference in differences[name]]
 
     def _revise(self, queue: str, revised: Callable[[bytes], StoredConfig]) -> StoredConfig:
-        """Store what becomes of a queue's settings. If another client changes them meanwhile, start from those."""
+        """Update a queue's settings by compare-and-swap, retrying if another client changes them."""
         home = self._home(queue)
         while True:
             stored = self._runner.command("GET", self._at_queue(queue).of_queue("conf", queue)) or b""
@@ -238,7 +239,7 @@ class RedisInspect:
         self._run(CONFIGURE, "pause" if paused else "resume", queue, "", home=self._home(queue), again=True)
 
     def delete_queue(self, queue: str) -> bool:
-        """Forget a queue that has no unfinished tasks."""
+        """Delete a queue that has no unfinished tasks."""
         while True:
             answer = self._run(DELETE_QUEUE, queue, home=self._home(queue), again=True)
             if answer != 1:
@@ -250,11 +251,11 @@ class RedisInspect:
         return records.queue_state(self._runner.command("GET", self._at_queue(queue).of_queue("state", queue)))
 
     def _special_codes(self, queue: str) -> list[bytes]:
-        """The codes, in order, of the partitions about which there is more to say than their lines and turns."""
+        """Return the sorted codes of the partitions that have stored state besides their ready list and turn."""
         return sorted(self._runner.command("HKEYS", self._at_queue(queue).of_queue("flows", queue)))
 
     def _codes(self, queue: str) -> list[bytes]:
-        """The codes of all partitions of a queue, in order."""
+        """Return the sorted codes of all partitions of a queue."""
         codes, keys = set(self._special_codes(queue)), self._at_queue(queue)
         aging = self._configs([queue])[queue].aging_us > 0
         for spec in range(1, self._state(queue).specs + 1):
@@ -267,17 +268,17 @@ class RedisInspect:
         self._run(PARTITION, "pause" if paused else "resume", queue, code, home=self._home(queue), again=True)
 
     def release_partition(self, queue: str, code: str) -> bool:
-        """Try the dead head of a held partition again."""
+        """Retry the dead head of a held partition."""
         return bool(self._run(PARTITION, "release", queue, code, home=self._home(queue)))
 
     def skip_head(self, queue: str, code: str) -> bool:
-        """Let an ordered partition go on without its head."""
+        """Let an ordered partition continue without its head."""
         return bool(self._run(PARTITION, "skip", queue, code, home=self._home(queue)))
 
     # ── the rest ──
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        """The limits by key that have tasks running or parked, or tokens taken."""
+        """Return the limit keys that have running or parked tasks or used tokens."""
         found: dict[bytes, LimitInfo] = {}
         now = self.now()
         for home in self._homes():
@@ -303,7 +304,7 @@ class RedisInspect:
         return [found[key] for key in sorted(found)]
 
     def _parked(self, queues: Sequence[str]) -> list[tuple[str, str, bytes]]:
-        """The sets in which tasks of these queues are parked, each with its queue and a name of its own, in order."""
+        """Return (queue, unique name, key) for each set of parked tasks of these queues, sorted."""
         found = []
         for home in {self._home(queue) for queue in queues}:
             at = self._at(home)
@@ -316,7 +317,7 @@ class RedisInspect:
         return sorted(found)
 
     def workers(self) -> list[WorkerInfo]:
-        """The live workers."""
+        """Return the live workers."""
         rows = self._run(WORKER, "list", home=self._other_home(WORKERS), again=True)
         found = [
             replace(msgspec.json.decode(row, type=WorkerInfo), seen_at=int(seen))
@@ -325,14 +326,14 @@ class RedisInspect:
         return sorted(found, key=lambda worker: worker.id)
 
     def now(self) -> int:
-        """The store's clock."""
+        """Return the current time by the store's clock."""
         if self._clock is not None:
             return self._clock.now()
         seconds, micros = self._runner.command("TIME")
         return int(seconds) * 1_000_000 + int(micros)
 
     def checkup(self) -> list[Finding]:
-        """What is wrong with the server's settings."""
+        """Return problems with the server's settings."""
         return self._runner.checkup()
 
     def flush(self) -> None:
@@ -346,19 +347,19 @@ class RedisInspect:
                 return
 
     def _scan(self, cursor: bytes) -> Command:
-        """The command that finds keys of this prefix."""
+        """Return the SCAN command for keys with this prefix."""
         prefix = self._prefix.encode()
         pattern = b"".join(b"\\" + bytes((c,)) if c in b"\\*?[]^-" else bytes((c,)) for c in prefix) + b"*"
         return "SCAN", cursor, "MATCH", pattern, "COUNT", PAGE
 
 
 def _has_ended(letter: bytes) -> bool:
-    """Whether a record's first letter, or none, is that of a task that has ended."""
+    """Return whether a record's first letter, which is empty for a deleted task, marks it as finished."""
     return not letter or letter.decode() in records.ENDED
 
 
 def _first_number(text: bytes | None) -> int:
-    """What the text of a limit begins with."""
+    """Return the number on the first line of a limit's string."""
     return int(text.partition(b"\n")[0]) if text else 0
 
 
@@ -368,7 +369,7 @@ def _windows(rated: bytes | None) -> list[Window]:
 
 
 def parked_lines(text: bytes | None) -> Iterator[tuple[str, int, str, int]]:
-    """The parked lines of a limit: queue, spec, n or terms, and how many are parked (lua/include/limits.lua)."""
+    """Yield queue, spec, n or terms, and task count for each parked list of a limit (lua/include/limits.lua)."""
     for line in (text or b"").split(b"\n")[1:-1]:
         queue, spec, n, parked, *_ = line.split(b"\t")
         yield queue.decode(), int(spec), n.decode(), int(parked)

@@ -1,20 +1,23 @@
-"""The keys of this store. The scripts in ``lua/`` build theirs from the same prefix, in the same way.
+"""The key layout of the Redis store. The scripts in ``lua/`` build the same keys.
 
-    {p}  the prefix, ``taskmq:`` unless the URL says otherwise; a namespace other than "default" adds its
-    {p}t:<id>           a task                 {p}log:<id>         its failed attempts
-    {p}state:<q>        a queue, and other keys that end with its name (lua/include/queue.lua)
-    {p}part:<n>:<q>:<code>    n: the length of the queue's name in bytes, because both names may have colons
-    {p}key:<n>:<q>:<key>      the same
-    {p}line:<spec>:<q>        the number comes first, so that no name can be mistaken for it
+``{p}`` is the prefix, which is ``taskmq:`` unless the URL sets another. A namespace other than "default" adds
+``@<namespace>:`` to it. On a single server::
 
-No name that a user chooses comes before a fixed word, so two different things never have the same key.
+    {p}t:<id>                 a task
+    {p}log:<id>               the task's failed attempts
+    {p}state:<q>              a queue; its other keys also end with its name (lua/include/queue.lua)
+    {p}part:<n>:<q>:<code>    a partition; n is the byte length of q, because both names may contain colons
+    {p}key:<n>:<q>:<key>      an idempotency key
+    {p}line:<spec>:<q>        a ready list; the number comes first so that no name can be mistaken for it
 
-In a cluster all keys of a queue and its tasks are in one slot, so that one script can use them. The braces below are
-literal: what is between them decides the slot.
+A user-chosen name never precedes a fixed word, so distinct objects never share a key.
+
+In a cluster, all keys of a queue and its tasks share a slot, so that one script can use them. The second pair of braces
+below is a literal hash tag. Queue names cannot contain ``*``::
 
     {p}{<q>}:state  {p}{<q>}:line:<spec>  {p}{<q>}:part:<code>  {p}{<q>}:t:<id> …
     {p}{*flow:<workflow>}:waits:<workflow> …   {p}{*flows}:looks
-    {p}{*workers}:workers     {p}{*lock:<name>}:lock:<name>     {p}{*wake}:<q>: no queue's name has a star
+    {p}{*workers}:workers     {p}{*lock:<name>}:lock:<name>     {p}{*wake}:<q>
 """
 
 from __future__ import annotations
@@ -36,11 +39,11 @@ NAMED = (
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
     *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked"),
 )
-"""The fixed words after the prefix: those that are whole keys, and those that are followed by a name."""
+"""The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED`` are followed by a name."""
 _IDS = ("t", "log", "moved", "set", "ranked")
 _FLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
-"""On a single server: words that are followed by an id or digest, by a workflow's id, by a number before the name."""
+"""On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
 _OURS = re.compile(
     (
         rf"(?:{'|'.join(ALONE)})\Z|(?:{'|'.join(_IDS)}):[0-9a-f]{{32}}\Z|(?:{'|'.join(_NUMBERED)}):[0-9]+:"
@@ -53,22 +56,22 @@ _OURS = re.compile(
 
 
 def lock_home(name: str) -> str:
-    """What decides the slot of a named lease."""
+    """Return the hash tag of a named lease."""
     return f"*lock:{name}"
 
 
 def flow_home(workflow: str) -> str:
-    """What decides the slot of a workflow."""
+    """Return the hash tag of a workflow."""
     return f"*flow:{workflow}"
 
 
 def namespaced(prefix: str, namespace: str) -> str:
-    """The prefix of a namespace's keys."""
+    """Return the prefix of a namespace's keys."""
     return prefix if namespace == "default" else f"{prefix}@{namespace}:"
 
 
 class Keys:
-    """The keys that are read without a script: all of a server's, or in a cluster those of one ``home``, a queue."""
+    """Builds the keys that are accessed without a script, for a single server or for one ``home`` in a cluster."""
 
     def __init__(self, prefix: str, home: str = "") -> None:
         self.prefix = prefix.encode()
@@ -84,44 +87,44 @@ class Keys:
         self.looks = self._start + b"looks"
         self.samples = self._start + b"samples"
         self.declared: tuple[bytes, ...] = (self._start + b"state", self._start + b"nothing") if home else ()
-        """The keys that a script is called with: in a cluster one that names the slot and one that never exists."""
+        """The keys passed to scripts. In a cluster, these are one that selects the slot and one that never exists."""
         self.index = b"%s{%s}:queues" % (self.prefix, self.queues)
-        """Not a key: it decides the slot of the index of queues."""
+        """A name that hashes to the slot of the queue index. It is not itself a stored key."""
 
     def is_own(self, key: bytes) -> bool:
-        """Whether a key has this prefix, and not a longer one or that of another program."""
+        """Return whether a key belongs to this prefix, rather than to a longer prefix or another program."""
         return key.startswith(self.prefix) and _OURS.match(key, len(self.prefix)) is not None
 
     def task(self, task_id: str | bytes) -> bytes:
-        """A task's record."""
+        """Return the key of a task's record."""
         return self._start + b"t:" + _bytes(task_id)
 
     def log(self, task_id: str | bytes) -> bytes:
-        """A task's failed attempts."""
+        """Return the key of a task's attempt history."""
         return self._start + b"log:" + _bytes(task_id)
 
     def workflow(self, what: str, workflow: str) -> bytes:
-        """A workflow's ``stages`` or ``waits``."""
+        """Return the key of a workflow's ``stages`` or ``waits``."""
         return self._start + f"{what}:{workflow}".encode()
 
     def of_queue(self, what: str, queue: str) -> bytes:
-        """A structure that a queue has one of: state, conf, flows, done …"""
+        """Return the key of a per-queue structure, such as state, conf, flows or done."""
         return self._start + (what if self._home else f"{what}:{queue}").encode()
 
     def of_spec(self, what: str, spec: int, queue: str) -> bytes:
-        """A structure that a queue has for each spec: line, turns."""
+        """Return the key of a queue's per-spec structure: line or turns."""
         return self.of_queue(f"{what}:{spec}", queue)
 
     def partition(self, queue: str, code: bytes) -> bytes:
-        """A partition's line."""
+        """Return the key of a partition's ready list."""
         return self._named("part", queue, code)
 
     def key(self, queue: str, key: str) -> bytes:
-        """Who has an idempotency key."""
+        """Return the key that stores the holder of an idempotency key."""
         return self._named("key", queue, key.encode())
 
     def parked(self, queue: str, spec: int, n: str, key: bytes) -> bytes:
-        """A queue's tasks of a spec that are parked at a limit of n, or of these terms."""
+        """Return the key of a queue's parked tasks for one spec and limit. ``n`` may also be rate terms."""
         return self._named("parked", queue, f"{spec}:{n}:".encode() + key)
 
     def _named(self, what: str, queue: str, name: bytes) -> bytes:
@@ -129,11 +132,11 @@ class Keys:
         return self._start + owner.encode() + b":" + name
 
     def limit(self, key: str | bytes) -> bytes:
-        """A concurrency limit."""
+        """Return the key of a concurrency limit."""
         return self._start + b"limit:" + _bytes(key)
 
     def rated(self, key: str | bytes) -> bytes:
-        """What is kept of a limit because of rates."""
+        """Return the key of a limit's rate state."""
         return self._start + b"rated:" + _bytes(key)
 
 

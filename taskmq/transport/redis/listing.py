@@ -1,13 +1,14 @@
-"""Listings in the order of a sorted set: pages of tasks and of partitions, and what dashboards keep.
+"""Paginated listings of tasks and partitions in sorted-set order, and dashboard samples.
 
-A set is walked by position, in pieces as far as somebody asks for more. Each piece begins behind the last member that
-was seen, wherever that stands by then, so what others take meanwhile makes nobody miss what stays.
+A set is scanned lazily by rank, in chunks. Each chunk starts after the last member seen, wherever that is by then, so
+concurrent removals do not cause remaining members to be skipped.
 
-Members say which handler a task has (lua/include/format.lua), so of the others no record is read; and what a record is
-asked for stands at its beginning, so arguments and results are read for those alone that are shown.
+Members encode their task's handler (lua/include/format.lua), so records of other handlers are never read. The fields
+used for filtering are at the start of a record, so arguments and results are read only for the tasks returned.
 
-One listing is not bounded: no set has partitions by their codes, so a page of them reads all codes of the queue. That
-takes 90 ms with 370,000; a set for it would cost every partition that comes and goes. By turn they come from a range.
+One listing is unbounded. No set orders partitions by code, so a page in that order reads all codes of the queue, which
+takes 90 ms for 370,000. Such a set would slow down every creation and deletion of a partition. A listing by turn reads
+only a range.
 """
 
 from __future__ import annotations
@@ -42,28 +43,28 @@ from taskmq.transport.redis.keys import WORKERS, Keys
 from taskmq.transport.redis.records import Record, config, eight, letters_of_spec, number, queue_state
 
 PIECE, LONGEST_PIECE = 51, 1000
-"""Members that a walk reads at first, and at most, at a time."""
+"""The first and the largest chunk size of a scan, in members."""
 PRIORITY = 2**49
-"""One priority in the score of a line or a turn (lua/include/queue.lua, PB)."""
+"""The score range of one priority in a ready list or serving order (``PB`` in lua/include/queue.lua)."""
 SPEC, ID, SEQ, CLAIM = 9, 11, 8, 23
-"""Where in a line or due member the spec and the id begin, how long the seq is, and what a lease member has before."""
+"""The offsets of the spec and the id in a ready or due member, and the lengths of a seq and a lease prefix."""
 GLANCE = 512
-"""Bytes of a record in which its first three lines end, but for long tags."""
+"""Number of bytes that contain a record's first three lines, unless it has long tags."""
 _AFTER = b"\xff"
-"""Behind every member that begins alike."""
+"""A suffix that sorts after every member with the same prefix."""
 
 Member = tuple[int, bytes]
-"""Score and member: what a sorted set is sorted by."""
+"""(score, member), which is the sort order of a sorted set."""
 P = TypeVar("P")
 Entry = tuple[P, str, bytes]
-"""Where a listing goes on behind a task; its queue; spec and id, or the id alone."""
+"""A task's cursor position, its queue, and its spec and id (or only its id)."""
 
 
 class RedisListings(RedisInspect):
     """``line``, ``partitions``, ``keep_sample`` and ``samples``."""
 
     def line(self, params: Line) -> Found:
-        """One page of a queue's tasks in one state, in their own order."""
+        """Return one page of a queue's tasks in one state."""
         now = self.now()
         queue = _Queue(self, params.queue)
         entries: Iterator[tuple[Moment | Place, bytes]] = iter(())
@@ -84,7 +85,7 @@ class RedisListings(RedisInspect):
     def _page(
         self, entries: Iterator[Entry[Any]], fits: Callable[[Record], bool], params: Line | Find, now: int
     ) -> Found:
-        """What fits of the tasks that a page may look at."""
+        """Scan a bounded number of entries and return a page of those that satisfy ``fits``."""
 
         def meant(seen: tuple[str, str, Record | None]) -> bool:
             return seen[2] is not None and fits(seen[2])
@@ -102,10 +103,10 @@ class RedisListings(RedisInspect):
     def _seen_at(
         self, entries: Iterator[Entry[P]], handler: str | None, most: int | None
     ) -> Iterator[tuple[P, tuple[str, str, Record | None]]]:
-        """Queue, id and record (see ``_stored``); None if it is gone, or its place names another handler."""
+        """Yield each entry with queue, id and record. The record is None if deleted or of another handler."""
         specs: dict[str, set[bytes]] = {}
-        piece = PIECE
-        while some := list(islice(entries, piece)):
+        chunk = PIECE
+        while some := list(islice(entries, chunk)):
             if handler is not None:
                 for queue in {queue for _, queue, _ in some} - specs.keys():
                     specs[queue] = self._specs_of(queue, handler)
@@ -118,10 +119,10 @@ class RedisListings(RedisInspect):
             for place, queue, tail in some:
                 task_id = tail[-32:].decode()
                 yield place, (queue, task_id, known.get((queue, task_id)))
-            piece = min(2 * piece, LONGEST_PIECE)
+            chunk = min(2 * chunk, LONGEST_PIECE)
 
     def _specs_of(self, queue: str, handler: str) -> set[bytes]:
-        """The specs of a handler, as members have them."""
+        """Return a handler's specs as they are encoded in members."""
         names = self._runner.command("HGETALL", self._at_queue(queue).of_queue("specs", queue))
         start = handler.encode() + b"\0"
         return {
@@ -131,7 +132,7 @@ class RedisListings(RedisInspect):
         }
 
     def _stored(self, tasks: Sequence[tuple[str, str]], most: int | None = None) -> list[Record | None]:
-        """The records of tasks, of which the queues are known. ``most``: only what stands at their beginning."""
+        """Return the records of (queue, id) pairs. With ``most``, read only that many leading bytes of each."""
         commands: list[Command] = []
         for queue, some in groupby(tasks, itemgetter(0)):
             keys = map(self._at_queue(queue).task, map(itemgetter(1), some))
@@ -140,7 +141,7 @@ class RedisListings(RedisInspect):
         if most is None:
             texts = list(chain.from_iterable(texts))
         found = [_record(text, most) if text else None for text in texts]
-        # The beginning of some is longer, and those that move are maybe elsewhere already.
+        # Read the whole record if its header is longer, or if the task may have moved to another queue.
         unsure = [at for at, text in enumerate(texts) if text and (found[at] is None or records.moves(text))]
         if unsure:
             for at, record in zip(unsure, self._records([tasks[at][1] for at in unsure]), strict=True):
@@ -157,7 +158,7 @@ class RedisListings(RedisInspect):
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        """The live partitions of a queue, or those of these codes."""
+        """Return the live partitions of a queue, or only those in ``codes``."""
         check_page(codes, stopped, after, limit, by)
         if by == "turn":
             turns = {turn.code: turn for turn, _ in islice(_Queue(self, queue).turns(place_of(after, Turn)), limit)}
@@ -169,11 +170,11 @@ class RedisListings(RedisInspect):
             names = self._special_codes(queue) if stopped else self._codes(queue)
             names = names if after is None else names[bisect_right(names, after.encode()) :]
         infos = self._partitions_of(queue, names if limit is None or stopped else names[:limit])
-        some = (info for info, stands in infos if stands or not stopped)
+        some = (info for info, is_stopped in infos if is_stopped or not stopped)
         return list(islice(some, limit))
 
     def _partitions_of(self, queue: str, codes: Sequence[bytes]) -> list[tuple[PartitionInfo, bool]]:
-        """The partitions of these codes, as far as they are there, and whether each is stopped."""
+        """Return the existing partitions with these codes, and whether each is stopped."""
         found: list[tuple[PartitionInfo, bool]] = []
         for at in range(0, len(codes), PAGE):
             found += self._some_partitions(queue, codes[at : at + PAGE])
@@ -218,12 +219,12 @@ class RedisListings(RedisInspect):
             )
 
     def keep_sample(self, slot: int, data: str) -> None:
-        """Keep a text in a slot."""
+        """Store a dashboard sample in a slot."""
         check_samples([slot], data)
         self._runner.command("HSET", self._at(self._other_home(WORKERS)).samples, slot, data)
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
-        """What was kept in these slots."""
+        """Return the samples in these slots."""
         check_samples(slots)
         texts = self._runner.command("HMGET", self._at(self._other_home(WORKERS)).samples, *slots) if slots else []
         return [None if text is None else text.decode() for text in texts]
@@ -231,19 +232,19 @@ class RedisListings(RedisInspect):
     def _walk(
         self, key: bytes, start: Member | None = None, low: int = 0, *, backwards: bool = False
     ) -> Iterator[Member]:
-        """A sorted set from ``start`` on, without it, or from the lowest score that is asked for."""
-        piece = PIECE
+        """Yield the members of a sorted set after ``start``, or from the score ``low``."""
+        chunk = PIECE
         while True:
             if start is not None:
                 at = self._position(key, start, backwards)
             else:
                 at = 0 if backwards else self._runner.command("ZCOUNT", key, "-inf", f"({low}")
-            found = self._range(key, at, piece, backwards)
+            found = self._range(key, at, chunk, backwards)
             yield from found
-            if len(found) < piece:
+            if len(found) < chunk:
                 return
             start = found[-1]
-            piece = min(2 * piece, LONGEST_PIECE)
+            chunk = min(2 * chunk, LONGEST_PIECE)
 
     def _range(self, key: bytes, at: int, count: int, backwards: bool) -> list[Member]:
         return members(
@@ -251,7 +252,7 @@ class RedisListings(RedisInspect):
         )
 
     def _position(self, key: bytes, start: Member, backwards: bool) -> int:
-        """How many members come before the next one. Among those of one score it is looked for by halves."""
+        """Return the rank of the member after ``start``, using binary search among equal scores."""
         score = start[0]
         below, upto = (f"({score}", "+inf") if backwards else ("-inf", f"({score}"), f"{score}"
         bounds = (below, (upto, "+inf") if backwards else ("-inf", upto))
@@ -267,12 +268,12 @@ class RedisListings(RedisInspect):
 
 
 def members(reply: Sequence[bytes]) -> list[Member]:
-    """What a server answers with WITHSCORES."""
+    """Parse a WITHSCORES reply."""
     return [(int(float(score)), member) for member, score in zip(reply[::2], reply[1::2], strict=True)]
 
 
 def _record(text: bytes, most: int | None) -> Record | None:
-    """A record, or the first lines of it; None if its beginning does not have them."""
+    """Parse a record, or only its header if ``most`` is set. Return None if the header is incomplete."""
     if most is None:
         return Record(text)
     lines = text.split(b"\n", 3)
@@ -280,7 +281,7 @@ def _record(text: bytes, most: int | None) -> Record | None:
 
 
 class _Flow:
-    """What a partition's text says (lua/include/format.lua); without one it waits, and nothing is special."""
+    """A partition's decoded state (lua/include/format.lua). A partition without stored state has the defaults."""
 
     def __init__(self, text: bytes | None) -> None:
         numbers, held_by, self._parked, self._run = (text or b"0,0,1,,0,,,0,0;;;").decode().split(";", 3)
@@ -291,10 +292,10 @@ class _Flow:
         self.paused = paused == "1"
         self.held_by = held_by or None
         self.runs_first = bool(self._run)
-        """Whether it is ordered, and a worker has its first task."""
+        """Whether the partition is ordered and its first task is running."""
 
     def head(self, first: Sequence[bytes]) -> bytes:
-        """The id of the task that the others wait for; nothing if there is none. ``first``: of its line."""
+        """Return the id of the task that the others wait for, or ``b""``. ``first`` is the ready list's head."""
         if self.held_by is not None:
             return self.held_by.encode()
         if self._run:
@@ -307,7 +308,7 @@ class _Flow:
 
 
 class _Queue:
-    """The sets of one queue."""
+    """The sorted sets of one queue."""
 
     def __init__(self, store: RedisListings, name: str) -> None:
         self._store = store
@@ -324,7 +325,7 @@ class _Queue:
     # ── tasks ──
 
     def claimable(self, params: Line, now: int) -> Iterator[tuple[Place, bytes]]:
-        """As claims take them, and then what is due and has not entered its line yet."""
+        """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
         start = place_of(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             line = self._keys.partition(self._name, params.partition.encode())
@@ -346,7 +347,7 @@ class _Queue:
                 yield Place(due=Moment(score, member.decode())), tail
 
     def _head(self, code: bytes) -> bytes:
-        """The first in line of a partition that is stopped by a delay alone; else nothing."""
+        """Return the head of a partition that only a delay has stopped, or ``b""`` otherwise."""
         (text, line) = self._store._commands(
             [("HGET", self._set("flows"), code), ("ZRANGE", self._keys.partition(self._name, code), 0, 0)]
         )
@@ -370,13 +371,13 @@ class _Queue:
             yield place, tails.pop(key[2])
 
     def _key(self, entry: Member) -> tuple[int, int, int]:
-        """The sort key of a task in line (policy/order.py)."""
+        """Return the sort key of a ready task (policy/order.py)."""
         score, member = entry
         priority, seq = int(member[:1]), number(member[1:9].decode())
         return (score, priority, seq) if self._aging else (MAX_PRIORITY - priority, 0, seq)
 
     def _before(self, start: Place) -> Member | None:
-        """The task behind which a line goes on."""
+        """Return the member after which a scan of a ready list continues."""
         if start.plain is None:
             return None
         first, second, seq = start.plain
@@ -384,7 +385,7 @@ class _Queue:
         return score, f"{priority}{eight(seq)}".encode() + _AFTER
 
     def turns(self, start: Turn | None) -> Iterator[tuple[Turn, Member]]:
-        """The partitions whose turn comes, with the first task of each."""
+        """Yield the eligible partitions in serving order, each with its first task."""
         after: Member | None = None
         if start is not None and self._aging:
             after = start.first, f"{start.second}{eight(start.third)}{start.code}".encode()
@@ -392,22 +393,22 @@ class _Queue:
             after = start.first * PRIORITY + start.second, start.code.encode()
         sets = (self._keys.of_spec("turns", spec, self._name) for spec in range(1, self._state.specs + 1))
         turns = merge(*(self._store._walk(key, after) for key in sets)) if self._state.flows else iter(())
-        piece = PIECE
-        while some := list(islice(turns, piece)):
+        chunk = PIECE
+        while some := list(islice(turns, chunk)):
             codes = [member[SEQ + 1 :] if self._aging else member for _, member in some]
             lines = [("ZRANGE", self._keys.partition(self._name, code), 0, 0, "WITHSCORES") for code in codes]
             for (score, member), code, head in zip(some, codes, self._store._commands(lines), strict=True):
-                if not head:  # it has gone since
+                if not head:  # emptied in the meantime
                     continue
                 if self._aging:
                     turn = Turn(score, int(member[:1]), number(member[1:9].decode()), code.decode())
                 else:
                     turn = Turn(score // PRIORITY, score % PRIORITY, 0, code.decode())
                 yield turn, (int(float(head[1])), head[0])
-            piece = min(2 * piece, LONGEST_PIECE)
+            chunk = min(2 * chunk, LONGEST_PIECE)
 
     def by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, bytes]]:
-        """Those of a state by the time that counts there."""
+        """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
         start = place_of(params.after, Moment)
         behind = None if start is None else (start.at, str(start.tie).encode())
         backwards = params.backwards is not (params.state is TaskState.FAILED)

@@ -1,4 +1,4 @@
-"""Which store a URL of Redis means: a server or a cluster, with or without scripts on it."""
+"""Open the store for a Redis URL: a single server or a cluster, with or without server-side scripts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from taskmq.transport.redis.transport import RedisTransport
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> RedisTransport:
-    """The store of a URL of Redis or Valkey (client/settings.py)."""
+    """Open the store at a Redis or Valkey URL (see client/settings.py)."""
     settings = Settings(url)
     settings.refuse_braces("namespace", namespace)
     if settings.cluster:

@@ -1,4 +1,4 @@
-"""How a queue is emptied: a script cancels what stands in its lines, and a walk finds what waits elsewhere."""
+"""Empty a queue. A script cancels the tasks in its ready lists, and a scan finds those that wait elsewhere."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from taskmq.transport.redis.search import RedisFinding
 
 EMPTY = script("empty")
 BATCH = 128
-"""Tasks of one script, during which the server answers nobody."""
+"""Number of tasks that one script cancels. The server is blocked while it runs."""
 
 
 class RedisEmptying(RedisFinding):
-    """``Emptying`` over the keys."""
+    """``Emptying`` for Redis."""
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
         last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)
@@ -25,7 +25,7 @@ class RedisEmptying(RedisFinding):
         return in_lines + self._cancel_others(queue, partition, last)
 
     def _cancel_lines(self, queue: str, last: int) -> int:
-        """Until the lines are empty, or begin mostly with what the script leaves."""
+        """Cancel ready tasks until the lists are empty or begin mostly with tasks that the script skips."""
         cancelled = 0
         while True:
             some = int(self._run(EMPTY, queue, last, BATCH, home=self._home(queue)))
@@ -37,7 +37,7 @@ class RedisEmptying(RedisFinding):
         now, cancelled = self.now(), 0
         entries = Walk(self, [queue], Find(states=tuple(WAITING), partition=partition), Spot(now)).entries()
         while ids := [*dict.fromkeys(tail[-32:].decode() for _, _, tail in islice(entries, BATCH))]:
-            meant = [
+            matching = [
                 task_id
                 for task_id, record in zip(ids, self._stored([(queue, one) for one in ids], GLANCE), strict=True)
                 if record is not None
@@ -45,5 +45,5 @@ class RedisEmptying(RedisFinding):
                 and record.visible_state(now) in WAITING
                 and partition in (None, record.texts.get(b"p", ""))
             ]
-            cancelled += sum(state is not None for state in self.cancel(meant))
+            cancelled += sum(state is not None for state in self.cancel(matching))
         return cancelled

@@ -1,4 +1,4 @@
-"""The reply of a publish (``lua/publish.lua``) as receipts or errors."""
+"""Convert the reply of ``lua/publish.lua`` to receipts or errors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from taskmq.transport.queue_config import check_room
 
 
 def receipts(messages: Sequence[Message], answer: Sequence[bytes]) -> list[Receipt]:
-    """The receipts of a publish. Raises the error if it was refused."""
+    """Return the receipts in a reply, or raise the error if the batch was rejected."""
     if not any(answer):
         return [Receipt(message.id, False) for message in messages]
     if refused(answer):
@@ -24,17 +24,17 @@ def receipts(messages: Sequence[Message], answer: Sequence[bytes]) -> list[Recei
 
 
 def refused(answer: Sequence[bytes]) -> bool:
-    """Whether nothing was stored."""
+    """Return whether the reply means that nothing was stored."""
     return bool(answer) and answer[0][:1] == b"!"
 
 
 def _refusal(messages: Sequence[Message], answer: Sequence[bytes]) -> TaskMQError:
-    what, *words = (word.decode() for word in answer)
+    what, *fields = (word.decode() for word in answer)
     if what == "!full":
-        name, most, queued, more = words
+        name, most, queued, more = fields
         try:
             check_room(name, int(most), int(queued), int(more))
         except QueueFull as full:
             return full
     batch = {message.id: message for message in messages}
-    return refusal([(batch[own], holder) for own, holder in zip(words[::2], words[1::2], strict=True)])
+    return refusal([(batch[own], holder) for own, holder in zip(fields[::2], fields[1::2], strict=True)])

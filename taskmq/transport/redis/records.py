@@ -1,4 +1,4 @@
-"""Messages, settlements and tasks as the scripts know them (``lua/include/format.lua`` describes the texts)."""
+"""Encode and decode messages, settlements and tasks in the formats of ``lua/include/format.lua``."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ ENDED = {
 LETTER_OF = {state: letter for letter, state in ENDED.items()}
 PARKED, RUNNING = "P", "R"
 _EPOCH = 13
-"""Where the numbers of a record's first line begin."""
+"""The offset of the numbers in a record's first line."""
 
 Args = list[bytes | str | int]
 
@@ -49,7 +49,7 @@ Args = list[bytes | str | int]
 
 
 def batch(messages: Sequence[Message]) -> Args:
-    """Messages as arguments of ``lua/publish.lua``: each queue and each spec once, then the messages."""
+    """Encode messages as arguments of ``lua/publish.lua``: each distinct queue and spec, then the messages."""
     queues: dict[str, int] = {}
     specs: dict[tuple[str, str, str, bool], tuple[int, bytes]] = {}
     spec_args: Args = []
@@ -60,7 +60,7 @@ def batch(messages: Sequence[Message]) -> Args:
             message.queue, message.handler, message.version, message.limit is not None,
             message.priority, message.retention, message.max_attempts, message.tags,
         )  # fmt: skip
-        if shape != last:  # neighbours mostly differ only in their ids and bodies
+        if shape != last:  # consecutive messages usually differ only in id and body
             last, at = shape, shape[:4]
             if at not in specs:
                 name, texts = _spec(*at)
@@ -77,15 +77,15 @@ def batch(messages: Sequence[Message]) -> Args:
 
 @lru_cache(maxsize=1024)
 def _kind(spec: int, priority: int) -> str:
-    """The first argument of a plain message."""
+    """Return the first argument for a plain message."""
     return f"{spec},{priority}"
 
 
 def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | None:
-    """The whole command that publishes one plain message; None: it is not plain.
+    """Return the complete RESP command that enqueues one plain message, or None if the message is not plain.
 
-    Most of its words are the same for all tasks of a handler. To pack them each time would take longer than all else
-    that is done here.
+    Most arguments are the same for all tasks of a handler and are cached. Packing them each time would take longer than
+    everything else here.
     """
     if not _is_plain(message):
         return None
@@ -98,7 +98,7 @@ def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | 
 def _same_words(
     function: bytes, prefix: str, now: int, queue: str, handler: str, version: str, priority: int
 ) -> tuple[bytes, bytes]:
-    """The command as far as it is the same for other messages, and the texts in their records."""
+    """Return the packed part of the command that messages share, and the string fields of their records."""
     name, texts = _spec(queue, handler, version, False)
     words = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _kind(1, priority))
     return b"*%d\r\n" % (len(words) + 2) + b"".join(_word(str(word).encode()) for word in words), texts
@@ -121,7 +121,7 @@ def _is_plain(message: Message) -> bool:
 
 
 def _head(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
-    """What of a task's record is known at its publish, up to its body. ``batch`` compares each field read here."""
+    """Return the part of a new task's record that precedes the body. ``batch`` compares each field read here."""
     if message.retention is not None:
         cold = b"t%d%b" % (message.retention, cold)
     if message.max_attempts != DEFAULT_MAX_ATTEMPTS:
@@ -132,13 +132,13 @@ def _head(message: Message, texts: bytes, cold: bytes = b"") -> bytes:
 
 @lru_cache(maxsize=1024)
 def _spec(queue: str, handler: str, version: str, keyed: bool) -> tuple[str, bytes]:
-    """A spec's name in the script, and the texts in the records of its tasks."""
+    """Return a spec's name for the script, and the string fields of its tasks' records."""
     own = f"\tv{version}" if version else ""
     return f"{handler}\0{version}\0{int(keyed)}", f"\n\th{handler}{own}\tq{queue}".encode()
 
 
 def _special(message: Message, spec: int, texts: bytes) -> Args:
-    """A message that has more than a handler and arguments."""
+    """Encode a message that is not plain."""
     partition, limit, digest, cold = message.partition, message.limit, "", b""
     if partition is not None:
         cold += b"w%d" % partition.weight if partition.weight is not None else b""
@@ -177,7 +177,7 @@ def _origin(origin: Origin | None) -> str:
 
 
 def settlements(items: Sequence[Settlement]) -> Args:
-    """Arguments of ``lua/settle.lua``. Neighbours that end alike share theirs: each argument is dear on both sides."""
+    """Encode the arguments of ``lua/settle.lua``. Arguments are costly, so consecutive equal outcomes share them."""
     queues: dict[str, int] = {}
     groups: list[tuple[str, list[str], tuple[bytes | str, ...]]] = []
     outcome = queue = epoch = None
@@ -216,7 +216,7 @@ def _text(text: str | None) -> bytes:
 
 
 def _one_line(result: bytes) -> bytes:
-    """JSON without newlines between its tokens; strings have none."""
+    """Remove newlines between JSON tokens. JSON strings contain none."""
     return msgspec.json.format(result, indent=-1) if b"\n" in result else result
 
 
@@ -227,7 +227,7 @@ _DIGITS = {digit: n for n, digit in enumerate(_LETTERS)}
 
 
 def number(letters: str) -> int:
-    """A number in letters (``lua/include/format.lua``)."""
+    """Decode a base-64 number (``lua/include/format.lua``)."""
     number = 0
     for letter in letters:
         number = number * 64 + _DIGITS[letter]
@@ -235,18 +235,18 @@ def number(letters: str) -> int:
 
 
 def eight(n: int) -> str:
-    """A number in eight letters."""
+    """Encode a number as eight base-64 digits."""
     return "".join(_LETTERS[n >> shift & 63] for shift in range(42, -1, -6))
 
 
 def letters_of_spec(n: int) -> bytes:
-    """A spec's number in two letters."""
+    """Encode a spec number as two base-64 digits."""
     return eight(n)[-2:].encode()
 
 
 @lru_cache(maxsize=1024)
 def _letters(cold: bytes) -> Mapping[bytes, int]:
-    """The numbers of a record's second line by their letters. Most tasks have only one, created_at."""
+    """Parse the numbers in a record's second line, keyed by letter. Most tasks have only created_at."""
     if cold[1:].isdigit():
         return {cold[:1]: int(cold[1:])}
     return {letter: int(number) for letter, number in _COLD.findall(cold)}
@@ -254,12 +254,12 @@ def _letters(cold: bytes) -> Mapping[bytes, int]:
 
 @lru_cache(maxsize=1024)
 def _words(texts: bytes) -> Mapping[bytes, str]:
-    """The texts of a record's third line by their letters. All plain tasks of a handler have the same."""
+    """Parse the strings in a record's third line, keyed by letter. All plain tasks of a handler share that line."""
     return {part[:1]: part[1:].decode() for part in texts.split(b"\t")[1:]}
 
 
 class Record:
-    """A task's record and its parts."""
+    """A parsed task record."""
 
     __slots__ = ("body", "cold", "head", "outcome", "progress", "texts", "worker")
 
@@ -271,35 +271,35 @@ class Record:
 
     @property
     def state(self) -> str:
-        """The letter of its state."""
+        """The state letter."""
         return self.head[0][0]
 
     @property
     def priority(self) -> int:
-        """Its priority."""
+        """The task's priority."""
         return int(self.head[0][1])
 
     @property
     def queue(self) -> str:
-        """Its queue's name."""
+        """The name of the task's queue."""
         return self.texts[b"q"]
 
     def number(self, position: int) -> int | None:
-        """A number of the head, None where it has none."""
+        """Return a number from the first line, or None if it is empty."""
         text = self.head[position]
         return int(text) if text else None
 
     def who(self) -> str | None:
-        """The worker that has or had it."""
+        """Return the worker that holds or last held the task."""
         text = self.worker.split(",", 1)[1]
         return _str(text) if text else None
 
     def available_at(self) -> int:
-        """The earliest start."""
+        """Return the earliest start time."""
         return self.cold.get(b"a") or self.cold[b"c"]
 
     def visible_state(self, now: int) -> TaskState:
-        """The state that users see."""
+        """Return the state that users see."""
         letter = self.state
         if letter in ENDED:
             return ENDED[letter]
@@ -308,7 +308,7 @@ class Record:
         return state_in_wait(self.available_at(), self.cold.get(b"r"), now)
 
     def message(self, task_id: str, held: bytes | None, now: int) -> Message:
-        """The message that makes a waiting task again at another store. ``held``: who has its key."""
+        """Return the message that recreates this task in another store. ``held`` is its idempotency key's value."""
         cold, texts = self.cold, self.texts
         holder, digest, until = (held or b"\n\n").decode().split("\n")
         mine = holder == task_id
@@ -332,7 +332,7 @@ class Record:
         )
 
     def info(self, task_id: str, log: bytes | None, aging_us: int, now: int, *, brief: bool = False) -> TaskInfo:
-        """The task as users see it; ``brief``: without what may be large (base.py, Line)."""
+        """Return the task's ``TaskInfo``. ``brief`` omits the potentially large fields (see ``Line`` in base.py)."""
         try:
             envelope, damaged = codec.Envelope() if brief else codec.decode(self.body), False
         except InvalidArgument:  # one bad record must not hide all others
@@ -400,14 +400,15 @@ def _limit(key: str, n: int | None, terms: str | None) -> Limit:
 
 
 def moves(record: bytes) -> bool:
-    """Whether a task of a cluster is on its way to another queue (lua/depart.lua)."""
+    """Return whether a task in a cluster is being moved to another queue (lua/depart.lua)."""
     return b"\tm" in record.split(b"\n", 3)[2]
 
 
 def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -> list[Delivery]:
-    """Claimed tasks: record, id, record, id … ``leases``: by queue the length of a lease, and whether the queue ages.
+    """Decode claimed tasks from alternating records and ids.
 
-    Neighbours have most in common, so a part of a record is read only where it differs from that of the last one.
+    ``leases`` has each queue's lease duration and whether it is an aging queue. Consecutive records are mostly alike,
+    so a part is parsed only if it differs from the previous record's.
     """
     found = []
     last_numbers = last_cold = last_texts = b"\n"
@@ -429,7 +430,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
             queue, handler, version, partition, limit_key = _names(texts)
             lease, aging = leases[queue]
         found.append(
-            Delivery(  # by keywords it would take three times as long
+            Delivery(  # keyword arguments would take three times as long
                 task_id.decode(), queue, handler, body, head[1] - 48, attempt, max_attempts, epoch, until, lease,
                 partition, aging, expires_at, deadline_at, created_at, available_at, version, limit_key,
             )
@@ -439,7 +440,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
 
 @lru_cache(maxsize=1024)
 def _names(texts: bytes) -> tuple[str, str, str, str | None, str | None]:
-    """Queue, handler, version, partition and limit of a record's third line."""
+    """Return queue, handler, version, partition and limit key from a record's third line."""
     words = _words(texts)
     return words[b"q"], words[b"h"], words.get(b"v", ""), words.get(b"p"), words.get(b"l")
 
@@ -448,9 +449,9 @@ def _names(texts: bytes) -> tuple[str, str, str, str | None, str | None]:
 
 
 def conf(config: QueueConfig, marked: frozenset[str] | None = frozenset()) -> bytes:
-    """A queue's settings as the scripts read them, followed by all settings as JSON (``lua/include/format.lua``).
+    """Encode a queue's settings for the scripts, followed by all settings as JSON (``lua/include/format.lua``).
 
-    ``marked``: those that operators have set; None: not known.
+    ``marked`` names the settings that operators have set, or is None if that is unknown.
     """
     marks = {} if marked is None else {"marked": sorted(marked)}
     rate = config.rate if isinstance(config.rate, Rate) else None
@@ -468,17 +469,17 @@ def conf(config: QueueConfig, marked: frozenset[str] | None = frozenset()) -> by
 
 
 def _bucket(rate: Rate) -> tuple[int, int, str]:
-    """Return units per microsecond, units for a start and burst (policy/queue_rate.py), in lowest terms for Lua's
-    doubles.
+    """Return a rate's units per microsecond, units per start, and burst (policy/queue_rate.py).
 
-    A leading zero in the burst marks a sliding window. The scripts of earlier releases read it as a token bucket.
+    The ratio is in lowest terms, to suit Lua's doubles. A leading zero in the burst marks a sliding window. The scripts
+    of earlier releases read it as a token bucket.
     """
     common = math.gcd(rate.count, rate.period_us)
     return rate.count // common, rate.period_us // common, f"{'0' * rate.is_window}{rate.burst or rate.count}"
 
 
 class QueueState(NamedTuple):
-    """What ``state:<q>`` says of a queue (lua/include/format.lua), as far as listings ask for it."""
+    """The fields of ``state:<q>`` that listings need (lua/include/format.lua)."""
 
     v: int
     tag: int
@@ -488,13 +489,13 @@ class QueueState(NamedTuple):
 
 
 def queue_state(text: bytes | None) -> QueueState:
-    """The state of a queue by its text; None: there is no such queue."""
+    """Decode a queue's state. ``text`` is None if the queue does not exist."""
     numbers = (text or b"0,0,0,0,0,0,0,,").decode().split(",")
     return QueueState(int(numbers[0]), int(numbers[2]), int(numbers[4]), numbers[5] == "1", len(numbers[8]))
 
 
 def config(stored: bytes) -> QueueConfig:
-    """The settings that ``conf`` wrote, with an operator's pause."""
+    """Decode the settings that ``conf`` wrote, including an operator's pause."""
     numbers, _, text = stored.partition(b"\n")
     found = _config(msgspec.json.decode(text)) if text else QueueConfig()
     paused = numbers[:1] == b"1"
@@ -502,7 +503,7 @@ def config(stored: bytes) -> QueueConfig:
 
 
 def stored_config(stored: bytes) -> StoredConfig | None:
-    """The same with what operators have set; None where nobody has set anything, except for a pause."""
+    """Decode the settings and operators' marks. Return None if the queue was never configured, or only paused."""
     text = stored.partition(b"\n")[2]
     if not text:
         return None
@@ -514,7 +515,7 @@ def stored_config(stored: bytes) -> StoredConfig | None:
 
 
 def _config(values: dict[str, Any]) -> QueueConfig:
-    """Settings of a newer version that this one does not know are left out."""
+    """Build settings, ignoring those that a newer version wrote and this one does not know."""
     known = {field.name: values[field.name] for field in fields(QueueConfig) if field.name in values}
     if isinstance(known.get("rate"), dict):
         known["rate"] = Rate(**known["rate"])

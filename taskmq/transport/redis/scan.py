@@ -1,12 +1,12 @@
-"""How ``find`` goes through more tasks than a page may look at.
+"""The scan that ``find`` uses when there are more tasks than one page may examine.
 
-It follows the sets that there are, in the order of a task's life: what may be due within the hour, is parked, in line,
-in partitions, runs, has ended; and at last what is due later. So what moves on between two pages is met again rather
-than missed. Only what comes back from a worker may be missed, if all states are asked for. Of each set the latest come
-first: the last published of a line, the last that has ended. Partitions come by their codes.
+It reads the existing sets in lifecycle order: due within the hour, parked, ready, in partitions, running, finished, and
+lastly due later. A task that changes state between two pages is therefore repeated rather than missed. The exception is
+a task that returns from a worker, which a scan of all states may miss. Within each set, the most recently enqueued or
+finished tasks come first. Partitions are ordered by code.
 
-A page looks at ``look`` tasks at most. Besides it sends a few commands for each queue, and one for each set where tasks
-may be; and where it comes to partitions or to limits by key, it reads the names of all of them.
+A page examines at most ``look`` tasks. It also sends a few commands for each queue and one for each candidate set, and
+reads the names of all partitions or limit keys when it reaches them.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ from taskmq.transport.redis.records import LETTER_OF, config, letters_of_spec, q
 
 WAITING = frozenset({TaskState.WAITING, TaskState.QUEUED, TaskState.RETRYING, TaskState.SCHEDULED})
 SOON = 3_600_000_000
-"""What is due so soon may enter its line while somebody reads page after page."""
+"""Tasks due within this many microseconds may become ready while a caller is paging."""
 FIRST = 10
-"""How many members of each set are read before it is known which sets are needed."""
+"""Number of members read from each set before it is known which sets are needed."""
 TOGETHER = 100
-"""How many partitions are read in one exchange."""
+"""Number of partitions read in one round trip."""
 _ALL = 1 << 62
-"""Beyond every score, and with a minus before every one."""
+"""Greater than every score. Its negation is less than every score."""
 
 
 def set_of_ended(states: Iterable[TaskState]) -> str | None:
-    """Where the tasks are that have ended in one of these states."""
+    """Return the name of the set that holds the finished tasks in these states, or None."""
     ended = LETTER_OF.keys() & set(states)
     return None if not ended else "dead" if ended == {TaskState.FAILED} else "done"
 
 
 class Spot(msgspec.Struct, frozen=True, array_like=True):
-    """Where a walk goes on: in this part, behind what has this place there.
+    """The cursor of a scan: a part, and the position of the last entry in that part.
 
-    ``began``  when the walk did
-    ``queue`` ``name``  the set, in parts whose sets come one after the other
+    ``began`` is when the scan started. ``queue`` and ``name`` identify the set, in parts that read their sets one after
+    another.
     """
 
     began: int
@@ -59,7 +59,7 @@ class Spot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Queue(NamedTuple):
-    """A queue as far as it says where to look. ``specs``: those that are meant; ``ranks``: of priorities in line."""
+    """The queue state that decides where to scan. ``specs`` match the query; ``ranks`` are the ready priorities."""
 
     name: str
     keys: Keys
@@ -70,12 +70,12 @@ class _Queue(NamedTuple):
     limited: bool
 
     def set(self, what: str) -> bytes:
-        """The key of one of its sets."""
+        """Return the key of one of the queue's sets."""
         return self.keys.of_queue(what, self.name)
 
 
 class _Range(NamedTuple):
-    """What a sorted set has between two scores. ``less``: by how much these are greater than the places in the part."""
+    """A score range of a sorted set. Subtracting ``less`` from a score gives its position in the part."""
 
     queue: str
     key: bytes
@@ -85,7 +85,7 @@ class _Range(NamedTuple):
 
 
 class Walk:
-    """The tasks of some queues that may fit, from a spot on."""
+    """Scans some queues for candidate tasks, starting at a cursor."""
 
     def __init__(self, store: RedisListings, queues: Sequence[str], params: Find, start: Spot) -> None:
         self._store = store
@@ -95,7 +95,7 @@ class Walk:
         self._queues = list(self._read(sorted(queues), params.handler))
 
     def _read(self, names: Sequence[str], handler: str | None) -> Iterator[_Queue]:
-        """The queues that have, or had, tasks of the handler."""
+        """Yield the queues that have, or had, tasks of the handler."""
         asked = [
             (command, self._store._at_queue(name).of_queue(what, name))
             for name in names
@@ -106,8 +106,8 @@ class Walk:
             state = queue_state(text)
             specs = [*range(1, state.specs + 1)]
             if handler is not None:
-                meant = self._store._specs_of(name, handler)
-                specs = [spec for spec in specs if letters_of_spec(spec) in meant]
+                matching = self._store._specs_of(name, handler)
+                specs = [spec for spec in specs if letters_of_spec(spec) in matching]
             count = dict(zip(counts[::2], counts[1::2], strict=True))
             if specs:
                 yield _Queue(
@@ -123,14 +123,14 @@ class Walk:
                 )
 
     def entries(self) -> Iterator[Entry[Spot]]:
-        """All of them, each with its spot."""
-        waits, stands = self._states & WAITING, self._states & WAITING - {TaskState.SCHEDULED}
+        """Yield all entries, each with its cursor."""
+        waits, maybe_ready = self._states & WAITING, self._states & WAITING - {TaskState.SCHEDULED}
         parts: list[tuple[object, Callable[[Spot | None], Iterator[Entry[Spot]]]]] = [
             (waits, self._due_soon),
-            (stands, self._parked),
-            (stands, self._in_line),
-            (stands, self._in_aging_line),
-            (stands, self._in_partitions),
+            (maybe_ready, self._parked),
+            (maybe_ready, self._in_line),
+            (maybe_ready, self._in_aging_line),
+            (maybe_ready, self._in_partitions),
             (TaskState.RUNNING in self._states, self._running),
             (set_of_ended(self._states), self._ended),
             (waits, self._due_later),
@@ -142,27 +142,27 @@ class Walk:
             ):
                 yield msgspec.structs.replace(spot, began=self._start.began, part=part), queue, tail
 
-    # ── its parts ──
+    # ── parts of the scan ──
 
     def _due_soon(self, start: Spot | None) -> Iterator[Entry[Spot]]:
-        """With the steps that wait for others, because nobody knows when these will end."""
+        """Scan tasks that are due soon, including waiting workflow steps, whose due time is unknown."""
         return self._merged([*self._due(low=UNKNOWN), *self._due(high=self._start.began + SOON)], start)
 
     def _due_later(self, start: Spot | None) -> Iterator[Entry[Spot]]:
         return self._merged(self._due(low=self._start.began + SOON + 1, high=UNKNOWN - 1), start)
 
     def _due(self, **scores: int) -> list[_Range]:
-        """What waits outside of its line."""
+        """Return the ranges of delayed and retrying tasks."""
         return [
             _Range(queue.name, queue.set(what), **scores) for queue in self._queues for what in ("delayed", "retries")
         ]
 
     def _parked(self, start: Spot | None) -> Iterator[Entry[Spot]]:
-        """What waits for a slot of a limit."""
+        """Scan the tasks that wait for a slot of a limit."""
         return self._one_by_one(self._store._parked([queue.name for queue in self._queues if queue.limited]), start)
 
     def _in_line(self, start: Spot | None) -> Iterator[Entry[Spot]]:
-        """All lines by priority as one, in the order of publishing."""
+        """Scan the ready lists of strict queues, merging all priorities by acceptance order."""
         ranges = [
             _Range(queue.name, key, rank * PRIORITY, (rank + 1) * PRIORITY - 1, less=rank * PRIORITY)
             for queue, key in self._lines(aging=False)
@@ -186,12 +186,12 @@ class Walk:
                 yield from self._one_by_one(sets, start)
 
     def _running(self, start: Spot | None) -> Iterator[Entry[Spot]]:
-        """The next end of a lease first: leases are renewed meanwhile."""
+        """Scan running tasks by earliest lease expiry, because renewals move them forward during the scan."""
         ranges = [_Range(queue.name, queue.set("leases")) for queue in self._queues]
         return self._merged(ranges, start, CLAIM + SPEC, backwards=False)
 
     def _ended(self, start: Spot | None) -> Iterator[Entry[Spot]]:
-        """The latest end first. It follows from the retention, a day or a week, but for tasks with one of their own."""
+        """Scan finished tasks, latest first. The finish time is derived from the default retention periods."""
         if set_of_ended(self._states) == "dead":
             return self._merged([_Range(queue.name, queue.set("dead")) for queue in self._queues], start, 0)
         edge = self._start.began + DEFAULT_RETENTION_OK
@@ -206,7 +206,7 @@ class Walk:
     def _merged(
         self, ranges: Sequence[_Range], start: Spot | None, begins: int = SPEC, *, backwards: bool = True
     ) -> Iterator[Entry[Spot]]:
-        """Several ranges as one. ``begins``: where in a member the spec does, or the id."""
+        """Merge several ranges. ``begins`` is the offset of the spec, or of the id, in a member."""
         begun = []
         for one in ranges:
             edge = (one.high, b"\xff") if backwards else (one.low, b"")
@@ -217,21 +217,21 @@ class Walk:
             yield Spot(0, at=at, member=member.decode()), queue, member[begins:]
 
     def _one_by_one(self, sets: Iterable[tuple[str, str, bytes]], start: Spot | None) -> Iterator[Entry[Spot]]:
-        """Sets, each with its queue and its name, one after the other."""
+        """Scan sets, given as (queue, name, key), one after another."""
         first = ("", "") if start is None else (start.queue, start.name)
         left = (one for one in sets if one[:2] >= first)
         while some := list(islice(left, TOGETHER)):
             begun = []
             for queue, name, key in some:
-                goes_on = start is not None and (queue, name) == first
-                place = (start.at, start.member.encode()) if goes_on and start is not None else (_ALL, b"")
+                resumes = start is not None and (queue, name) == first
+                place = (start.at, start.member.encode()) if resumes and start is not None else (_ALL, b"")
                 begun.append((_Range(queue, key), place))
             for (queue, name, _), found in zip(some, self._members(begun), strict=True):
                 for at, member in found:
                     yield Spot(0, at=at, member=member.decode(), queue=queue, name=name), queue, member[SPEC:]
 
     def _members(self, begun: Sequence[tuple[_Range, Member]], *, backwards: bool = True) -> list[Iterator[Member]]:
-        """What these ranges have behind a place. Their first members are read in one exchange."""
+        """Return iterators over each range after its position. The first members are read in one round trip."""
         asked = [
             ("ZREVRANGEBYSCORE", one.key, place[0], one.low, "WITHSCORES", "LIMIT", 0, FIRST)
             if backwards
@@ -255,5 +255,5 @@ class Walk:
 
 
 def _placed(one: _Range, found: Iterator[Member]) -> Iterator[tuple[int, bytes, str]]:
-    """Members with their places in the part."""
+    """Return members with their positions in the part."""
     return ((score - one.less, member, one.queue) for score, member in found)

@@ -1,4 +1,4 @@
-"""Schedules as they are read. One is written by a script, with its tasks (``lua/schedule.lua``)."""
+"""Reading schedules. ``lua/schedule.lua`` writes them, together with their tasks."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ Found = tuple[str, ScheduleRow]
 
 
 class RedisSchedules(RedisInspect):
-    """The reading half of ``Scheduling``."""
+    """The read operations of ``Scheduling``."""
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
-        """The schedules of these names, or all."""
+        """Return the named schedules, or all schedules."""
         homes = self._homes()
         wanted: list[list[bytes]] = [[name.encode() for name in names]] * len(homes)
         if not names:
@@ -26,14 +26,14 @@ class RedisSchedules(RedisInspect):
         return sorted(self._read_schedules(zip(homes, wanted, strict=True)), key=lambda row: row.name)
 
     def schedule_names(self) -> list[str]:
-        """The names of all schedules."""
+        """Return the names of all schedules."""
         found = self._commands([("HKEYS", self._at(home).schedules) for home in self._homes()])
         return sorted({name.decode() for names in found for name in names})
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
-        """What somebody must look at now."""
+        """Return the schedules that must be evaluated now."""
         now, homes = self.now(), self._homes()
-        if len(homes) > 1:  # a cluster's: most queues have no schedules
+        if len(homes) > 1:  # in a cluster, most queues have no schedules
             some = self._commands([("EXISTS", self._at(home).ticks) for home in homes])
             homes = [home for home, there in zip(homes, some, strict=True) if there]
         commands: list[Command] = []
@@ -51,9 +51,10 @@ class RedisSchedules(RedisInspect):
         return DueSchedules(now=now, rows=rows[: params.limit], next_at=next_at)
 
     def _read_schedules(self, wanted: Iterable[tuple[str, Sequence[bytes]]]) -> list[ScheduleRow]:
-        """The schedules of these names in these homes, as far as they exist.
+        """Return the existing schedules with these names in these homes.
 
-        What it is comes after how it stands: if it changes in between, its revision tells, and nothing is written.
+        The versions are read after the state. If the schedule changes in between, its revision is stale and a later
+        write is rejected.
         """
         there = [(home, list(names)) for home, names in wanted if names]
         pairs = [(self._at(home), names) for home, names in there]
@@ -71,7 +72,7 @@ class RedisSchedules(RedisInspect):
         return self._where_they_are(found)
 
     def _where_they_are(self, found: list[Found]) -> list[ScheduleRow]:
-        """The schedules that were found."""
+        """Return the rows of the schedules found. The cluster store also resolves moves here."""
         return [row for _, row in found]
 
 
@@ -89,7 +90,7 @@ def _row(name: bytes, text: bytes, versions: bytes) -> ScheduleRow:
 
 
 def schedule_args(name: str, seen: int | None, row: ScheduleRow | None) -> list[Any]:
-    """The arguments of the script that writes it, before those of its tasks."""
+    """Return the arguments of the schedule script that precede those of its tasks."""
     before = "" if seen is None else seen
     if row is None:
         return [name, before, "", "", "", "", ""]

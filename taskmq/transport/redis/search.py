@@ -1,8 +1,8 @@
-"""Tasks of any kind by their conditions: the newest first, or along the sets that a large store has (``scan.py``).
+"""Search for tasks by conditions: newest first or, in a large store, in the order of its sets (``scan.py``).
 
-No index has all tasks by their ids: it would cost 144 bytes for each, for a page that people look at now and then. So
-``find`` collects the ids of all that may fit, and reads their records, newest first, until the page is full. Where
-there are more than ``look`` allows, it walks.
+There is no index of all tasks by id, because it would cost 144 bytes for each task and searches are rare. ``find``
+therefore collects the ids of all candidates and reads their records, newest first, until the page is full. If there are
+more candidates than ``look`` allows, it scans instead.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class RedisFinding(RedisListings):
     """``find``."""
 
     def find(self, params: Find) -> Found:
-        """One page of tasks."""
+        """Return one page of matching tasks."""
         now = self.now()
         queues = self.queue_names() if params.queue is None else [params.queue]
         fits = partial(_fits, params, now)
@@ -43,8 +43,8 @@ class RedisFinding(RedisListings):
         found: list[tuple[str, str]] = []
         for at in range(0, len(ids), PAGE):
             tasks = [(queue_of[task_id], task_id) for task_id in ids[at : at + PAGE]]
-            glances = self._stored(tasks, GLANCE)
-            found += [task for task, record in zip(tasks, glances, strict=True) if record is not None and fits(record)]
+            headers = self._stored(tasks, GLANCE)
+            found += [task for task, record in zip(tasks, headers, strict=True) if record is not None and fits(record)]
             if len(found) > params.limit:
                 break
         shown = found[: params.limit]
@@ -53,7 +53,7 @@ class RedisFinding(RedisListings):
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
     def _how_many(self, queues: Sequence[str], params: Find) -> int:
-        """How many tasks are in the states that are asked for, or in others that are kept together with them."""
+        """Return the number of tasks in the requested states and in other states that are stored with them."""
         states = set(params.states or TaskState)
         ended = set_of_ended(states)
         total = 0
@@ -66,7 +66,7 @@ class RedisFinding(RedisListings):
         return total
 
     def _candidates(self, queue: str, params: Find) -> Iterator[str]:
-        """The ids of a queue's tasks that may fit, in the order of a task's life, so what moves may come twice."""
+        """Yield the ids of a queue's candidates in lifecycle order. A task that changes state may appear twice."""
         states, keys = set(params.states or TaskState), self._at_queue(queue)
         if states & WAITING:
             for what in ("delayed", "retries"):
@@ -74,7 +74,7 @@ class RedisFinding(RedisListings):
             state = self._state(queue)
             for _, _, key in self._parked([queue]) if state.limited else ():
                 yield from self._ids(key)
-            for spec in range(1, state.specs + 1) if not params.partition else ():  # "": those without one
+            for spec in range(1, state.specs + 1) if not params.partition else ():  # "" selects unpartitioned tasks
                 yield from self._ids(keys.of_spec("line", spec, queue))
             codes = self._codes(queue) if params.partition is None else [params.partition.encode()]
             for at in range(0, len(codes), PAGE):
@@ -87,7 +87,7 @@ class RedisFinding(RedisListings):
             yield from self._ids(keys.of_queue(ended, queue), 0)
 
     def _ids(self, key: bytes, begins: int = ID) -> Iterator[str]:
-        """The ids in a set, page by page."""
+        """Yield the ids in a set, page by page."""
         at = 0
         while True:
             members = self._runner.command("ZRANGE", key, at, at + 10 * PAGE - 1)

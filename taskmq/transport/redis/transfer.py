@@ -1,4 +1,4 @@
-"""How tasks leave a Redis for another store."""
+"""Moving tasks from Redis to another store."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _GONE = msgspec.json.encode({"reason": MOVED, "error": WHERE})[1:-1]
 
 
 class RedisMoving(RedisFinding):
-    """``Moving`` over the keys."""
+    """``Moving`` for Redis."""
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
         for queue in queues:
@@ -31,7 +31,7 @@ class RedisMoving(RedisFinding):
                 yield self._messages(queue, [place[8:].decode() for place in places[start : start + batch]])
 
     def _messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
-        """Those of these tasks that wait, as messages."""
+        """Return messages for those of these tasks that are waiting."""
         at, now = self._at_queue(queue), self.now()
         texts = self._commands([("GET", at.task(task_id)) for task_id in task_ids])  # one MGET could block the server
         found = {i: records.Record(text) for i, text in zip(task_ids, texts, strict=True) if text is not None}

@@ -1,28 +1,24 @@
-"""The Redis store: one verb, one script. Essay: why the rules are in Lua.
+"""The Redis store, which runs each operation as one Lua script.
 
-Whose turn it is depends on what every other worker has just taken, so choosing and taking must be one step. A server
-that runs one script at a time gives that for free; if the client chose, it would need a lock, or a repair after each
-lost race. So ``lua/`` is a twin of the memory store and of ``taskmq.policy``, file by file. The same vectors check
-both, and random programs compare every result with the memory store's.
+The next task depends on what every other worker has just claimed, so choosing and claiming must be atomic. The server
+runs one script at a time, which provides that. Choosing in the client would need a lock, or a repair after each lost
+race. ``lua/`` is therefore a file-by-file port of the memory store and ``taskmq.policy``. The same test vectors check
+both, and randomized tests compare every result with the memory store's.
 
-What keeps the twin correct and fast:
+These rules keep the port correct and fast:
 
-* *Read, decide, write.* A script only reads at first. What it changes is kept in Lua tables, and its last step turns
-them
-  into commands (``lua/include/commit.lua``). A script that fails has changed nothing. No reply is used after that, so
-  the same files run in this process where a server forbids scripts (``?lua=off``).
-* *Little to read.* One string for each queue says whether it has partitions or limits, and whether something is due.
-What
-  a queue does not have costs nothing. Lines and turns are read in pages, as far as the decision depends on them.
-* *A fast path.* Calls about plain tasks skip the tables (``lua/include/fast_path.lua``).
-* *Nothing for a free partition.* It has a line, and a turn with its tag as the score. Only a partition that runs, waits
-  or was given a weight has a text of its own.
-* *A task is one string* (``lua/include/format.lua``). A hash with a field for each value takes three times the memory
-and
-  half as much time again.
+* *Read, decide, write.* A script collects its changes in Lua tables and turns them into commands in its last step
+  (``lua/include/commit.lua``), so a script that fails has changed nothing. It uses no replies to writes, so the same
+  files can run in this process if a server forbids scripts (``?lua=off``).
+* *Read little.* One string for each queue says whether it has partitions, limits or due timers, so unused features cost
+  nothing. Ready lists and serving orders are read in pages, only as far as the decision requires.
+* *Fast path.* Calls for plain tasks skip the tables (``lua/include/fast_path.lua``).
+* *No state for an ordinary partition.* A partition has a ready list, and an entry in the serving order with its tag as
+  the score. It has a state string only if it is running, is waiting or has a weight.
+* *A task is one string* (``lua/include/format.lua``). A hash would take three times the memory and 50% more time.
 
-Times are microseconds, exact in Lua's doubles until the year 2255. A rate's bucket is counted in lowest terms; only
-bursts beyond 10^15 units would be rounded.
+Timestamps are microseconds, which Lua's doubles represent exactly until the year 2255. Rate buckets are counted in
+lowest terms, so only bursts above 10^15 units would be rounded.
 """
 
 from __future__ import annotations
@@ -77,13 +73,13 @@ from taskmq.transport.redis.workflows import RedisWorkflows
 from taskmq.transport.scheduling import WriteSchedule
 
 BATCH = 200
-"""Most of each kind that one maintain does in a queue; the script has a bound of its own."""
+"""Maximum number of items of each kind that one ``maintain`` handles in a queue. The script has its own limit too."""
 SETS = 16
-"""Sets of many queues that are remembered: by pattern a worker has another one whenever a queue appears."""
+"""Number of cached queue sets. A worker that subscribes by pattern gets a new set whenever a queue appears."""
 ROUND = 1250
-"""Most queues that one maintain looks after: 10,000 of them have their turn before `taskmq doctor` calls it late."""
+"""Maximum number of queues in one ``maintain``. 10,000 queues are covered before `taskmq doctor` reports a delay."""
 TOGETHER = 50
-"""How many queues are tidied in one exchange."""
+"""Number of queues maintained in one round trip."""
 
 PUBLISH, RESERVE, SETTLE, EXTEND = script("publish"), script("reserve"), script("settle"), script("extend")
 TIDY, HAS_WORK, LOCK, SCHEDULE = script("tidy"), script("has_work"), script("lock"), script("schedule")
@@ -101,7 +97,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     """Total size of the bodies in one publish or claim. The server is blocked while a script copies them."""
 
     many = 50
-    """From so many queues on, the server gets their names once and keeps them ranked; calls send only a digest."""
+    """From this number of queues, the server stores and ranks their names, and calls send only a digest."""
 
     def __init__(self, runner: Runner, namespace: str = "default", clock: Clock | None = None) -> None:
         """``clock`` overrides the server's clock in tests."""
@@ -123,7 +119,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return until_stored(partial(self._publishes.call, messages), messages, self._patience) if messages else []
 
     def _publish_together(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> None:
-        """Publishes that come together share a script. If that refuses one of them, each gets a script of its own."""
+        """Combine concurrent ``publish`` calls into one script. If it is rejected, run each call separately."""
         if self._publish_alone(calls[0]) if len(calls) == 1 else self._publish_as_one(calls):
             return
         scripts = [self._call(PUBLISH, *records.batch(call.wish), home="") for call in calls]
@@ -134,7 +130,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
                 call.error = error
 
     def _publish_alone(self, call: Call[Sequence[Message], list[Receipt]]) -> bool:
-        """Store one plain message by a command that is packed already. False: the usual way has the words for it."""
+        """Store one plain message with a prepacked command. Return False if the general path must be used."""
         runner, message = self._runner, call.wish[0]
         if len(call.wish) != 1 or not isinstance(runner, OnServer):
             return False
@@ -147,7 +143,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return True
 
     def _publish_as_one(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> bool:
-        """Store the messages of several publishes with one script. False: they are too many, or one is refused."""
+        """Store the messages of several calls with one script. Return False if they are too large or rejected."""
         together = [message for call in calls for message in call.wish]
         if not batching.fits(self, together):
             return False
@@ -165,7 +161,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return self._reserved(params, self._run(RESERVE, *self._reserve_args(params), home=""))
 
     def _reserved(self, params: Reserve, answer: Sequence[bytes]) -> Reserved:
-        """The result of a claim, which is made again if the server does not know the digest."""
+        """Decode a claim's reply, repeating the claim if the server does not know the digest of its queues."""
         if answer[0] == b"?":
             self._subscribe(params.queues)
             answer = self._run(RESERVE, *self._reserve_args(params), home="")
@@ -182,11 +178,11 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return msgspec.structs.replace(claimed, more=True) if limit <= count < params.limit else claimed
 
     def _subscribe(self, queues: Sequence[str]) -> None:
-        """Tell the server the names. One whose memory is full may evict them at once: then calls must bring them."""
+        """Send the queue names to the server. A full server may evict them at once, and calls then include them."""
         self._run(SUBSCRIBE, self._digest_of(queues), *queues, home="", again=True)
 
     def _digest_of(self, queues: Sequence[str]) -> str:
-        """Mostly that of the call before: to compare thousands of names is much quicker than to hash them."""
+        """Return the digest of these queues. The last one is cached, as comparing is much faster than hashing."""
         names, digest = self._last_set
         if names != queues:
             digest = _digest(tuple(queues))
@@ -200,7 +196,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return [*self._claim_args(params, limit, look=1), self._digest_of(params.queues)]
 
     def _claim_args(self, params: Reserve, limit: int, *, look: int = 0, plan: str = "", batch: str = "") -> list[Any]:
-        """The arguments of a claim (``lua/reserve.lua``), but for the queues at their end."""
+        """Return the arguments of ``lua/reserve.lua``, without the queues at the end."""
         named = params.handlers is not None
         pairs = [pair for pair in params.handlers or () if pair not in params.without] if named else params.without
         return [
@@ -216,7 +212,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         ]
 
     def settle(self, params: Settle) -> list[bool]:
-        """End deliveries, in order."""
+        """Settle deliveries in order."""
         if not params.items:
             return []
         return self._settled(params.items, self._run(SETTLE, *records.settlements(params.items), home=""))
@@ -227,7 +223,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return accepted(answer[: len(items)])
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        """Both in one round trip."""
+        """Settle and then claim in one round trip."""
         if not settle.items:
             return [], self.reserve(reserve)
         settled, claimed = self._replies(
@@ -248,9 +244,9 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     # ── housekeeping ──
 
     def maintain(self, params: Maintain) -> Maintained:
-        """One bounded round over the queues: of very many over the next ones, or over those that were left untidy.
+        """Run one bounded round of maintenance, on the queues left unfinished or else on the next group of queues.
 
-        Who claims does what is due in its own queues, so this is for those that nobody works on, and for old records.
+        Claims process the timers of their own queues, so this matters for queues without workers and for old records.
         """
         limit = params.limit or BATCH
         promoted = reaped = deleted = 0
@@ -272,7 +268,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return self._next_to_tidy() if start and not count else names
 
     def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
-        """How many queues there are in these places of their list, and those in which there may be something to do."""
+        """Return the number of queues in this range of the index, and those that may need maintenance."""
         found, *names = self._run(UNTIDY, start, start + count - 1, home="", again=True)
         return found, [name.decode() for name in names]
 
@@ -300,7 +296,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     # ── schedules ──
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Write what is still as it was seen, and publish what follows from it."""
+        """Apply the writes whose revision still matches, and enqueue their messages."""
         answers = self._replies([self._schedule_call(write) for write in writes])
         return [_is_written(write, answer) for write, answer in zip(writes, answers, strict=True)]
 
@@ -312,11 +308,11 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     # ── named leases, workers, settings ──
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
-        """Take or renew a named lease."""
+        """Acquire or renew a named lease."""
         return bool(self._run(LOCK, "lock", name, owner, ttl, home=self._other_home(lock_home(name)), again=True))
 
     def unlock(self, name: str, owner: str) -> None:
-        """Give a named lease back."""
+        """Release a named lease."""
         self._run(LOCK, "unlock", name, owner, home=self._other_home(lock_home(name)), again=True)
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
@@ -336,7 +332,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         self._run(WORKER, "forget", worker_id, home=self._other_home(WORKERS), again=True)
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
-        """Seed queues that were never configured; returns drift."""
+        """Store the settings of queues that were never configured, and return the differences."""
         if not queues:
             return {}
         how = "overwrite" if overwrite else "seed"
@@ -355,25 +351,25 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return drift
 
     def close(self) -> None:
-        """Close all connections; a blocked ``wait`` returns."""
+        """Close all connections. A blocked ``wait`` returns."""
         if not self._runner.closed:
             self._wakeup.wake()
         self._runner.close()
 
 
 def left_out(params: Wait) -> list[int | str]:
-    """What a claim leaves to others, as ``lua/has_work.lua`` has it."""
+    """Encode the excluded handlers for ``lua/has_work.lua``."""
     return [-1 - len(params.without), *map("\0".join, params.without)]
 
 
 @lru_cache(SETS)
 def _digest(queues: tuple[str, ...]) -> str:
-    """What names a set of queues."""
+    """Return the digest that identifies a set of queues."""
     return hashlib.blake2b(msgspec.json.encode(sorted(set(queues))), digest_size=16).hexdigest()
 
 
 def _is_written(write: WriteSchedule, answer: Any) -> bool:
-    """Whether a schedule was written; raises QueueFull where its tasks had no room."""
+    """Return whether a schedule was written. Raise QueueFull if its tasks did not fit."""
     if answer == 0:
         return False
     if answer:
@@ -382,7 +378,7 @@ def _is_written(write: WriteSchedule, answer: Any) -> bool:
 
 
 def reserved(answer: Sequence[bytes]) -> Reserved:
-    """What a claim answered."""
+    """Decode the reply of a claim."""
     more, due = answer[0] == b"1", int(answer[1]) if answer[1] else None
     if len(answer) == 2:
         return Reserved(deliveries=[], more=more, next_due=due)
@@ -395,18 +391,18 @@ def reserved(answer: Sequence[bytes]) -> Reserved:
 
 
 def accepted(answer: bytes) -> list[bool]:
-    """What a settle answered."""
+    """Decode the reply of a settle."""
     return [letter == 49 for letter in answer]
 
 
 def renewal(item: Renewal) -> tuple[str, str, bytes]:
-    """The arguments of one extend."""
-    delivery, news = item.delivery, item.progress
-    progress = b"" if news is None else msgspec.json.encode(news)
+    """Encode the arguments of one lease renewal."""
+    delivery, update = item.delivery, item.progress
+    progress = b"" if update is None else msgspec.json.encode(update)
     return delivery.id, f"{delivery.epoch},{delivery.lease},{int(item.started)}", progress
 
 
 def renewed(answer: bytes) -> Renewed:
-    """What it answered."""
+    """Decode the reply of one lease renewal."""
     until, _, cancel = answer.partition(b",")
     return Renewed(int(until), cancel == b"1") if until else Renewed(None)

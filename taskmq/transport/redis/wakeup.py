@@ -1,18 +1,18 @@
-"""How an idle worker learns of work: BLPOP on a list for each queue, to which scripts push when there is work.
+"""How an idle worker waits for work: BLPOP on one list for each queue, to which scripts push tokens.
 
-A token wakes one worker, where pub/sub would wake all of them for each task (measured: 16 empty reserves a task, and
-half the speed). The lists have a maximum length, so a queue that nobody waits for keeps a few old tokens. Therefore a
-token only means "look", and a worker that finds nothing goes on waiting. It also looks when something falls due, and
-every second in any case, because a token may be lost with the worker that took it.
+A token wakes one worker, whereas pub/sub would wake all of them. The lists are capped, and a queue without waiters
+keeps a few stale tokens. A token is therefore only a hint: a worker polls for work, and keeps waiting if there is none.
+It also polls when a timer is due, and at least once a second, because a token is lost if the worker that took it dies.
 
-Who has rested for a while does not look, but claims at once: a lone task starts one exchange earlier. Where many wait
-for a place in a queue with ``max_running``, tokens come all the time, and empty claims cost the server more than looks.
+A worker that has been idle for a while skips the poll and claims immediately, which starts a lone task one round trip
+sooner. Other workers poll first, because tokens arrive constantly when many wait for a slot in a queue with
+``max_running``, and an empty claim costs the server more than a poll.
 
-``wake`` pushes to a list of this object's own, one token for each wait in progress. A wait registers before it reads
-the number of wakes, so no wake is missed between that and the moment when it blocks.
+``wake`` pushes one token for each wait in progress to this object's private list. A wait registers itself and reads the
+wake counter under the same lock, so it cannot miss a wake before it blocks.
 
-A lone task starts after three exchanges: its publish, the wake-up and the claim. Much of the time is the machine's: an
-exchange takes 0.04 ms right after another one, but 0.3 ms when everything has slept for 30 ms.
+A lone task starts after three round trips: enqueue, wake-up and claim. Much of that time is scheduling latency: a round
+trip takes 0.04 ms right after another, but 0.3 ms after 30 ms of idleness.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.keys import WAKE
 
 LONGEST = 1.0
-"""Seconds after which a waiting worker looks without a token."""
+"""Seconds after which a waiting worker polls even without a token."""
 SHORTEST = 0.002
-"""Seconds. 0.000 means for ever, and Redis 6.2.6 rounds 0.001 down to that."""
+"""The minimum BLPOP timeout in seconds. 0.000 blocks indefinitely, and Redis 6.2.6 rounds 0.001 down to that."""
 RESTED = 0.05
-"""Seconds of waiting after which a token is worth a claim without a look."""
+"""Seconds of waiting after which a token leads to a claim without a poll."""
 
 Look = Callable[[], tuple[bool, float | None]]
-"""Whether there is work, and in how many seconds something falls due."""
+"""Returns whether there is work, and the seconds until the next timer is due."""
 
 
 class Wakeup:
@@ -55,13 +55,13 @@ class Wakeup:
         self._own = self._start + b"*" + uuid.uuid4().hex.encode()
 
     def list_of(self, queue: str) -> bytes:
-        """The list whose tokens wake workers that wait for work of a queue."""
+        """Return the key of the list that wakes a queue's workers."""
         return self._start + queue.encode()
 
     def wait(self, queues: Sequence[str], timeout: float, look: Look, *, choosy: bool) -> bool:
-        """Block until there may be work (True), the time is over, or somebody wakes it (False).
+        """Block until there may be work and return True. Return False on timeout or after ``wake``.
 
-        ``choosy``: the caller leaves some tasks to others, so only ``look`` can tell.
+        ``choosy`` means that the caller excludes some tasks, so only ``look`` can confirm that there is work.
         """
         if self._pid != os.getpid():
             self._start_anew()
@@ -101,4 +101,4 @@ class Wakeup:
             try:
                 self._runner.commands([("RPUSH", self._own, *["1"] * waiting), ("PEXPIRE", self._own, 2000)])
             except (OutcomeUnknown, TransportUnavailable):
-                pass  # then the connections that wait are gone, too
+                pass  # the waiting connections are lost too, which ends their waits

@@ -1,12 +1,11 @@
-"""How a caller learns that a task has ended: the server pushes a message when a record that was read changes.
+"""Wait for a task to finish, using the server's client-side caching notifications.
 
-This is CLIENT TRACKING (Redis 6, Valkey), made for caches: the caller reads the first letter of the record, and its
-next change by any script is pushed to the connection that has read it. So no script pays for watchers, and nobody
-polls. With polls between 10 and 250 ms apart, the end of a task of one second was noticed 130 ms late; this way it is 1
-ms.
+With CLIENT TRACKING (Redis 6, Valkey), the caller reads the first letter of the task's record, and the server pushes an
+invalidation message when any script changes the record. Scripts do no extra work for watchers, and the caller notices a
+finished task after 1 ms instead of about 130 ms with polling.
 
-Each watch needs a connection of its own, so one store object has at most CONNECTIONS of them. Further watches poll, and
-so do all of them if the server, a proxy or an ACL does not allow tracking.
+Each watch needs its own connection, so a store object opens at most CONNECTIONS of them. Further watches poll, as do
+all watches if the server, a proxy or an ACL does not allow tracking.
 """
 
 from __future__ import annotations
@@ -24,14 +23,14 @@ from taskmq.transport.redis.client.runner import Runner
 
 CONNECTIONS = 32
 FIRST_LOOK, LAST_LOOK = 0.01, 0.25
-"""Seconds between two polls: the first pause and the longest."""
+"""The first and the longest poll interval in seconds."""
 LONGEST = 1.0
-"""Seconds after which a watch with tracking looks, too: the store may have been closed."""
+"""Seconds after which a watch with tracking also polls, in case the store was closed."""
 DISTRUST = 30.0
-"""Seconds without tracking after it has failed."""
+"""Seconds for which tracking is not used after it has failed."""
 
 Ended = Callable[[bytes], bool]
-"""Whether a task has ended whose record begins with this letter, or is gone."""
+"""Returns whether a record's first letter means that the task has finished or been deleted."""
 
 
 class Watching:
@@ -47,7 +46,7 @@ class Watching:
         self._again_at = 0.0
 
     def watch(self, key: bytes, timeout: float, ended: Ended) -> bool:
-        """Block until the task of this key has ended or is gone (True), or the time is over (False)."""
+        """Block until the task at this key has finished or been deleted and return True, or False on timeout."""
         if self._pid != os.getpid():
             self._start_anew()
         now = time.monotonic()
@@ -56,7 +55,7 @@ class Watching:
         if timeout > FIRST_LOOK and now >= self._again_at and self._places.acquire(blocking=False):
             try:
                 return self._listen(key, now + timeout, ended)
-            except (ConfigError, TransportError):  # whatever is wrong with that connection, polling may work
+            except (ConfigError, TransportError):  # polling may still work
                 self._again_at = time.monotonic() + DISTRUST
             finally:
                 self._places.release()

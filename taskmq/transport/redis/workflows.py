@@ -1,4 +1,4 @@
-"""Workflows on Redis, apart from what the settle script does (``lua/include/steps.lua``)."""
+"""Workflow operations on Redis. The settle script does the rest (``lua/include/steps.lua``)."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _EDGE = re.compile(r"([ofe])(\d+)")
 
 
 class RedisWorkflows(RedisInspect):
-    """``Workflows`` over the keys."""
+    """``Workflows`` for Redis."""
 
     _patience: float
-    """Seconds for which a publish waits for a server that is away."""
+    """Seconds for which enqueueing retries while the server is unreachable."""
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         """Store steps and their stages."""
@@ -48,7 +48,7 @@ class RedisWorkflows(RedisInspect):
         return until_stored(store, params.messages, self._patience)
 
     def stages(self, workflow: str) -> list[Stage]:
-        """The stages of a workflow."""
+        """Return the stages of a workflow."""
         keys = self._at(self._other_home(flow_home(workflow)))
         of, counts = (keys.workflow(what, workflow) for what in ("stages", "waits"))
         members, fields = self._runner.commands([("ZRANGE", of, 0, -1), ("HGETALL", counts)])
@@ -69,7 +69,7 @@ class RedisWorkflows(RedisInspect):
         return _stages(list(members.values()), numbers)
 
     def open_steps(self, workflow: str) -> bool:
-        """Open steps that may run and were not opened yet."""
+        """Open runnable steps that were not opened yet."""
         return bool(self._run(OPEN, workflow, home="", again=True))
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
@@ -92,7 +92,7 @@ class RedisWorkflows(RedisInspect):
         self._runner.command("ZADD", looks, "XX", "LT", self.now() + delay, workflow)
 
     def stale_workflows(self, limit: int) -> list[str]:
-        """Workflows to look at."""
+        """Return the workflows that are due for a check, and postpone their next check."""
         now, key = self.now(), self._at(self._other_home(FLOWS)).looks
         found = self._runner.command("ZRANGEBYSCORE", key, "-inf", now, "LIMIT", 0, limit)
         stale = [workflow.decode() for workflow in found]
@@ -108,7 +108,7 @@ class RedisWorkflows(RedisInspect):
         self._runner.commands([("UNLINK", *own), ("ZREM", self._at(self._other_home(FLOWS)).looks, workflow)])
 
     def _open_rest(self, items: Sequence[Settlement]) -> None:
-        """Open the rest after a settle that was followed by more steps than one call may open."""
+        """Open the remaining steps after a settle that released more than one script may open."""
         ended = {workflow_of(item.delivery.id) for item in items if is_step(item.delivery.id)}
         returned = {item.outcome.workflow for item in items if type(item.outcome) is Await}
         for workflow in ended | returned:
@@ -131,6 +131,6 @@ def _stages(members: Sequence[bytes], numbers: Mapping[bytes, bytes]) -> list[St
 
 
 def stage_words(stage: Stage) -> tuple[int | str, ...]:
-    """A stage as arguments of a script."""
+    """Encode a stage as script arguments."""
     opens = "".join(f"{_LETTERS[when]}{first}" for when, first in stage.opens)
     return stage.first, stage.last, stage.size, stage.waits, opens, stage.root or ""

@@ -1,1 +1,1 @@
-"""How Redis is spoken to: connections, scripts, errors."""
+"""The Redis client layer: connections, scripts and errors."""

@@ -1,27 +1,25 @@
-"""A cluster: which master has which slot, and how commands get there.
+"""A Redis Cluster client, which tracks the slot table and routes commands.
 
-redis-py's ``RedisCluster`` refuses scripts in its pipelines, and needs 595 µs for the same twelve looks for which our
-own connections need 125. So we use only its connections, errors and computation of slots, and do the rest here. In
-particular, commands for several masters are all sent before the first reply is read, so together they cost one round
-trip.
+redis-py's ``RedisCluster`` rejects scripts in pipelines and takes 595 µs to peek at twelve queues, compared with 125 µs
+here. This module therefore uses only its connections, errors and slot computation. Commands for several masters are all
+sent before the first reply is read, so together they cost one round trip.
 
-What a node may reply instead of a result
-    MOVED                the slot has another master for good: this is noted, and the command is sent there ASK
-    the slot is moving, and the key is not here: the command is sent to the other master once, after
-                         ASKING
-    TRYAGAIN             the slot is moving, and only some of the keys are here: try later
-    CLUSTERDOWN, LOADING, no connection    a master is gone or new: try later, with a new table of slots
+A node may reply with one of these instead of a result:
 
-Scripts while a slot moves
-    A script that ran on half of a queue would split it: on one of the nodes it would find an empty queue and begin a
-    second one. So each script is called with two keys, one of which never exists (keys.py). Then a server that moves
-    the slot replies TRYAGAIN or ASK, and the other server TRYAGAIN, before the script begins, and the queue stands
-    still until its slot has moved. All tries together take at most ``PATIENCE``; then TransportUnavailable is raised,
-    and nothing was done. Scripts that run in this process (``?lua=off``) read first: for a key that is not there the
-    node replies ASK, and the run starts again.
+* MOVED: the slot has a new master. The table is updated and the command is sent there.
+* ASK: the slot is migrating and the key is not on this node. The command is sent once to the other master, after
+  ASKING.
+* TRYAGAIN: the slot is migrating and only some of the keys are on this node. The command is retried later.
+* CLUSTERDOWN, LOADING or a connection failure: the command is retried later with a new slot table.
 
-A lost connection means the same as on a single server: OutcomeUnknown once something was sent, unless the verb may be
-sent again. What replicas must confirm: replicas.py.
+A script that ran during a migration would see only part of a queue, and could create a second copy of it. Each script
+is therefore called with two keys, one of which never exists (keys.py). Both nodes then reply TRYAGAIN or ASK before the
+script starts, and the queue is unavailable until its slot has moved. After ``RETRY_TIMEOUT``, TransportUnavailable is
+raised and nothing has been done. Scripts that run in this process (``?lua=off``) read first, get ASK for a missing key,
+and start over.
+
+As on a single server, losing the connection after sending raises OutcomeUnknown, unless the operation is safe to
+resend. For confirmation by replicas, see replicas.py.
 """
 
 from __future__ import annotations
@@ -57,18 +55,18 @@ from taskmq.transport.redis.client.settings import Address, Settings
 
 SLOTS = 16384
 PATIENCE = 5.0
-"""Seconds after which a command that finds no master is given up."""
+"""Seconds after which a command that finds no master fails."""
 TRIES = 16
 FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
 FRESH = 1.0
-"""Seconds for which a table of slots is kept if a node contradicts it in one slot only."""
+"""Age in seconds up to which a MOVED reply patches one slot of the table instead of reloading it."""
 
 REDIRECTIONS = (AskError, TryAgainError, ClusterDownError)
-"""Replies that mean "not here" or "not now". Nothing has happened."""
+"""Replies that mean that the command was not run and must be retried, possibly on another node."""
 
 
 class Bundle(NamedTuple):
-    """Commands about one slot that are sent often. Their reply is a list. ``packed``: the same as bytes."""
+    """Frequently sent commands for one slot, whose replies form a list. ``packed`` is their encoded form."""
 
     slot: int
     commands: Sequence[Command]
@@ -82,7 +80,7 @@ _OF_NO_KEY = frozenset(("PING", "TIME", "INFO"))
 
 
 class Pauses:
-    """The pauses between tries: growing, with jitter, until ``PATIENCE`` is over."""
+    """Exponential backoff with jitter, bounded by ``RETRY_TIMEOUT``."""
 
     def __init__(self) -> None:
         self._end = time.monotonic() + PATIENCE
@@ -90,11 +88,11 @@ class Pauses:
         self._sent_on = False
 
     def over(self) -> bool:
-        """Whether it is time to give up."""
+        """Return whether to give up."""
         return self._tries >= TRIES or time.monotonic() >= self._end
 
     def next(self, *, wait: bool) -> None:
-        """Count a try, and wait for the next one. After a redirection there is no pause, but not twice in a row."""
+        """Count an attempt and sleep. Skip the sleep after a redirection, but never twice in a row."""
         self._sent_on = not wait and not self._sent_on
         if not self._sent_on:
             longest = min(LONGEST_PAUSE, FIRST_PAUSE * 2**self._tries)
@@ -103,7 +101,7 @@ class Pauses:
 
 
 class Step:
-    """A command, a script or a bundle, with its reply when there is one."""
+    """A command, script or bundle, and its reply once received."""
 
     __slots__ = ("asked", "bundle", "call", "command", "lost", "reply", "slot", "trace", "way")
 
@@ -115,7 +113,7 @@ class Step:
         bundle: Bundle | None = None,
         trace: Command | None = None,
     ) -> None:
-        """``slot``: of its keys, None if it has none. ``trace``: a write after it that replicas must confirm."""
+        """``slot`` is None for a command without keys. ``trace`` is a following write that replicas must confirm."""
         self.slot = slot
         self.command = command
         self.call = call
@@ -125,10 +123,10 @@ class Step:
         self.way: Way = "library"
         self.reply: Any = None
         self.lost = False
-        """A reply was lost, so it may have been done."""
+        """Whether a reply was lost, so that the command may have taken effect."""
 
     def send_into(self, pieces: list[Piece], server: Server) -> int:
-        """Add what to send to this server. Returns how many replies will follow."""
+        """Append this step's commands for the server, and return the number of replies to expect."""
         if self.bundle is None:
             command = self.command if self.call is None else server.script_command(self.call, self.way)
             pieces += [command] if self.asked is None else [("ASKING",), command]
@@ -141,7 +139,7 @@ class Step:
         return len(commands)
 
     def hear(self, answers: Iterator[Any]) -> None:
-        """Take this step's replies. One error among those of a bundle is the reply to the whole bundle."""
+        """Consume this step's replies. An error in any reply of a bundle becomes the bundle's reply."""
         if self.asked is None and self.bundle is None:
             self.reply = next(answers)
             return
@@ -155,36 +153,36 @@ class Step:
 
 
 class Cluster:
-    """The masters of a cluster, and the slots each of them has. Thread-safe."""
+    """The masters of a cluster and their slots. Thread-safe."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.redirections: Counter[str] = Counter()
-        """How often nodes have redirected us, by their replies."""
+        """The number of redirections, by reply type."""
         self.round_trips = 0
-        """How often we have waited for replies."""
+        """The number of round trips so far."""
         renew_in_forks(self, Cluster._make_lock)
         self._servers: dict[Address, Server] = {}
         self._masters: list[Address | None] = []
         self._loaded_at = 0.0
         self._teller: Address | None = None
         self._doubted = False
-        """The node that the table of slots is from, and whether the table was wrong; then another node is asked."""
+        """The node that supplied the slot table, and whether the table proved wrong, so that another node is asked."""
         self._closed = False
 
     def _make_lock(self) -> None:
         self._mutex = threading.Lock()
 
-    # ── as a runner ──
+    # ── the Runner interface ──
 
     def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
-        """The replies of several scripts, each in the slot of its keys. Those of one slot run in this order."""
+        """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
         return list(all_or_error(self.each(calls, again=again)))
 
     def each(self, wishes: Sequence[Wish], *, again: bool = False, hasty: int = 0) -> list[Any]:
-        """The same for scripts and bundles. An error takes the place of its reply, for the others have been done.
+        """Run scripts and bundles. A failure is returned in place of its reply, because the others have run.
 
-        The last ``hasty`` of them are not retried after a pause if others have a reply.
+        The last ``hasty`` requests are not retried with backoff if other requests have a reply.
         """
         steps = [
             Step(slot_of(wish.keys), call=wish, trace=trace_of(self.settings, wish))
@@ -195,20 +193,20 @@ class Cluster:
         return self._run(steps, again, steps[len(steps) - hasty :])
 
     def command(self, *command: bytes | str | int | float) -> Any:
-        """A command's reply."""
+        """Run a command and return its reply."""
         return self.commands([command])[0]
 
     def commands(self, commands: Sequence[Command]) -> list[Any]:
-        """The replies of several commands."""
+        """Run commands and return their replies."""
         return list(all_or_error(self._run([Step(_slot_of_command(command), command) for command in commands], True)))
 
     def keep(self, command: Command, beside: bytes) -> None:
-        """Send a command that replicas must confirm, like a script. ``beside``: a key in its slot."""
+        """Send a command that replicas must confirm, as for a script. ``beside`` is a key in the same slot."""
         confirmed = trace(beside) if self.settings.min_replicas else None
         all_or_error(self._run([Step(_slot_of_command(command), command, trace=confirmed)], True))
 
     def block(self, command: Command, seconds: float) -> Any:
-        """The reply to a command that blocks; none, and early, if its slot has another master now."""
+        """Run a blocking command and return its reply. Return None early if its slot has moved."""
         step = Step(_slot_of_command(command), command)
         try:
             step.reply = self.server_at(step.slot).reply_after(seconds, command)
@@ -222,16 +220,16 @@ class Cluster:
         return None if isinstance(step.reply, Exception) else step.reply
 
     def server_of(self, key: bytes) -> Server:
-        """The master that has a key."""
+        """Return the master that owns a key."""
         return self.server_at(key_slot(key))
 
     def checkup(self) -> list[Finding]:
-        """What is wrong with the cluster and the settings of its masters."""
+        """Return problems with the cluster and its masters' settings."""
         return checkup_cluster({address: self.server(address) for address in self.masters()}, self._table())
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the client is closed."""
         return self._closed
 
     def close(self) -> None:
@@ -240,7 +238,7 @@ class Cluster:
         for server in list(self._servers.values()):
             server.close()
 
-    # ── from a command to its reply ──
+    # ── routing and retries ──
 
     def _run(self, steps: Sequence[Step], again: bool, hasty: Sequence[Step] = ()) -> list[Any]:
         pauses, waiting = Pauses(), list(steps)
@@ -248,9 +246,9 @@ class Cluster:
             self._answer(waiting, again)
             wait, left = False, []
             for step in waiting:
-                if isinstance(step.reply, Exception) and (patient := self._goes_on(step, again)) is not None:
+                if isinstance(step.reply, Exception) and (backs_off := self._goes_on(step, again)) is not None:
                     left.append(step)
-                    wait = wait or patient
+                    wait = wait or backs_off
             waiting = left
             enough = wait and len(waiting) < len(steps) and all(step in hasty for step in waiting)
             if waiting and (enough or pauses.over()):
@@ -260,11 +258,11 @@ class Cluster:
         return [self._error(step) if isinstance(step.reply, Exception) else step.reply for step in steps]
 
     def _answer(self, steps: Sequence[Step], again: bool) -> None:
-        """Give each step a reply."""
+        """Get a reply for each step."""
         self._round(steps)
 
     def _goes_on(self, step: Step, again: bool) -> bool | None:
-        """After an error: True to try again after a pause, False to try again at once, None to give up."""
+        """After an error, return True to retry with backoff, False to retry immediately, or None to give up."""
         reply = step.reply
         if isinstance(reply, REDIRECTIONS):
             return self._redirected(step)
@@ -292,7 +290,7 @@ class Cluster:
                 self._forget_table()
             elif step.slot is not None:
                 with self._mutex:
-                    if self._masters:  # else it has just been forgotten
+                    if self._masters:  # otherwise the table was just discarded
                         self._masters[step.slot] = address
             return False
         if not isinstance(reply, TryAgainError):
@@ -300,7 +298,7 @@ class Cluster:
         return True
 
     def _asked_host(self, step: Step) -> str:
-        """The host of the node that was asked: one that names no host means its own."""
+        """Return the host of the node that replied. A redirection without a host refers to that host."""
         return self._server_of(step).settings.kwargs["host"]  # type: ignore[no-any-return]
 
     def _round(self, steps: Sequence[Step]) -> None:
@@ -338,9 +336,9 @@ class Cluster:
         pieces: list[Piece] = []
         count = sum([step.send_into(pieces, server) for step in group])
         if self.settings.min_replicas:
-            questions = self._questions(group)
-            pieces += questions
-            count += len(questions)
+            confirmations = self._questions(group)
+            pieces += confirmations
+            count += len(confirmations)
         connection = server.take()
         try:
             send(server.settings.shown, connection, pieces)
@@ -363,7 +361,7 @@ class Cluster:
             self._check_confirmed(server, group, left)
 
     def _questions(self, group: Sequence[Step]) -> list[Command]:
-        """The commands by which replicas confirm: a trace in each slot that may have been written to, and WAIT."""
+        """Return the commands that confirm replication: a trace in each slot that may have changed, then WAIT."""
         traces = {step.slot: step.trace for step in group if step.trace is not None}
         return [*traces.values(), wait_command(self.settings)] if traces else []
 
@@ -394,7 +392,7 @@ class Cluster:
         return self.server(step.asked) if step.asked is not None else self.server_at(step.slot)
 
     def server_at(self, slot: int | None) -> Server:
-        """The master of a slot; raises TransportUnavailable if there is none."""
+        """Return the master of a slot. Raise TransportUnavailable if there is none."""
         table = self._table()
         address = table[slot] if slot is not None else next(filter(None, table), None)
         if address is None:
@@ -405,11 +403,11 @@ class Cluster:
         return self.server(address)
 
     def masters(self) -> list[Address]:
-        """All masters that have slots."""
+        """Return all masters that own slots."""
         return sorted({address for address in self._table() if address})
 
     def server(self, address: Address) -> Server:
-        """The node of an address; raises TransportError if the store is closed."""
+        """Return the node at an address. Raise TransportError if the store is closed."""
         if self._closed:
             raise TransportError("this store is closed")
         server = self._servers.get(address)
@@ -423,15 +421,15 @@ class Cluster:
         self._masters = []
 
     def _table(self) -> list[Address | None]:
-        """The master of each slot, from the first node that knows all of them, or else from the one that knows most.
+        """Return the master of each slot, from the first node that knows all slots or else the one that knows most.
 
-        A node that was removed from the cluster or is cut off from it still replies.
+        A node that was removed or partitioned from the cluster still replies.
         """
         table = self._masters
         if table:
             return table
         errors: list[str] = []
-        told: list[tuple[int, Address, list[Address | None]]] = []
+        tables: list[tuple[int, Address, list[Address | None]]] = []
         for address in self._tellers():
             try:
                 shards = self.server(address).command("CLUSTER", "SLOTS")
@@ -439,24 +437,24 @@ class Cluster:
                 errors.append(str(error))
                 continue
             table = _masters(shards, address[0])
-            told.append((sum(map(bool, table)), address, table))
-            if told[-1][0] == SLOTS:
+            tables.append((sum(map(bool, table)), address, table))
+            if tables[-1][0] == SLOTS:
                 break
-        if not told:
+        if not tables:
             raise TransportUnavailable(f"{self.settings.shown}: none of its nodes answers: {'; '.join(errors)}")
-        _, self._teller, table = max(told, key=itemgetter(0))
+        _, self._teller, table = max(tables, key=itemgetter(0))
         self._masters, self._loaded_at, self._doubted = table, time.monotonic(), False
         return table
 
     def _tellers(self) -> list[Address]:
-        """The nodes to ask for the table: first the one that gave the last table, or the next one if that was wrong."""
+        """Return the nodes to ask for the table, starting with the last source, or the next if that was wrong."""
         known = list(dict.fromkeys((*self.settings.nodes, *list(self._servers))))
         first = known.index(self._teller) + self._doubted if self._teller in known else 0
         return known[first:] + known[:first]
 
 
 class _Replying(suppress):
-    """An error while sending or receiving is the reply to all these steps."""
+    """Records a send or receive error as the reply of all these steps."""
 
     def __init__(self, group: Sequence[Step]) -> None:
         super().__init__(OutcomeUnknown, TransportUnavailable)
@@ -470,7 +468,7 @@ class _Replying(suppress):
 
 
 def all_or_error(replies: Sequence[Any]) -> Sequence[Any]:
-    """The replies; raises the first error among them."""
+    """Return the replies, or raise the first error among them."""
     for reply in replies:
         if isinstance(reply, Exception):
             raise reply
@@ -479,7 +477,7 @@ def all_or_error(replies: Sequence[Any]) -> Sequence[Any]:
 
 @lru_cache(maxsize=4096)
 def slot_of(keys: tuple[bytes, ...]) -> int:
-    """The one slot of these keys; raises TransportError if there are several."""
+    """Return the common slot of these keys. Raise TransportError if they span several slots."""
     slots = {key_slot(key) for key in keys}
     if len(slots) != 1:
         raise TransportError(f"keys of {len(slots)} slots in one command, which would tear a queue apart: {keys!r}")
@@ -495,7 +493,7 @@ def _slot_of_command(command: Command) -> int | None:
 
 
 def _masters(shards: Sequence[Any], host: str) -> list[Address | None]:
-    """What CLUSTER SLOTS says: first and last slot, then the nodes that have them, the master first."""
+    """Parse CLUSTER SLOTS, whose entries have the first slot, the last slot, the master and the replicas."""
     table: list[Address | None] = [None] * SLOTS
     for first, last, master, *_ in shards:
         address = ((master[0] or b"").decode() or host, int(master[1]))

@@ -1,21 +1,20 @@
-"""Connections to a server, and how scripts are called.
+"""Connections to one Redis server, and calling scripts on it.
 
-The driver is redis-py, synchronous and low-level: it opens and closes our connections, and between that direct.py takes
-over. The protocol is RESP2, because under RESP3 the replies of scripts have another shape.
+redis-py's low-level synchronous connections handle connecting and disconnecting, and direct.py handles the traffic in
+between. The protocol is RESP2, because script replies have a different shape in RESP3.
 
-Free connections are kept in a stack. A caller takes the one that was used last or opens a new one, so there are as many
-as there are callers at one time. A connection that was idle for a second is checked before it is used, because a server
-that has restarted leaves a dead socket. One that is a minute old is replaced: a firewall that forgets it says nothing,
-and a primary that became a replica does not tell those who only read. The stack needs no lock, because ``pop`` and
-``append`` are atomic, and after putting one back a caller checks whether the store was closed meanwhile. A forked child
-forgets its parent's connections and never touches them.
+Idle connections are kept in a stack. A caller takes the most recently used one or opens a new one, so the pool grows to
+the number of concurrent callers. A connection that was idle for a second is checked before use, because a server
+restart leaves a dead socket. A connection is replaced after a minute, because firewalls drop connections silently and a
+demoted primary does not notify readers. The stack needs no lock: ``pop`` and ``append`` are atomic, and a caller that
+returns a connection then checks whether the store was closed. A forked child abandons its parent's connections.
 
-What a lost connection means depends on when it is lost. Before the command was sent, nothing has happened:
-TransportUnavailable. After that nobody knows: OutcomeUnknown, unless the verb may be sent again; then it is, once.
+Losing a connection before a command is sent raises TransportUnavailable, and nothing has happened. Losing it afterwards
+raises OutcomeUnknown, unless the operation is safe to resend, in which case it is retried once.
 
-When one connection fails, or its server is no primary any more, all connections opened before are given up, too. What
-was not done is done over a new one, which reaches the new primary if the address leads there (a managed server, a
-Kubernetes service, a proxy), or if sentinels name it (sentinels.py).
+When a connection fails or its server is demoted, all older connections are discarded too. Unfinished work is retried on
+a new connection, which reaches the new primary if the address now leads there (a managed server, a Kubernetes service,
+a proxy) or the sentinels name it (sentinels.py).
 """
 
 from __future__ import annotations
@@ -48,20 +47,20 @@ from taskmq.transport.redis.client.sentinels import Sentinels
 from taskmq.transport.redis.client.settings import Settings
 
 RESTED = 1.0
-"""Seconds without use after which a connection is checked first."""
+"""Seconds of idleness after which a connection is checked before use."""
 LIFE = 60.0
-"""Seconds after which a connection is replaced. Time in which the machine slept counts."""
+"""Seconds after which a connection is replaced, including time during which the machine was suspended."""
 OLDEST = (6, 2)
 OLDEST_CLUSTER = (7, 0)
-"""Older servers let a script write keys of another slot, on the wrong node."""
+"""Older servers let a script write keys of another slot on the wrong node."""
 LESSONS = 5
-"""How often one call sends the scripts to a server that does not know them; somebody may keep flushing them."""
+"""Maximum number of times that one call reloads the scripts, in case another client keeps flushing them."""
 
 OTHERS = 4
-"""How many versions may have their library on the server beside this one's; each takes over half a megabyte."""
+"""Maximum number of other versions' libraries to leave on the server. Each takes over half a megabyte."""
 
 Way = Literal["library", "plain", "whole"]
-"""How a script is called: as a function of the library, by its digest, or with its text."""
+"""How a script is called: with FCALL, with EVALSHA, or with EVAL."""
 
 
 class Server:
@@ -76,20 +75,20 @@ class Server:
     def _start_anew(self) -> None:
         self._pid = os.getpid()
         self._free: list[tuple[Any, float]] = []
-        self._since = 0.0  # connections opened before are not used again
+        self._since = 0.0  # connections opened before this time are not reused
         self._checked = False
         self._functions = True
-        self._told: set[str] = set()  # names of plain scripts that the server has
+        self._told: set[str] = set()  # the EVALSHA scripts that the server has cached
         self._permitted = False
 
     # ── commands and scripts ──
 
     def command(self, *command: bytes | str | int | float, again: bool = True) -> Any:
-        """One command's reply. ``again``: it may be sent a second time if the first reply is lost."""
+        """Run a command and return its reply. ``again`` allows resending it if the first reply is lost."""
         return self.commands([command], again=again)[0]
 
     def commands(self, commands: Sequence[Command], *, again: bool = True) -> list[Any]:
-        """The replies of several commands, in one exchange. Raises the first error among them."""
+        """Run commands in one round trip and return their replies, or raise the first error among them."""
         replies = self._exchange(commands, again)
         for reply in replies:
             if isinstance(reply, Exception):
@@ -97,9 +96,9 @@ class Server:
         return replies
 
     def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
-        """The replies of several scripts, in one exchange. The server is sent the scripts that it does not know."""
+        """Run scripts in one round trip and return their replies, loading any that the server does not know."""
         if not self._functions and len(calls) > 1 and not self._told.issuperset(call.script.name for call in calls):
-            return [self.scripts([call], again=again)[0] for call in calls]  # else one sent again would run too late
+            return [self.scripts([call], again=again)[0] for call in calls]  # keeps order if one must be resent
         writes, commands = False, []
         for call in calls:
             writes = writes or call.script.writes
@@ -115,14 +114,14 @@ class Server:
         return replies
 
     def packed(self, command: bytes) -> Any:
-        """The reply, maybe an error, to a packed call of a function that writes.
+        """Send a packed call of a writing function and return its reply, which may be an error.
 
-        None, and it is not sent, until a script has shown that the server knows its functions and permits them.
+        Returns None without sending until an earlier script has shown that the server supports and permits functions.
         """
         return self._exchange([command], False, True)[0] if self._functions and self._permitted else None
 
     def _taught(self, call: Call, reply: Any, again: bool, writes: bool) -> Any:
-        """The reply after an error: a script that the server did not know is sent again. Raises any other error."""
+        """Resend a script that the server did not know, and return its reply. Raise any other error."""
         for _ in range(LESSONS):
             way = self.next_way(reply)
             if way is None:
@@ -133,7 +132,7 @@ class Server:
         return reply
 
     def script_command(self, call: Call, way: Way = "library") -> Command:
-        """The command that runs a script."""
+        """Return the command that runs a script."""
         script, args, keys, _ = call
         if way == "whole":
             return ("EVAL", script.text, len(keys), *keys, *args)
@@ -142,7 +141,7 @@ class Server:
         return ("EVALSHA", script.sha, len(keys), *keys, *args)
 
     def next_way(self, reply: Any) -> Way | None:
-        """How to call a script again if the server did not know it. None: the reply is another one."""
+        """Return how to call a script again if the reply says that it is unknown, and None otherwise."""
         if isinstance(reply, NoScriptError):
             return "whole"
         if not _is_unknown(reply):
@@ -150,7 +149,7 @@ class Server:
         return "library" if self._teach(reply) else "plain"
 
     def _teach(self, refusal: Exception) -> bool:
-        """Load the library. False: that is not possible, so use plain scripts, for this call or from now on."""
+        """Load the library. Return False if that is impossible, so that EVALSHA is used for now or permanently."""
         if "Function not found" not in str(refusal):
             self._functions = False
             return False
@@ -159,14 +158,14 @@ class Server:
             self._functions = False
         elif isinstance(reply, Exception):
             error = self.error(reply)
-            if not isinstance(error, StoreFull):  # a full server takes no library, but must let tasks drain
+            if not isinstance(error, StoreFull):  # a full server rejects the library, but tasks must still drain
                 raise error
         else:
             self._clear_up()
         return not isinstance(reply, Exception)
 
     def _clear_up(self) -> None:
-        """Delete the libraries of other versions if there are many: who still uses one loads it again."""
+        """Delete other versions' libraries if there are too many. A client that needs one loads it again."""
         (known,) = self._exchange([("FUNCTION", "LIST", "LIBRARYNAME", f"{LIBRARY}*")], True)
         if isinstance(known, Exception):
             return
@@ -176,13 +175,13 @@ class Server:
             self._exchange([("FUNCTION", "DELETE", name) for name in others], True)
 
     def ask_permission(self) -> None:
-        """Check once that the scripts may run all their writing commands; raises ConfigError."""
+        """Check once that the scripts may run all their write commands. Raise ConfigError if not."""
         if self._permitted:
             return
         shown = self.settings.shown
         with self.connection() as connection:
             (begun,) = exchange(shown, connection, [("MULTI",)])
-            if not isinstance(begun, Exception):  # else this cannot be checked, and the scripts will fail themselves
+            if not isinstance(begun, Exception):  # without MULTI there is no check, and the scripts fail later
                 for reply in exchange(shown, connection, rehearsal(self.settings.prefix)):
                     if isinstance(reply, NoPermissionError) or "unknown command" in str(reply):
                         raise self.error(reply)
@@ -190,7 +189,7 @@ class Server:
 
     @contextmanager
     def connection(self) -> Iterator[Any]:
-        """A connection for one caller. After an error it is closed, because its state is unknown."""
+        """Lend a connection to one caller. It is closed after an error, because its state is unknown."""
         connection = self.take()
         try:
             yield connection
@@ -201,7 +200,7 @@ class Server:
 
     @contextmanager
     def listening(self) -> Iterator[Any]:
-        """A new connection with RESP3, so that the server can push messages."""
+        """Yield a new RESP3 connection, on which the server can push messages."""
         if self._closed:
             raise TransportError("this store is closed")
         connection = self._connect(protocol=3)
@@ -211,14 +210,14 @@ class Server:
             connection.disconnect()
 
     def heard(self, connection: Any, seconds: float) -> bool:
-        """Whether the server has pushed a message within this time."""
+        """Wait up to ``seconds`` for a pushed message, and return whether one arrived."""
         try:
             return bool(connection.can_read(seconds))
         except (RedisError, OSError) as error:
             raise OutcomeUnknown(f"{self.settings.shown}: the connection was lost: {error}") from error
 
     def block(self, command: Command, seconds: float) -> Any:
-        """The reply to a command that blocks; none, and early, if the server can block no more, as a new replica."""
+        """Run a blocking command and return its reply. Return None early if the server has become a replica."""
         reply = self.reply_after(seconds, command)
         if isinstance(reply, Exception):
             if not is_woken(reply):
@@ -228,25 +227,25 @@ class Server:
         return reply
 
     def reply_after(self, seconds: float, command: Command) -> Any:
-        """The reply, maybe an error, to a command that blocks at most for this long."""
+        """Run a command that blocks for up to ``seconds`` and return its reply, which may be an error."""
         with self.connection() as connection:
-            patience = connection._sock.gettimeout()
-            connection._sock.settimeout(patience and patience + seconds)
+            timeout = connection._sock.gettimeout()
+            connection._sock.settimeout(timeout and timeout + seconds)
             (reply,) = exchange(self.settings.shown, connection, [command])
-            connection._sock.settimeout(patience)
+            connection._sock.settimeout(timeout)
         return reply
 
     def close(self) -> None:
-        """Close all connections that are not in use, and those in use when they come back."""
+        """Close the idle connections, and close those in use when they are returned."""
         self._closed = True
         self._close_free()
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the client is closed."""
         return self._closed
 
-    # ── exchanges ──
+    # ── round trips ──
 
     def _exchange(self, commands: Sequence[Piece], again: bool, writes: bool = False) -> list[Any]:
         connection = self.take()
@@ -259,7 +258,7 @@ class Server:
             try:
                 return self._send_and_read(self.take(), commands, writes)
             except TransportUnavailable as error:
-                if unknown and writes:  # only of the second try is it certain that nothing happened
+                if unknown and writes:  # only the second attempt is known to have done nothing
                     raise OutcomeUnknown(f"{first}; and then: {error}") from error
                 raise
 
@@ -281,7 +280,7 @@ class Server:
         return replies
 
     def take(self) -> Any:
-        """A connection for one caller, to be ``put`` back or disconnected. Raises TransportUnavailable."""
+        """Return a connection that the caller must ``put`` back or disconnect. May raise TransportUnavailable."""
         if self._pid != os.getpid():
             self._start_anew()
         if self._closed:
@@ -295,14 +294,14 @@ class Server:
             if now - used < RESTED:
                 return connection
             if not self._gone(connection):
-                connection._sock.settimeout(self.settings.kwargs["socket_timeout"])  # the driver's was for connecting
+                connection._sock.settimeout(self.settings.kwargs["socket_timeout"])  # replace the connect timeout
                 return connection
         connection.disconnect()
         return self._connect()
 
     @staticmethod
     def _gone(connection: Any) -> bool:
-        """Whether the server has closed it: then there is an end of file to read, or an error."""
+        """Return whether the server has closed the connection, which shows as end of file or an error."""
         try:
             return bool(connection.can_read(0))
         except (RedisError, OSError):
@@ -311,8 +310,8 @@ class Server:
     def _connect(self, protocol: int = 2) -> Any:
         settings, now = self.settings, monotonic()
         options, shown = {**settings.kwargs, "protocol": protocol}, settings.shown
-        patience = options["socket_timeout"]
-        options["socket_timeout"] = min(patience, options["socket_connect_timeout"])
+        timeout = options["socket_timeout"]
+        options["socket_timeout"] = min(timeout, options["socket_connect_timeout"])
         if self.sentinels:
             options["host"], options["port"] = self.sentinels.primary()
             shown += f" (now {options['host']}:{options['port']})"
@@ -333,34 +332,34 @@ class Server:
                 raise
             if isinstance(error, (ResponseError, AuthenticationError)) and not (self._checked or self.sentinels):
                 self._ask_stranger(options)
-            meant = self.error(error, shown)
-            if isinstance(meant, TransportError) and not (self._checked or self.sentinels):
+            mapped = self.error(error, shown)
+            if isinstance(mapped, TransportError) and not (self._checked or self.sentinels):
                 settings.refuse_strangers()
-                if isinstance(meant, ServerAway):
-                    meant = TransportUnavailable(str(meant))  # it may be none at all: nobody waits for it
-            raise meant from error
-        connection._sock.settimeout(patience)
-        made = direct(connection) if protocol == 2 else connection
-        made.born = now
-        return made
+                if isinstance(mapped, ServerAway):
+                    mapped = TransportUnavailable(str(mapped))  # it may not be a Redis server, so do not wait for it
+            raise mapped from error
+        connection._sock.settimeout(timeout)
+        wrapped = direct(connection) if protocol == 2 else connection
+        wrapped.born = now
+        return wrapped
 
     def put(self, connection: Any) -> None:
-        """Give back a connection on which no reply is outstanding."""
+        """Return a connection with no outstanding replies to the pool."""
         if self._pid != os.getpid() or connection.born < self._since:
             connection.disconnect()
             return
         self._free.append((connection, monotonic()))
-        if self._closed:  # maybe only since it was taken
+        if self._closed:  # it may have been closed while the connection was in use
             self._close_free()
 
     def drop(self, connection: Any, error: BaseException) -> None:
-        """Close a connection after this error; if the server or the network failed, all others, too."""
+        """Close a connection after an error. If the server or network failed, discard all other connections too."""
         connection.disconnect()
         if isinstance(error, (OutcomeUnknown, TransportUnavailable)):
             self._begin_anew()
 
     def _begin_anew(self) -> None:
-        """Give up all connections opened so far, and check again what the user may do and the server can."""
+        """Discard all existing connections, and recheck permissions and server features on next use."""
         self._since = monotonic()
         self._permitted, self._functions = False, True
         self._close_free()
@@ -370,10 +369,10 @@ class Server:
             while True:
                 self._free.pop()[0].disconnect()
 
-    # ── what kind of server it is ──
+    # ── checking the server ──
 
     def info(self, connection: Any | None = None) -> dict[str, str]:
-        """The reply to INFO."""
+        """Return the parsed reply to INFO."""
         if connection is None:
             text = self.command("INFO")
         else:
@@ -384,7 +383,7 @@ class Server:
         return {name: value for name, colon, value in lines if colon}
 
     def _info_of(self, connection: Any) -> dict[str, str]:
-        """The same over a new connection; nothing where an ACL forbids it: then the verbs will show what is wrong."""
+        """Return INFO from a new connection, or nothing if an ACL forbids it. Operations then report any problem."""
         try:
             return self.info(connection)
         except ResponseError:
@@ -418,7 +417,7 @@ class Server:
             )
 
     def _ask_stranger(self, options: dict[str, Any]) -> None:
-        """Raise ConfigError if who refuses us is a sentinel. Most have no passwords, and none has databases."""
+        """Raise ConfigError if the server that rejected the login is a sentinel. Probe without credentials or db."""
         plain = {name: value for name, value in options.items() if name not in ("username", "password", "db")}
         connection = self.settings.connection_class(**plain, retry=Retry(NoBackoff(), 0))
         info: dict[str, str] = {}
@@ -429,7 +428,7 @@ class Server:
         self._refuse_sentinel(info)
 
     def _refuse_sentinel(self, info: dict[str, str]) -> None:
-        """Raise ConfigError if this is a sentinel. It says ``master0:name=mymaster,status=ok,…`` of what it watches."""
+        """Raise ConfigError if this is a sentinel. It lists its primaries as ``master0:name=mymaster,status=ok,…``."""
         if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
             return
         names = [text.partition(",")[0].removeprefix("name=") for key, text in info.items() if key[6:].isdigit()]
@@ -442,29 +441,29 @@ class Server:
         )
 
     def error(self, error: Exception, shown: str = "") -> Exception:
-        """The taskmq error for a driver's error.
+        """Return the taskmq error for a driver error.
 
-        An operator may correct what a server refuses, and maybe not all at once. So after a refusal the next call logs
-        in and checks the permissions again.
+        An operator may fix a rejected login or permission in several steps. After a rejection, the next call therefore
+        logs in and checks permissions again.
         """
-        meant = error_for(shown or self.settings.shown, error)
-        if isinstance(meant, ConfigError):
+        mapped = error_for(shown or self.settings.shown, error)
+        if isinstance(mapped, ConfigError):
             self._begin_anew()
-        return meant
+        return mapped
 
 
 def drops_tasks(policy: str) -> bool:
-    """Whether a full server with this ``maxmemory-policy`` evicts keys that have no lifetime, as tasks have none."""
+    """Return whether this ``maxmemory-policy`` evicts keys without a TTL, which includes tasks."""
     return not policy.startswith(("noeviction", "volatile-"))
 
 
 def _is_unknown(reply: Any) -> bool:
-    """Whether the server has no such function, or no functions at all."""
+    """Return whether the reply says that the function is unknown or that functions are unavailable."""
     if not isinstance(reply, ResponseError):
         return False
-    said = str(reply)
+    message = str(reply)
     return (
-        "Function not found" in said
-        or ("unknown command" in said and "FCALL" in said.upper())
-        or (isinstance(reply, NoPermissionError) and "fcall" in said.lower())
+        "Function not found" in message
+        or ("unknown command" in message and "FCALL" in message.upper())
+        or (isinstance(reply, NoPermissionError) and "fcall" in message.lower())
     )

@@ -1,4 +1,4 @@
-"""What ``taskmq doctor`` says about a server: does it keep what it is given, and does it have room for it?"""
+"""Checks of a Redis server's durability, memory and replication, for ``taskmq doctor``."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from taskmq.transport.redis.client.sentinels import Sentinels
 
 NEARLY_FULL = 0.9
 MOST_APART = 1.0
-"""Seconds that the clocks of a cluster's nodes may differ."""
+"""Maximum clock skew between a cluster's nodes, in seconds."""
 
 
 def checkup(server: Server) -> list[Finding]:
-    """Settings with which tasks are lost, or soon will be refused."""
+    """Return the settings and conditions under which tasks are lost or will soon be rejected."""
     info = server.info()
     found: list[Finding] = []
     policy = info.get("maxmemory_policy", "noeviction")
@@ -47,13 +47,13 @@ def checkup(server: Server) -> list[Finding]:
                 fix="see the server's log; its disk may be full",
             )
         )
-    used, most = int(info.get("used_memory", 0)), int(info.get("maxmemory", 0))
-    if most and used > NEARLY_FULL * most:
+    used, maximum = int(info.get("used_memory", 0)), int(info.get("maxmemory", 0))
+    if maximum and used > NEARLY_FULL * maximum:
         found.append(
             Finding(
                 check="memory",
                 level="warning",
-                text=f"the server uses {used / most:.0%} of its memory (maxmemory); full, it refuses every publish",
+                text=f"the server uses {used / maximum:.0%} of its memory (maxmemory); full, it refuses every publish",
                 fix="raise maxmemory, or let workers catch up",
             )
         )
@@ -80,7 +80,7 @@ def checkup(server: Server) -> list[Finding]:
 
 
 def checkup_watched(server: Server, sentinels: Sentinels) -> list[Finding]:
-    """What is wrong with a primary and with the sentinels that watch it."""
+    """Return problems with a primary and the sentinels that monitor it."""
     name = server.settings.primary
     found = [replace(finding, text=f"master {name!r}: {finding.text}") for finding in checkup(server)]
     if server.info().get("connected_slaves") == "0":
@@ -102,7 +102,7 @@ def checkup_watched(server: Server, sentinels: Sentinels) -> list[Finding]:
 def checkup_cluster(
     servers: Mapping[tuple[str, int], Server], table: Sequence[tuple[str, int] | None]
 ) -> list[Finding]:
-    """What is wrong with a cluster, and with each of its masters."""
+    """Return problems with a cluster and each of its masters."""
     found: list[Finding] = []
     uncovered = sum(1 for address in table if address is None)
     if uncovered:
@@ -130,13 +130,13 @@ def checkup_cluster(
                     fix="add a replica: redis-cli --cluster add-node … --cluster-slave",
                 )
             )
-    if clocks and (apart := max(clocks.values()) - min(clocks.values())) > MOST_APART:
+    if clocks and (skew := max(clocks.values()) - min(clocks.values())) > MOST_APART:
         ahead = max(clocks, key=lambda node: clocks[node])
         found.append(
             Finding(
                 check="clocks",
                 level="warning",
-                text=f"the clocks of the nodes are {apart:.1f} s apart, {ahead} is ahead; tasks fall due by them",
+                text=f"the clocks of the nodes are {skew:.1f} s apart, {ahead} is ahead; tasks fall due by them",
                 fix="synchronise the clocks (NTP)",
             )
         )

@@ -1,12 +1,12 @@
-"""A connection that bypasses the driver between two commands.
+"""A connection wrapper that bypasses the driver for sending and receiving.
 
-redis-py connects, speaks TLS, authenticates and disconnects. For every command its ``send_packed_command`` and
-``read_response`` also do things that only others need: health checks, push messages, a host's name for an error that
-does not occur. Without them three calls are left – send, receive, let hiredis parse – and a PING costs its caller 12 µs
-of processor time instead of 14. Each further reply of the same exchange saves again.
+redis-py still handles connecting, TLS, authentication and disconnecting. Its ``send_packed_command`` and
+``read_response`` also run health checks, handle push messages and prepare error details, none of which the store needs.
+Calling only send, receive and the hiredis parser cuts the CPU time of a PING from 14 µs to 12 µs, and saves more for
+each further reply in a pipeline.
 
-It works with RESP2 only, where a server sends nothing unasked. So after the handshake nothing is left in the driver's
-parser, and between two commands nothing is left in ours.
+This works only with RESP2, in which the server sends nothing unsolicited. The driver's parser is then empty after the
+handshake, and this one is empty between commands.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from redis.exceptions import InvalidResponse
 
 try:
     import hiredis
-except ImportError:  # it comes with the extra redis; without it everything is slower
+except ImportError:  # installed by the redis extra; everything is slower without it
     hiredis = None  # type: ignore[assignment]
 
 _MOST = 65536
-"""Bytes read at once."""
+"""Number of bytes read at once."""
 _PARTIAL = object()
 
 
 def direct(connection: Any) -> Any:
-    """A ``Direct`` for a connected connection; the connection itself without hiredis or the driver's inner parts."""
+    """Wrap an open connection in ``Direct``, or return it as is if hiredis or the driver internals are missing."""
     socket = getattr(connection, "_sock", None)
     error_of = getattr(getattr(connection, "_parser", None), "parse_error", None)
     if hiredis is None or socket is None or error_of is None:
@@ -37,12 +37,12 @@ def direct(connection: Any) -> Any:
 
 
 class Direct:
-    """The methods of redis-py's connection that we use. Errors of the socket are raised as they are."""
+    """The subset of redis-py's connection methods that the store uses. Socket errors propagate unchanged."""
 
     __slots__ = ("_feed", "_next", "_receive", "_send", "_sock", "born", "can_read", "disconnect", "pack_command")
 
     def __init__(self, connection: Any, socket: Any, error_of: Any) -> None:
-        """``error_of`` makes an exception of an error reply."""
+        """``error_of`` converts an error reply to an exception."""
         reader = hiredis.Reader(protocolError=InvalidResponse, replyError=error_of, notEnoughData=_PARTIAL)
         self._feed, self._next = reader.feed, reader.gets
         self._sock, self._send, self._receive = socket, socket.sendall, socket.recv
@@ -51,9 +51,9 @@ class Direct:
         self.pack_command = connection.pack_command
 
     def __del__(self) -> None:
-        # The driver's connection does so, too. But if nobody has closed the store, the garbage collector may reach the
-        # socket first, through this object, and warn about it.
-        with suppress(Exception):  # at the end of the interpreter there may be little left
+        # The driver's connection also disconnects when collected. But if the store was never closed, the garbage
+        # collector may reach the socket first through this object, and warn about it.
+        with suppress(Exception):  # may fail during interpreter shutdown
             self.disconnect()
 
     def send_packed_command(self, pieces: list[bytes], check_health: bool = False) -> None:
@@ -62,7 +62,7 @@ class Direct:
             self._send(piece)
 
     def read_response(self) -> Any:
-        """The next reply; raises it if it is an error."""
+        """Return the next reply, or raise it if it is an error."""
         reply = self._next()
         while reply is _PARTIAL:
             data = self._receive(_MOST)

@@ -1,4 +1,4 @@
-"""The errors of the driver and the servers as taskmq's errors."""
+"""Convert driver and server errors to taskmq errors."""
 
 from __future__ import annotations
 
@@ -71,31 +71,31 @@ _NO_PRIMARY = ("READONLY", "read only replica", "NOREPLICAS")
 
 
 def is_no_primary(reply: Exception) -> bool:
-    """Whether the error means that the server is no primary, or not now. It has not done what was asked.
+    """Return whether the error means that the server cannot act as a primary now. The command was not run.
 
-    If its address is a fixed one, it may lead to another server by now.
+    A stable address may already lead to another server.
     """
     return isinstance(reply, (BusyLoadingError, MasterDownError, ReadOnlyError)) or any(
-        sign in str(reply) for sign in _NO_PRIMARY
+        marker in str(reply) for marker in _NO_PRIMARY
     )
 
 
 def error_for(shown: str, error: Exception) -> Exception:
-    """The taskmq error for a driver's error, with the server's own words at the end."""
+    """Return the taskmq error for a driver error, with the server's message appended."""
     if not isinstance(error, (RedisError, OSError)):
         return error
-    said = str(error)
-    quoted = said.replace("`", "'")  # Redis 6.2 quotes commands so
-    for sign, kind, words in _MEANINGS:
-        if sign in quoted or type(error).__name__.upper().startswith(sign):
-            mapped: Exception = kind(f"{shown} {words} ({said})")
+    detail = str(error)
+    quoted = detail.replace("`", "'")  # Redis 6.2 quotes commands with backticks
+    for marker, kind, explanation in _MEANINGS:
+        if marker in quoted or type(error).__name__.upper().startswith(marker):
+            mapped: Exception = kind(f"{shown} {explanation} ({detail})")
             break
     else:
         if isinstance(error, AuthenticationError):
-            mapped = Mendable(f"{shown} refuses the user name or password of the URL ({said})")
+            mapped = Mendable(f"{shown} refuses the user name or password of the URL ({detail})")
         elif isinstance(error, (ConnectionLost, TimedOut, OSError)):
-            mapped = ServerAway(f"{shown} cannot be reached: {said}")
+            mapped = ServerAway(f"{shown} cannot be reached: {detail}")
         else:
-            mapped = TransportError(f"{shown}: {said}")
+            mapped = TransportError(f"{shown}: {detail}")
     mapped.__cause__ = error
     return mapped

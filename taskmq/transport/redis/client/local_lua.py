@@ -1,24 +1,21 @@
-"""``?lua=off``: the same scripts run in this process, for servers and proxies that forbid scripts.
+"""``?lua=off``: run the same scripts in this process, for servers and proxies that forbid scripts.
 
-A script reads first and writes last (``lua/include/commit.lua``). So its reads are sent under WATCH, where each key is
-watched before its first read or together with it, and its writes as one MULTI/EXEC. If something that was read has
-changed meanwhile, EXEC refuses, and the script runs again on the new data. So there is no second version of the rules.
+A script reads first and writes last (``lua/include/commit.lua``). Each key is watched before or together with its first
+read, and the writes are sent as one MULTI/EXEC. If a watched key has changed, EXEC fails and the script runs again on
+the new data. The rules therefore need no second implementation.
 
-The cost is round trips. A script called again for the same queues mostly reads the same keys, so the reads of the last
-run are repeated ahead of the script, all in one exchange. A wrong guess costs a read but never gives a wrong result,
-because what is read ahead is watched, too. Two things are read without WATCH: the clock, and how many wake tokens a
-list has. A few tokens too many or too few do no harm, while every waiting worker would spoil a transaction.
+The cost is round trips. A script that is called again for the same queues mostly reads the same keys, so the previous
+run's reads are prefetched in one round trip. A wrong guess wastes a read but cannot cause a wrong result, because
+prefetched keys are watched too. The clock and the length of a wake list are read without WATCH. A few extra or missing
+tokens are harmless, whereas watching the list would let every waiting worker abort the transaction.
 
-The limit of it: it cannot go on when the server's memory is full. Scripts that free memory may then still write
-(scripts.py), but in a MULTI every SET is refused as it is queued. So settles fail with ``StoreFull``, too, and claimed
-tasks come back when their leases end, once there is memory again.
+There are two limitations:
 
-Nor do more processes get more done. Eight that claim from one queue lose two fifths of their transactions to one
-another, and are no faster than one. Longer first pauses did not help.
-
-Rejected, measured: *the rules a second time in Python* – no faster with one task a call, 1.4 times with ten, and a
-second copy to keep right; *a lock around the queue* – always slower, because it takes two more round trips and still
-needs WATCH against publishers.
+* It cannot make progress when the server's memory is full. Scripts that free memory may still write then (scripts.py),
+  but in a MULTI every SET is rejected when it is queued. Settling therefore also fails with ``StoreFull``, and claimed
+  tasks return when their leases expire and memory is available.
+* It does not scale with processes. Eight that claim from one queue lose two fifths of their transactions to conflicts,
+  and are no faster than one.
 """
 
 from __future__ import annotations
@@ -44,10 +41,10 @@ from taskmq.transport.redis.client.settings import Settings
 
 TRIES = 200
 PATIENT = 3
-"""Every so many tries a claim halves what it asks for: a long one keeps losing against short publishes."""
+"""A claim halves its limit after this many attempts, because a large claim keeps losing to short enqueues."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.0005, 0.05
 REMEMBERED = 64
-"""Most reads that are made ahead, and most sets of queues for which they are remembered."""
+"""Maximum number of prefetched reads, and of queue sets for which they are remembered."""
 
 Read = tuple[bytes, ...]
 
@@ -64,11 +61,11 @@ _STEADY = frozenset(
         *(b"delayed", b"retries", b"blocks"),
     }
 )
-"""Keys that the next run of a script will read again, unlike those of single tasks and partitions."""
+"""Keys that a script's next run will read again, unlike those of individual tasks and partitions."""
 
 
 class Engine:
-    """Runs scripts here and their commands on a server."""
+    """Runs scripts locally and sends their commands to a server."""
 
     def __init__(self) -> None:
         try:
@@ -87,7 +84,7 @@ class Engine:
         self._mutex = threading.Lock()
 
     def run(self, server: Server, call: Call, again: bool) -> Any:
-        """A script's reply. ``again``: it may run a second time if the reply to its EXEC is lost."""
+        """Run a script and return its reply. ``again`` allows rerunning it if the reply to EXEC is lost."""
         if server not in self._permitted:
             self._ask_permission(server)
         with self._mutex:
@@ -100,7 +97,7 @@ class Engine:
                 self._idle.append(interpreter)
 
     def _ask_permission(self, server: Server) -> None:
-        """Make sure that transactions work: if only MULTI were refused, the commands after it would run one by one."""
+        """Check that transactions work. If only MULTI were rejected, the following commands would run one by one."""
         with server.connection() as connection:
             for reply in exchange(server.settings.shown, connection, [("MULTI",), ("EXEC",)]):
                 if isinstance(reply, Exception):
@@ -113,10 +110,10 @@ class Engine:
         topic = (name, start, _topic(name, args))
         lost = 0
         doubt: OutcomeUnknown | None = None
-        modest = False
+        reduced = False
         for attempt in range(TRIES):
             if name == "reserve" and not call.keys and attempt % PATIENT == PATIENT - 1 and args[2] != b"1":
-                args, modest = [*args[:2], b"%d" % (int(args[2]) // 2), *args[3:]], True
+                args, reduced = [*args[:2], b"%d" % (int(args[2]) // 2), *args[3:]], True
             transaction = Transaction(server, trace_of(server.settings, call))
             try:
                 with server.connection() as connection:
@@ -126,7 +123,7 @@ class Engine:
                         done = transaction.commit()
                     except (TaskMQError, Redirected):
                         raise
-                    except Exception:  # an error of the script, but maybe only of what it was given
+                    except Exception:  # a script error, which inconsistent reads may have caused
                         if transaction.stands():
                             raise
                         reply, done = None, False
@@ -138,16 +135,16 @@ class Engine:
                 continue
             except TransportUnavailable as error:
                 lost += 1
-                if lost == 1 and transaction.begun:  # by a server that is no primary any more: look for its successor
+                if lost == 1 and transaction.begun:  # the server was demoted, so try to reach its successor
                     continue
-                if doubt is not None:  # that nothing happened is true of this try only
+                if doubt is not None:  # only this attempt is known to have done nothing
                     raise OutcomeUnknown(f"{doubt}; and then: {error}") from error
                 raise
             if len(self._ahead) > REMEMBERED:
                 self._ahead.clear()
             self._ahead[topic] = transaction.steady(len(start))
             if done:
-                return [b"1", *reply[1:]] if modest else reply  # there may be more: it was not asked for all
+                return [b"1", *reply[1:]] if reduced else reply  # a reduced claim must report ``more``
             time.sleep(random.random() * min(LONGEST_PAUSE, FIRST_PAUSE * 2**attempt))
         raise TransportUnavailable(
             f"{server.settings.shown}: others changed the same queues {TRIES} times in a row; nothing happened"
@@ -162,7 +159,7 @@ class InProcess(OneServer):
         self._engine = Engine()
 
     def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
-        """The replies of several scripts, one after another."""
+        """Run scripts one after another and return their replies."""
         return [self._engine.run(self.server, call, again) for call in calls]
 
 
@@ -187,16 +184,16 @@ class ClusterInProcess(Cluster):
         super()._answer([step for step in steps if step.call is None], again)
 
     def _redirected(self, step: Step) -> bool:
-        """Follow a redirection; but a script, which reads many keys, waits until its slot has moved."""
-        patient = super()._redirected(step)
+        """Follow a redirection. A script reads many keys, so it waits until its slot has finished migrating."""
+        backs_off = super()._redirected(step)
         if step.call is None or step.asked is None:
-            return patient
+            return backs_off
         step.asked = None
         return True
 
 
 class Interpreter:
-    """A Lua state with the library in it. Used by one thread at a time."""
+    """A Lua state with the library loaded. One thread uses it at a time."""
 
     def __init__(self, runtime: Any) -> None:
         self._runtime = runtime
@@ -205,7 +202,7 @@ class Interpreter:
         self._enter = runtime.execute(library().text.encode() + b"return enter_script\n")
 
     def run(self, call: Call, transaction: Transaction) -> Any:
-        """The script's reply; its writes are left with the transaction."""
+        """Run a script and return its reply. Its writes are buffered in ``transaction``."""
         self._current = transaction
         try:
             tables = map(self._runtime.table_from, (call.keys, call.args))
@@ -222,7 +219,7 @@ class Interpreter:
 
 
 class Redirected(Exception):
-    """The node does not have the slot, or not now. Nothing was written."""
+    """The node does not currently own the slot. Nothing was written."""
 
     def __init__(self, reply: Exception) -> None:
         super().__init__(str(reply))
@@ -230,10 +227,10 @@ class Redirected(Exception):
 
 
 class Transaction:
-    """The reads and writes of one run. ``reading``: nothing has been written yet, so nothing can be lost."""
+    """The reads and writes of one run. ``reading`` is true until writes are sent."""
 
     def __init__(self, server: Server, trace: Command | None) -> None:
-        """``trace``: a command to add to the writes if replicas must confirm them (replicas.py)."""
+        """``trace`` is a command to add to the writes if replicas must confirm them (replicas.py)."""
         self._server = server
         self._trace = trace
         self._connection: Any = None
@@ -245,7 +242,7 @@ class Transaction:
         self._writes: list[Read] = []
 
     def call(self, command: Read) -> Any:
-        """The reply of a read. A write is kept for the end and has no reply."""
+        """Return the reply to a read. Buffer a write until the commit, and return None."""
         if command[0] not in READS:
             self._writes.append(command)
             return None
@@ -258,7 +255,7 @@ class Transaction:
         return self._replies[command]
 
     def _strings_of(self, keys: Read) -> list[Any]:
-        """Strings, whatever read has fetched them."""
+        """Return the values of string keys, fetching those that are not cached."""
         missing = tuple(key for key in keys if key not in self._strings)
         if missing:
             self._read([(b"MGET", *missing)])
@@ -267,11 +264,11 @@ class Transaction:
 
     @property
     def begun(self) -> bool:
-        """Whether there was a connection."""
+        """Whether a connection was obtained."""
         return self._connection is not None
 
     def begin(self, connection: Any, ahead: list[Read]) -> None:
-        """Read what will be asked for, in one exchange."""
+        """Prefetch the expected reads in one round trip."""
         self._connection = connection
         if ahead:
             self._read(ahead)
@@ -288,9 +285,9 @@ class Transaction:
                 self._replies[command] = reply
 
     def commit(self) -> bool:
-        """Write if nothing that was read has changed; False: something has, and nothing was written.
+        """Apply the writes if no watched key has changed. Otherwise write nothing and return False.
 
-        This is needed without writes, too: values read at two moments may never have been true together.
+        This is needed even without writes, because values read at different times may be inconsistent.
         """
         if not self._watched and not self._writes:
             return True
@@ -307,11 +304,11 @@ class Transaction:
         return done is not None
 
     def stands(self) -> bool:
-        """Whether all that was read was true together; if not, a script may fail because of that. Writes nothing."""
+        """Return whether all reads were consistent, without writing. Inconsistent reads can make a script fail."""
         return self._exchange([(b"MULTI",), (b"EXEC",)])[-1] is not None
 
     def steady(self, prefix: int) -> tuple[Read, ...]:
-        """The reads of this run that are likely to be made again by the next one."""
+        """Return the reads of this run that the next run is likely to repeat."""
         known = (read for read in self._used if len(read) > 1 and read[1][prefix:].partition(b":")[0] in _STEADY)
         steady = tuple(read for read, _ in zip(known, range(REMEMBERED), strict=False))
         strings = tuple(key for what, key in (read[:2] for read in steady) if what == b"GET")
@@ -329,21 +326,21 @@ class Transaction:
 
 
 def _watchable(command: Read) -> Read:
-    """The keys to watch."""
+    """Return the keys that a read command must watch."""
     if command[0] in (b"TIME", b"LLEN"):
         return ()
     return command[1:] if command[0] in _OF_MANY_KEYS else command[1:2]
 
 
 def _topic(name: str, args: Sequence[bytes]) -> Any:
-    """What a script's steady reads depend on: the queues it is called for, and how many tasks it asks for."""
+    """Return the arguments that determine a script's repeated reads: its queues and its limit."""
     if name in ("publish", "settle"):
         return tuple(args[3 : 3 + int(args[2])])
     return (args[2], *args[7:9], *args[10:]) if name == "reserve" else None
 
 
 def _given(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
-    """Reads that follow from the arguments: the clock, and the records that a publish or a settle names."""
+    """Return the reads that follow from the arguments: the clock, and the records to enqueue or settle."""
     clock: list[Read] = [(b"TIME",)] if args[1] == b"0" else []
     at = 3 + int(args[2]) if name in ("publish", "settle") else 0
     if not at:
@@ -373,7 +370,7 @@ def _bytes(value: Any) -> bytes:
 
 
 def _from_lua(value: Any) -> Any:
-    """A script's reply as a server would send it: a table up to its first hole, numbers cut to integers."""
+    """Convert a script's reply as a server would: truncate tables at the first nil and numbers to integers."""
     if isinstance(value, bytes):
         return value
     if isinstance(value, float):

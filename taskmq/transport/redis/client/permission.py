@@ -1,9 +1,9 @@
-"""Whether this user may run all writing commands of the scripts. Asked before the first script runs.
+"""Check, before the first script runs, that the user may run all of the scripts' write commands.
 
-If a script is refused a command half-way, it stops there, and Redis takes nothing back: with an ACL without ZADD it
-would leave records that are in no line. So each writing command is sent once between MULTI and DISCARD: there the
-server checks it, and the keys that it may touch, but never runs it. ``?lua=off`` does not need this, because EXEC does
-all or nothing.
+Redis does not roll back a script that is denied a command halfway. With an ACL that lacks ZADD, a script would leave
+records that are in no ready list. Each write command is therefore sent once between MULTI and DISCARD, where the server
+checks the command and its keys but does not run it. ``?lua=off`` does not need this check, because EXEC is all or
+nothing.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ WRITES: dict[str, tuple[str, ...]] = {
     "ZADD": ("0", "m"),
     "ZREM": ("m",),
 }
-"""The writing commands of the scripts, which a test compares with them, and what follows the key."""
+"""The scripts' write commands, with the arguments that follow the key. A test checks this list against the scripts."""
 
 
 def rehearsal(prefix: str) -> list[tuple[str, ...]]:
-    """Every writing command, on a key with taskmq's prefix, to be sent after MULTI; the last one discards them."""
+    """Return every write command on a key with this prefix, followed by DISCARD, to be sent after MULTI."""
     return [*((name, f"{prefix}none", *rest) for name, rest in WRITES.items()), ("DISCARD",)]

@@ -1,4 +1,4 @@
-"""Commands to a server and its replies, over one connection."""
+"""Send pipelined commands and read their replies on one connection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ try:
     import hiredis
 
     _pack: Any = hiredis.pack_command
-except ImportError:  # it comes with the extra redis; without it everything is slower
+except ImportError:  # installed by the redis extra; everything is slower without it
     _pack = None
 
 Command = Sequence[bytes | str | int | float]
@@ -32,7 +32,7 @@ _NOTHING_YET = (b"OK", b"QUEUED")
 
 
 def exchange(shown: str, connection: Any, commands: Sequence[Piece]) -> list[Any]:
-    """Send commands together and read all replies, errors among them."""
+    """Send commands together and return all replies, including errors."""
     send(shown, connection, commands)
     return receive(shown, connection, len(commands))
 
@@ -46,7 +46,7 @@ def send(shown: str, connection: Any, commands: Sequence[Piece]) -> None:
 
 
 def receive(shown: str, connection: Any, count: int) -> list[Any]:
-    """The next ``count`` replies, errors among them."""
+    """Return the next ``count`` replies, including errors."""
     replies: list[Any] = []
     for _ in range(count):
         try:
@@ -61,20 +61,20 @@ def receive(shown: str, connection: Any, count: int) -> list[Any]:
 
 
 def _not_done(shown: str, error: Exception, before: Sequence[Any]) -> Exception:
-    """The error for a server that is no primary any more, though it may have been one when it sent these replies."""
-    meant = error_for(shown, error)
+    """Return the error for a demoted server, which may still have been the primary for the earlier replies."""
+    mapped = error_for(shown, error)
     if all(reply in _NOTHING_YET for reply in before):
-        return meant
-    return OutcomeUnknown(f"{meant}; a part was done before")
+        return mapped
+    return OutcomeUnknown(f"{mapped}; a part was done before")
 
 
 def packed_ahead(commands: Sequence[Command]) -> bytes | None:
-    """Commands as bytes, to be sent more than once; None if only the driver can pack them."""
+    """Pack commands for repeated sending. Return None if hiredis is not installed."""
     return None if _pack is None else b"".join([_pack(tuple(command)) for command in commands])
 
 
 def _packed(connection: Any, commands: Sequence[Piece]) -> bytes:
-    """Commands as bytes. The driver's packing would look at each argument once more than hiredis does."""
+    """Pack commands, using hiredis directly to avoid the driver's extra pass over the arguments."""
     if _pack is None:
         return b"".join(
             command if type(command) is bytes else b"".join(connection.pack_command(*command)) for command in commands
@@ -86,5 +86,5 @@ def _packed(connection: Any, commands: Sequence[Piece]) -> bytes:
 
 
 def is_woken(reply: Exception) -> bool:
-    """Whether the error means that a blocking command cannot wait here any more: the server is a replica now."""
+    """Return whether the error means that a blocking command was unblocked because the server became a replica."""
     return str(reply).startswith("UNBLOCKED")

@@ -1,10 +1,10 @@
-"""Replicas that confirm (``?min_replicas=1``): what was acknowledged then survives the primary.
+"""Confirmation by replicas (``?min_replicas=1``), so that acknowledged writes survive the loss of the primary.
 
-A script that may write is followed by WAIT, and what was not confirmed in time is OutcomeUnknown. Since Redis 7.2 WAIT
-waits for the last write of its own connection. But a publish that finds its task stored already writes nothing, and
-maybe no replica has that task. So a trace is written before WAIT: a replica that has the trace has everything before
-it. All of this goes over the script's own connection, in the same exchange: a new primary could confirm the trace and
-lack the task.
+A script that may write is followed by WAIT, and raises OutcomeUnknown if it is not confirmed in time. Since Redis 7.2,
+WAIT covers only the last write of its own connection. But enqueueing a task that is already stored writes nothing, and
+no replica may have that task yet. A marker write, the *trace*, therefore precedes WAIT: a replica that has the trace
+has everything before it. The trace and WAIT use the script's connection and round trip, because a new primary could
+confirm the trace without having the task.
 """
 
 from __future__ import annotations
@@ -24,36 +24,36 @@ CONFIRM = 1.0
 
 
 class UnconfirmedError(OutcomeUnknown):
-    """The primary has stored it, but maybe not the replica that would replace it."""
+    """The primary stored the write, but the replica that would replace it may not have it."""
 
 
 def trace_of(settings: Settings, call: Call) -> Command | None:
-    """The command to write after a script if replicas must confirm it."""
+    """Return the trace to write after a script, or None if no confirmation is needed."""
     if not settings.min_replicas or not call.script.writes:
         return None
     return trace(call.keys[0] if call.keys else settings.prefix.encode())
 
 
 def trace(key: bytes) -> Command:
-    """A write without a meaning in the slot of a key. It is soon deleted."""
+    """Return a short-lived marker write in the slot of a key."""
     return ("SET", key + b":trace", 1, "PX", 1000)
 
 
 def wait_command(settings: Settings) -> Command:
-    """The command that says how many replicas have what this connection wrote."""
+    """Return the command that waits for replicas to confirm this connection's writes."""
     return ("WAIT", settings.min_replicas, int(1000 * _patience(settings)))
 
 
 def _patience(settings: Settings) -> float:
-    """Seconds to wait for replicas; less than ``socket_timeout``, or the reply would be lost."""
+    """Return the seconds to wait for replicas. This is below ``socket_timeout``, so that the reply is not lost."""
     return min(CONFIRM, (settings.kwargs["socket_timeout"] or 2 * CONFIRM) / 2)
 
 
 def doubt(settings: Settings, answers: Sequence[Any]) -> UnconfirmedError | None:
-    """The error if too few replicas have confirmed; ``answers``: to the traces, and to WAIT.
+    """Return an error if too few replicas confirmed. ``answers`` are the replies to the traces and to WAIT.
 
-    One trace is enough, because replicas apply everything in order. A full memory refuses them all, and with them each
-    script that could have written nothing.
+    One successful trace is enough, because replicas apply writes in order. A full server rejects all traces, but it
+    also rejects every script that could have written nothing.
     """
     *traces, confirmed = answers
     if traces and all(isinstance(reply, Exception) and not isinstance(reply, OutOfMemoryError) for reply in traces):

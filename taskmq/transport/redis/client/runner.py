@@ -1,4 +1,4 @@
-"""Where scripts run: on the server, or in this process (``?lua=off``). For a cluster see cluster.py."""
+"""Runners execute scripts on the server or in this process (``?lua=off``). For clusters, see cluster.py."""
 
 from __future__ import annotations
 
@@ -18,39 +18,39 @@ class Runner(Protocol):
 
     @property
     def settings(self) -> Settings:
-        """The settings of the URL."""
+        """The settings from the URL."""
         ...
 
     def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
-        """The replies of several scripts, in as few exchanges as possible.
+        """Run scripts in as few round trips as possible and return their replies.
 
-        ``again``: they may run a second time if a reply is lost.
+        ``again`` allows rerunning them if a reply is lost.
         """
         ...
 
     def command(self, *command: bytes | str | int | float) -> Any:
-        """A command's reply."""
+        """Run a command and return its reply."""
         ...
 
     def commands(self, commands: Sequence[Command]) -> list[Any]:
-        """The replies of several commands, in one exchange."""
+        """Run commands in one round trip and return their replies."""
         ...
 
     def block(self, command: Command, seconds: float) -> Any:
-        """The reply to a command that blocks, at most for this long; None: there is none."""
+        """Run a command that blocks for up to ``seconds`` and return its reply, or None if there is none."""
         ...
 
     def server_of(self, key: bytes) -> Server:
-        """The server that has a key."""
+        """Return the server that owns a key."""
         ...
 
     def checkup(self) -> list[Finding]:
-        """What is wrong with the server's settings."""
+        """Return problems with the server's settings."""
         ...
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the runner is closed."""
         ...
 
     def close(self) -> None:
@@ -59,7 +59,7 @@ class Runner(Protocol):
 
 
 class OneServer:
-    """A single server, wherever the scripts run."""
+    """The base of the runners for a single server."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -71,15 +71,15 @@ class OneServer:
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the runner is closed."""
         return self.server.closed
 
     def server_of(self, key: bytes) -> Server:
-        """The server that has a key."""
+        """Return the server that owns a key."""
         return self.server
 
     def checkup(self) -> list[Finding]:
-        """What is wrong with the server's settings."""
+        """Return problems with the server's settings."""
         sentinels = self.server.sentinels
         return checkup_watched(self.server, sentinels) if sentinels else checkup(self.server)
 

@@ -1,14 +1,14 @@
-"""The scripts: ``lua/*.lua`` and what they include, combined into one library.
+"""Combine the scripts in ``lua/`` and their includes into one library.
 
-A function library (Redis 7, Valkey) is loaded once, and its closures stay. Plain scripts would create them again for
-every call, about 130 of them: 35 µs, where the work itself takes ten. If a server has no libraries, or the user may not
-load them, it gets each script by EVALSHA, with the whole library in front of it.
+A function library (Redis 7, Valkey) is loaded once and keeps its closures. A script run with EVALSHA recreates about
+130 closures on every call, which takes 35 µs for 10 µs of work. If a server has no functions, or the user may not load
+them, each script is sent for EVALSHA with the whole library prepended.
 
-The library's name contains a digest of its text, so several versions of taskmq can use one server.
+The library's name contains a digest of its source, so several taskmq versions can share a server.
 
-When the server's memory is full, only scripts that publish are refused. All others must go on, because they free
-memory. In a library a flag says so. Plain scripts of Redis 6.2 have no flags, but once a script has written something
-it is not refused any more: so they begin by deleting a key that never exists.
+When the server's memory is full, only scripts that enqueue are rejected. The others must keep working, because they
+free memory. Functions declare this with a flag. Redis 6.2 has no flags, but it never rejects a script that has already
+written, so those scripts begin by deleting a key that never exists.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from typing import Any, NamedTuple
 _INCLUDE = re.compile(r"^-- @include (\w+)", re.MULTILINE)
 _COMMENT = re.compile(r"^\s*--.*\n|\s+-- .*$|^\s*\n", re.MULTILINE)
 _BODY = "-- @body\n"
-"""Above this line are a script's functions, which are created once and not for every call."""
+"""Code above this marker defines a script's functions, which are created once instead of on every call."""
 _FOLDER = resources.files("taskmq.transport.redis") / "lua"
 
 LIBRARY = "taskmq_"
-"""How the names of all versions' libraries begin."""
+"""The prefix of the library name in all versions."""
 _READING = frozenset(("has_work", "stats", "untidy"))
 _GROWING = frozenset(("publish", "schedule", "start"))
 
@@ -35,9 +35,9 @@ _GROWING = frozenset(("publish", "schedule", "start"))
 class Script(NamedTuple):
     """A script of the library.
 
-    ``function``     its name as a function on the server
-    ``text``, ``sha``  the plain script, and its digest for EVALSHA
-    ``writes``       whether it may write
+    * ``function``: its function name on the server.
+    * ``text`` and ``sha``: the standalone script and its digest for EVALSHA.
+    * ``writes``: whether it may write.
     """
 
     name: str
@@ -50,7 +50,7 @@ class Script(NamedTuple):
 class Call(NamedTuple):
     """A call of a script.
 
-    ``keys``  in a cluster the keys that say in which slot it works (include/base.lua), and ``home``, whose slot it is
+    In a cluster, ``keys`` select the slot (include/base.lua), and ``home`` is the owner of that slot.
     """
 
     script: Script
@@ -68,11 +68,11 @@ class Library(NamedTuple):
 
     @property
     def name(self) -> str:
-        """What the server calls it."""
+        """The library's name on the server."""
         return f"{LIBRARY}{self.digest}"
 
     def source(self) -> bytes:
-        """The text for FUNCTION LOAD."""
+        """Return the source for FUNCTION LOAD."""
         registered = "\n".join(
             f"redis.register_function{{function_name='{self.function(name)}', flags={{{_flags(name)}}}, "
             f"callback=function(KEYS, ARGV) return enter_script('{name}', KEYS, ARGV) end}}"
@@ -81,7 +81,7 @@ class Library(NamedTuple):
         return f"#!lua name={self.name}\n{self.text}{registered}\n".encode()
 
     def function(self, name: str) -> str:
-        """A script's name as a function on the server."""
+        """Return a script's function name on the server."""
         return f"{self.name}_{name}"
 
 
@@ -93,7 +93,7 @@ def _flags(name: str) -> str:
 
 @cache
 def library() -> Library:
-    """The library, combined from the files: first the includes, in the order of the list in ``include/base.lua``."""
+    """Build the library from the includes, in the order listed in ``include/base.lua``, and then the scripts."""
     names = tuple(sorted(file.name.removesuffix(".lua") for file in _FOLDER.iterdir() if file.name.endswith(".lua")))
     parts = [_read(f"include/{name}") for name in _INCLUDE.findall(_read("include/base"))]
     for name in names:
@@ -109,7 +109,7 @@ def _read(name: str) -> str:
 
 @cache
 def script(name: str) -> Script:
-    """The script ``lua/<name>.lua``."""
+    """Return the script ``lua/<name>.lua``."""
     whole = library()
     opening = "" if name in _READING | _GROWING else "redis.call('DEL', KEYS[2] or ARGV[1] .. 'none')\n"
     text = f"{whole.text}{opening}return enter_script('{name}', KEYS, ARGV)\n".encode()

@@ -1,11 +1,11 @@
-"""Redis Sentinel: who is the primary now?
+"""Find the current primary through Redis Sentinel.
 
-The sentinels are asked for each new connection, over one of their own: what they said last time is worth nothing after
-a failover. Connections are replaced when one of them fails, so all find the new primary as soon as the sentinels name
-it. The sentinel that answered last is asked first. One that names a replica has not heard of the failover yet: then
-another one is asked next time.
+The sentinels are queried for every new connection, because an earlier reply is invalid after a failover. When one
+connection fails, all are replaced, so they reach the new primary as soon as the sentinels name it. The sentinel that
+responded last is queried first. A sentinel that names a replica has not seen the failover yet, so another is tried next
+time.
 
-Servers are given less time than elsewhere: one that is silent may have been replaced (settings.py).
+Timeouts are shorter than without sentinels, because an unresponsive server may have been replaced (settings.py).
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ class Sentinels:
         self._met = False
 
     def primary(self) -> Address:
-        """Where the primary is.
+        """Return the primary's address.
 
-        Raises ServerAway when no sentinel answers, TransportUnavailable if none ever has, and ConfigError when they
-        refuse this client or do not know the name.
+        Raises ServerAway if no sentinel responds, TransportUnavailable if none has ever responded, and ConfigError if
+        they reject this client or do not know the name.
         """
         failures: list[Exception] = []
         others: list[str] | None = None
@@ -62,11 +62,11 @@ class Sentinels:
         raise kind(f"{shown}: no sentinel answers: {'; '.join(map(str, failures))}")
 
     def doubt(self) -> None:
-        """The sentinel that was asked last was wrong: ask another one first."""
+        """Try another sentinel first next time, because the last one was wrong."""
         self._addresses = [*self._addresses[1:], *self._addresses[:1]]
 
     def faults(self) -> list[str]:
-        """What is wrong with each of the sentinels that do not know where the primary is."""
+        """Return a description of each sentinel that cannot name the primary."""
         found: list[str] = []
         for address in self._addresses:
             try:
@@ -77,7 +77,7 @@ class Sentinels:
         return found
 
     def _ask(self, address: Address) -> tuple[Address | None, list[str]]:
-        """What one sentinel says: where the primary is, or which names it knows instead."""
+        """Return the primary's address according to one sentinel, or else the names that it does know."""
         found = self._reply(address, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._settings.primary)
         if found is not None:
             return (found[0].decode(), int(found[1])), []
@@ -103,9 +103,9 @@ class Sentinels:
 def _meant(shown: str, error: Exception) -> Exception:
     if "unknown command" in str(error):
         return ConfigError(f"{shown} is no sentinel but a server: give the addresses of sentinels, or write redis://")
-    meant = error_for(shown, error)
-    if isinstance(meant, ConfigError) and isinstance(error, (AuthenticationError, NoPermissionError)):
+    mapped = error_for(shown, error)
+    if isinstance(mapped, ConfigError) and isinstance(error, (AuthenticationError, NoPermissionError)):
         return Mendable(
             f"the sentinel {shown} refuses this client ({error}): see sentinel_username and sentinel_password"
         )
-    return meant
+    return mapped

@@ -1,4 +1,4 @@
-"""A Redis URL and its options."""
+"""Parse a Redis URL and its options."""
 
 from __future__ import annotations
 
@@ -16,17 +16,15 @@ from taskmq.transport.redis.keys import DEFAULT_PREFIX
 from taskmq.transport.server_probe import REDIS, TLS, refuse_strangers
 
 CONNECT_TIMEOUT = 3.0
-"""Seconds for a connection to open, and for the answers to its first commands: who takes a connection may be frozen,
-and another server may have taken over meanwhile.
-"""
+"""Seconds allowed for connecting and for the first replies. A frozen server may accept connections after a failover."""
 REPLY_TIMEOUT = 10.0
-"""If a connection gets no reply, a lease of 30 s can still be renewed in time over another one."""
+"""The read timeout in seconds. It leaves time to renew a 30 s lease on another connection."""
 CLUSTER_REPLY_TIMEOUT = 5.0
-"""A node that has been silent for this long may have been replaced."""
+"""The read timeout in a cluster, where an unresponsive node may have been replaced."""
 SENTINEL_CONNECT_TIMEOUT, SENTINEL_REPLY_TIMEOUT = 2.0, 3.0
-"""The same of a primary behind sentinels: work is to go on within 5 s of a promotion."""
+"""The timeouts for a primary behind sentinels, chosen so that work resumes within 5 s of a promotion."""
 ASK_TIMEOUT = 1.0
-"""Seconds for a sentinel to take a connection, and to answer: there are others."""
+"""The connect and read timeout for a sentinel. It is short because other sentinels can be tried."""
 _FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _DRIVER_OPTIONS = frozenset(
     {
@@ -42,12 +40,13 @@ Address = tuple[str, int]
 
 
 class Settings:
-    """A ``redis://``, ``rediss://``, ``valkey://`` or ``unix://`` URL, or one of sentinels, ``redis+sentinel://`` or
-    ``rediss+sentinel://``. Raises ConfigError if it is wrong.
+    """A parsed Redis URL. An invalid URL raises ConfigError.
 
-    ``nodes``    the hosts of the URL: one server, some nodes of a cluster, or sentinels
-    ``primary``  the name by which the sentinels know it; empty: there are none
-    ``kwargs``   of a connection to a server · ``sentinel`` to a sentinel
+    The schemes are ``redis``, ``rediss``, ``valkey``, ``unix``, ``redis+sentinel`` and ``rediss+sentinel``.
+
+    * ``nodes``: the URL's hosts, which are one server, some cluster nodes, or sentinels.
+    * ``primary``: the primary's name in the sentinels, or an empty string without sentinels.
+    * ``kwargs`` and ``sentinel``: the connection arguments for a server and for a sentinel.
     """
 
     def __init__(self, url: str) -> None:
@@ -56,10 +55,10 @@ class Settings:
         given = dict(query)
         self.shown = without_secrets(url)
         scheme, sentinels, _ = parts.scheme.partition(_SENTINEL)
-        ours = (*_OWN_OPTIONS, *(_OF_SENTINELS if sentinels else ()))
-        unknown = sorted(set(given) - set(ours) - _DRIVER_OPTIONS)
+        own = (*_OWN_OPTIONS, *(_OF_SENTINELS if sentinels else ()))
+        unknown = sorted(set(given) - set(own) - _DRIVER_OPTIONS)
         if unknown:
-            known = ", ".join((*ours, *sorted(_DRIVER_OPTIONS)))
+            known = ", ".join((*own, *sorted(_DRIVER_OPTIONS)))
             raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {known}")
         check_files(self.shown, given, _FILES)
         self.prefix = given.get("prefix", DEFAULT_PREFIX)
@@ -75,7 +74,7 @@ class Settings:
         if sentinels:
             self.primary, _, path = path.partition("/")
             self._check_sentinels()
-        rest = urlencode([(name, value) for name, value in query if name not in ours])
+        rest = urlencode([(name, value) for name, value in query if name not in own])
         scheme = "redis" if scheme == "valkey" else scheme
         user, at, hosts = parts.netloc.rpartition("@")
         place = parts.path if scheme == "unix" else f"/{path}"
@@ -142,21 +141,21 @@ class Settings:
         self.refuse_braces("prefix", self.prefix)
 
     def refuse_braces(self, what: str, name: str) -> None:
-        """Raise ConfigError for a name with a brace, if it stands in front of the keys of a cluster."""
+        """Raise ConfigError if a name that is part of a cluster's key prefix contains a brace."""
         if self.cluster and ("{" in name or "}" in name):
             raise ConfigError(
                 f"{self.shown}: the {what} {name!r} has a brace, which in a cluster decides where a key lives"
             )
 
     def at(self, host: str, port: int) -> Settings:
-        """These settings for one node of the cluster."""
+        """Return a copy of these settings for one cluster node."""
         settings = copy.copy(self)
         settings.kwargs = {**self.kwargs, "host": host, "port": port}
         settings.shown = f"node {host}:{port} of {self.shown}"
         return settings
 
     def refuse_strangers(self) -> None:
-        """Raise ConfigError if who cannot be talked to is another kind of server, or one of the two speaks no TLS."""
+        """Raise ConfigError if the unreachable server is of another type, or if only one side uses TLS."""
         addresses = [(self.kwargs["host"], self.kwargs["port"])] if "host" in self.kwargs else self.nodes
         kind = TLS if issubclass(self.connection_class, redis.SSLConnection) else REDIS
         refuse_strangers(self.shown, kind, [] if "path" in self.kwargs else addresses)

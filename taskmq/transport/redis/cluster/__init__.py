@@ -1,1 +1,1 @@
-"""The store on a cluster, where no script sees two queues."""
+"""The store on Redis Cluster, where a script can access only one queue."""

@@ -1,16 +1,16 @@
-"""How a claim looks at the queues of a cluster: with the script that would claim, or with two plain commands.
+"""Peek at a cluster's queues before a claim, with the claim script or with two ordinary commands.
 
-The script (``lua/reserve.lua``, "peek") moves what is due into the queue's line and says what a claim of n would take.
-It costs a server 30 to 60 µs for each queue, and several round trips where the servers run no scripts.
+The script (``lua/reserve.lua`` in "peek" mode) promotes due tasks and reports what a claim of n would take. It costs
+the server 30 to 60 µs for each queue, and several round trips with ``?lua=off``.
 
-Many queues are simple: no partitions, no limits, no max_running or rate, not paused, and nothing due. Such a queue
-gives the first tasks of its line, and two commands read them in 8 µs, for all queues in one round trip. They also read
-the queue's state, which says whether it is still simple; if not, the script is asked after all.
-``lua/include/format.lua`` describes the texts that are read here. A look only decides which queues to claim from: the
-claim itself looks again.
+Many queues are *simple*: they are not paused and have no partitions, limits, max_running, rate or due timers. A claim
+takes the first ready tasks of such a queue, and two commands read those in 8 µs, for all queues in one round trip. They
+also read the queue's state, and the script is used after all if the queue is no longer simple.
+``lua/include/format.lua`` describes the formats. A peek only selects the queues to claim from, and the claim checks
+everything again.
 
-What is due depends on the server's clock. It is read once a second, and in between this process's clock says how much
-later it is. An error of a millisecond only means that the script is asked a millisecond too early or too late.
+Whether a timer is due depends on the server's clock, which is read once a second and extrapolated with the local clock.
+A small error only means that the script is used slightly too early or too late.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from taskmq.transport.redis.cluster.selection import Peeked
 from taskmq.transport.redis.keys import Keys
 
 CLOCK_LASTS = 1_000_000
-"""Microseconds for which a reading of a server's clock is good."""
+"""Microseconds for which a reading of a server's clock is reused."""
 
 
 _NEVER = (0, 0)
 KNOWN = 10_000
-"""How many looks at simple queues are kept as packed commands."""
+"""Maximum number of cached, prepacked peeks at simple queues."""
 
 
 class Look(NamedTuple):
-    """What is sent to look at one queue. ``lines``: how many lines are read; 0: a script looks."""
+    """The request that peeks at one queue. ``lines`` is the number of ready lists read, or 0 if it is a script."""
 
     queue: str
     wish: Wish
@@ -46,7 +46,7 @@ class Look(NamedTuple):
 
 
 class Looks:
-    """The looks of one store object. It remembers which queues are simple, and how far their servers' clocks differ."""
+    """The peeks of one store object. Remembers which queues are simple, and their servers' clock offsets."""
 
     def __init__(self, at: Callable[[str], Keys], clock: Clock | None) -> None:
         self._at = at
@@ -54,10 +54,10 @@ class Looks:
         self._lines: dict[str, int] = {}
         self._known: dict[tuple[str, int, int, bool], Look] = {}
         self._ahead: dict[str, tuple[int, int]] = {}
-        """Queue → how far its server's clock is ahead of this process's, and when that was read."""
+        """For each queue, how far its server's clock is ahead of the local one, and when that was measured."""
 
     def simple(self, queue: str, n: int) -> Look | None:
-        """The look without a script, if the queue was simple the last time."""
+        """Return a peek without a script if the queue was simple last time, and None otherwise."""
         lines = self._lines.get(queue, 0)
         if not lines:
             return None
@@ -80,7 +80,7 @@ class Looks:
         return Look(queue, Bundle(slot_of(keys.declared), commands, packed_ahead(commands)), lines)
 
     def of_script(self, queue: str, answer: Sequence[bytes]) -> list[Peeked]:
-        """What the script would claim; nothing if it first has more to do with what is due."""
+        """Parse what the script would claim. Return nothing if it must process more due timers first."""
         if len(answer) == 2:
             return []
         _, _, served, weight, bands, followers, parks, lines = answer
@@ -88,7 +88,7 @@ class Looks:
         return [Peeked(queue, served, int(weight), bands, followers, parks=parks == b"1")]
 
     def of_lines(self, look: Look, answers: Sequence[Any], n: int) -> Peeked | None:
-        """What the first tasks in line are. None: the queue is not simple any more, so the script must look."""
+        """Parse the first ready tasks. Return None if the queue is no longer simple and the script must be used."""
         conf, state, service = answers[0]
         lines = answers[1 : 1 + look.lines]
         if len(answers) > 1 + look.lines:
@@ -116,7 +116,7 @@ class Looks:
 
 @lru_cache(maxsize=4096)
 def _settings(conf: bytes) -> tuple[int, bool, bool]:
-    """The weight in a queue's settings (lua/include/format.lua), whether it ages, and whether it is simple no more."""
+    """Return a queue's weight, whether it ages, and whether it is paused or limited (lua/include/format.lua)."""
     if not conf:
         return 1, False, False
     paused, weight, aging, max_running, _, _, _, rate, _ = conf.partition(b"\n")[0].split(b",", 8)
@@ -125,11 +125,11 @@ def _settings(conf: bytes) -> tuple[int, bool, bool]:
 
 @lru_cache(maxsize=4096)
 def _standing(state: bytes) -> tuple[int, int]:
-    """How many lines a queue has by its state, 0 if it has partitions or limits; and when something falls due, or 0."""
+    """Return a queue's number of ready lists (0 with partitions or limits), and its next due time (0 if none)."""
     _, _, _, _, flows, limited, _, due, specs = state.split(b",")
     return len(specs) if flows == limited == b"0" else 0, int(due or 0)
 
 
 def _now() -> int:
-    """Microseconds of this process's clock."""
+    """Return the local monotonic time in microseconds."""
     return time.monotonic_ns() // 1000

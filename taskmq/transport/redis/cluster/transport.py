@@ -1,50 +1,46 @@
-"""The store on a cluster. Each queue is in one slot, and the verbs that touch several queues are taken apart.
+"""The store on Redis Cluster. Each queue is in one slot, and operations on several queues are split up.
 
-Inside a queue everything is as on a single server: the same scripts run in its slot (keys.py). But one script sees only
-one queue, so the rest is done here.
+Within a queue, the same scripts run as on a single server (keys.py). A script sees only one queue, so this module does
+the rest.
 
-Claiming from several queues
-    For example, a worker wants 4 tasks of "emails" and "reports":
+*Claiming from several queues.* Suppose that a worker wants 4 tasks from "emails" and "reports":
 
-    1.  It looks at both queues, in one round trip (peek.py). "emails" is a plain queue, and the beginning of its line
-        says enough: two tasks of priority 0. "reports" has partitions, so its own script says what it would give: a
-        head of priority 5, and behind it, in the same ordered partition, three followers.
-    2.  It chooses by the same rule as every store (selection.py, policy/claim.py): first the head of "reports", which
-    is
-        the most urgent, then both tasks of "emails", and a follower of "reports" for the place that is left.
-    3.  It claims, in a second round trip. "emails" is told to give 2 heads, "reports" 1 head and 1 follower.
-    4.  If another worker was faster and "emails" gives only one task, it starts again at 1 for the missing one, at most
-        three times.
+1. It peeks at both queues in one round trip (peek.py). "emails" is simple, and its ready list begins with two tasks of
+   priority 0. "reports" has partitions, so its script reports a head of priority 5 with three followers in the same
+   ordered partition.
+2. It chooses by the same rule as every store (selection.py, policy/claim.py): the head of "reports", then both tasks of
+   "emails", and a follower from "reports" for the remaining slot.
+3. It claims in a second round trip: 2 heads from "emails", and 1 head and 1 follower from "reports".
+4. If another worker was faster and "emails" returns only one task, it repeats from step 1 for the missing task, for at
+   most three rounds.
 
-    A look also moves due tasks into their lines, so work is found even if no maintenance runs. A more urgent task that
-    falls due in one queue between 1 and 3 is not noticed in the other: ``global_priority``.
+A peek also promotes due tasks, so work is found even if no maintenance runs. A more urgent task that becomes due
+between steps 1 and 3 does not affect the other queue (the ``global_priority`` limitation). Each contributing queue
+costs one script to claim and one to settle, so a worker with twelve queues has about half the throughput of a single
+server.
 
-    The price is a script for each queue that gives something, and another one to settle it, where a single server runs
-    one for all. A worker of twelve queues gets about half as much done as on a single server.
-Publishing to several queues
-    All or none within a queue. A conflict or a full queue refuses only its own tasks, and the error says what was
-    stored.
-Limits by key
-    Each queue counts for itself: ``cross_queue_limits``.
-Waking idle workers
-    BLPOP needs all its lists in one slot, so the wake lists of all queues are together in a slot of their own. A
-    waiting worker leaves a mark in each queue for a while. A script that makes work available says in its reply whether
-    it found the mark, and then its caller pushes to the list. So nobody pushes while all workers are busy, and a lost
-    push costs a second at most.
-Schedules
-    A schedule lives in the slot of the queue that its tasks go to, so that it is written together with them. When a
-    new version sends them to another queue, the schedule moves: it is stopped and marked with where it goes, written
-    there with its tasks, and deleted here. After a minute a worker looks at an interrupted move, and finishes or
-    deletes it.
-Replay into another queue
-    The record moves to another slot: it is marked with where it goes, added there, and deleted here (depart.lua). It
-    can be claimed only there. After a crash in between it is still dead here, and the next replay continues the same
-    move.
-Workflows
-    The end of a step and the steps that wait for it are in different slots: cluster/workflows.py.
-Finding a task by its id
-    A handle does not say which queue its task is in. This object remembers for a while what it has published or
-    claimed; for other tasks it asks all queues, in one round trip.
+*Enqueueing to several queues* is atomic only within each queue. A conflict or a full queue rejects only that queue's
+tasks, and the error says what was stored.
+
+*Limits by key* are counted separately in each queue (the ``cross_queue_limits`` limitation).
+
+*Waking idle workers.* BLPOP needs all its lists in one slot, so the wake lists of all queues share a slot of their own.
+A waiting worker sets a short-lived marker in each queue. A script that makes work available reports whether it found
+the marker, and its caller then pushes to the list. Nothing is pushed while all workers are busy, and a lost push costs
+at most a second.
+
+*Schedules.* A schedule is stored in the slot of its queue, so that it is written atomically with its tasks. If a new
+version uses another queue, the schedule moves: it is stopped and marked with its destination, written there with its
+tasks, and deleted at the source. After a minute, a worker completes or cleans up an interrupted move.
+
+*Replay into another queue* moves the record to another slot: it is marked with its destination, added there, and
+deleted at the source (depart.lua). It can be claimed only at the destination. After a crash in between, it is still
+dead at the source, and the next replay resumes the move.
+
+*Workflows.* A step and its dependents may be in different slots (cluster/workflows.py).
+
+*Finding a task by id.* A handle does not name its task's queue. This object remembers the queues of recently enqueued
+and claimed tasks, and otherwise checks all queues in one round trip.
 """
 
 from __future__ import annotations
@@ -104,13 +100,13 @@ T = TypeVar("T")
 
 DEPART, ARRIVE = script("depart"), script("arrive")
 ROUNDS = 3
-"""How often one claim looks at most, if other workers are faster."""
+"""Maximum number of rounds in one claim, if other workers take the chosen tasks first."""
 REMEMBERED = 50_000
-"""The queues of at least this many tasks are remembered, and of at most twice as many."""
+"""The queues of at least this many recent tasks, and at most twice as many, are remembered."""
 UNFINISHED_MOVE = 60_000_000
-"""Microseconds after which a schedule that is still moving to another slot is looked at."""
+"""Microseconds after which a schedule that is still moving to another slot is checked."""
 WAITING_MS = 3000
-"""How long the mark of a waiting worker stays. It is renewed every second."""
+"""Lifetime of a waiting worker's marker in milliseconds. It is renewed every second."""
 TOKENS = 32
 DEAD = records.LETTER_OF[TaskState.FAILED].encode()
 
@@ -152,7 +148,7 @@ class RedisClusterTransport(ClusterWorkflows):
         """Queues that this object has found in the index of queues or added to it."""
         self._queue_of: dict[str, str] = {}
         self._before: dict[str, str] = {}
-        """The generation before that. Forgetting one by one would be slow: a dict searches for its first key."""
+        """The previous generation of the cache. Evicting single entries from the front of a dict would be slow."""
 
     # ── homes ──
 
@@ -179,7 +175,7 @@ class RedisClusterTransport(ClusterWorkflows):
             i: queue for i, task_id in enumerate(task_ids) if (queue := recent.get(task_id) or before.get(task_id))
         }
         found = self._look_for(task_ids, list(remembered.items()))
-        left: set[tuple[int, str]] = set()  # copies that move or have moved to another queue, used if there is no other
+        left: set[tuple[int, str]] = set()  # copies that are moving or have moved; used only as a last resort
         for _ in range(2):
             dead = [(i, queue) for i, (queue, state) in found.items() if state == DEAD]
             texts = self._commands([("GET", self._at(queue).task(task_ids[i])) for i, queue in dead])
@@ -193,7 +189,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return [found[i][0] if i in found else None for i in range(len(task_ids))]
 
     def _look_for(self, task_ids: Sequence[str], where: Sequence[tuple[int, str]]) -> dict[int, tuple[str, bytes]]:
-        """Queue and state of the tasks that are found. One that is moving is in two queues, and dead in the first."""
+        """Return queue and state of each task found. A moving task is in two queues, and is dead in the source."""
         states = self._commands([("GETRANGE", self._at(queue).task(task_ids[i]), 0, 0) for i, queue in where])
         found: dict[int, tuple[str, bytes]] = {}
         for (i, queue), state in zip(where, states, strict=True):
@@ -209,7 +205,7 @@ class RedisClusterTransport(ClusterWorkflows):
             self._before, self._queue_of = recent, {}
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
-        """The tasks of these queues that wait."""
+        """Yield the waiting tasks of these queues in batches."""
         for messages in super().waiting(queues, batch):
             for message in messages[:1]:
                 self._remember(message.queue, (one.id for one in messages))
@@ -220,22 +216,24 @@ class RedisClusterTransport(ClusterWorkflows):
     def _replies(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
         return list(all_or_error(self._each(calls, again=again)))
 
-    def _each(self, wishes: Sequence[Asked], *, again: bool = False, hasty: int = 0) -> list[Any]:
-        """The replies, with errors in the places of those that failed (cluster.py)."""
+    def _each(self, requests: Sequence[Asked], *, again: bool = False, hasty: int = 0) -> list[Any]:
+        """Return the replies, with errors in place of those that failed (cluster.py)."""
         makes = {
-            wish.home for wish in wishes if isinstance(wish, Call) and wish.script.writes and wish.script is not RESERVE
+            request.home
+            for request in requests
+            if isinstance(request, Call) and request.script.writes and request.script is not RESERVE
         }
         self._enlist(makes - self._enlisted)
-        answers = self._cluster.each(wishes, again=again, hasty=hasty)
+        answers = self._cluster.each(requests, again=again, hasty=hasty)
         begun: set[str] = set()
         woken: dict[str, int] = {}
-        for i, (wish, answer) in enumerate(zip(wishes, answers, strict=True)):
-            if isinstance(wish, Call) and not isinstance(answer, Exception):
+        for i, (request, answer) in enumerate(zip(requests, answers, strict=True)):
+            if isinstance(request, Call) and not isinstance(answer, Exception):
                 answers[i], count, new = answer
                 if count:
-                    woken[wish.home] = count
+                    woken[request.home] = count
                 if new:
-                    begun.add(wish.home)
+                    begun.add(request.home)
         if begun:
             self._enlist(begun)
         if woken:
@@ -243,7 +241,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return answers
 
     def _enlist(self, queues: set[str]) -> None:
-        """Add queues to the index: before their first use, and again if somebody has deleted them since."""
+        """Add queues to the index, before their first use and again if they have been deleted since."""
         names = sorted(name for name in queues if not name.startswith("*"))
         if names:
             now = self.now()
@@ -259,7 +257,7 @@ class RedisClusterTransport(ClusterWorkflows):
         try:
             self._runner.commands(commands)
         except (OutcomeUnknown, TransportUnavailable):
-            pass  # a waiting worker looks every second anyway
+            pass  # a waiting worker polls every second anyway
 
     # ── the hot path ──
 
@@ -290,7 +288,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 call.answer([found[i] for i in range(len(call.wish))])
 
     def publish(self, params: Publish) -> list[Receipt]:
-        """Store the messages: of each queue all or none."""
+        """Store the messages, atomically for each queue."""
         for message in params.messages:
             self._home(message.queue)
         return self._publishes.call(params.messages) if params.messages else []
@@ -300,7 +298,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return self.settle_and_reserve(Settle(items=[]), params)[1]
 
     def settle(self, params: Settle) -> list[bool]:
-        """End deliveries, in order."""
+        """Settle deliveries in order."""
         parts = _by_queue([item.delivery for item in params.items])
         calls, looks = self._settle_calls(params, parts), self._looks_for_notes(params.items)
         replies = self._each([*calls, *looks.values()])
@@ -309,7 +307,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return answers
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
-        """Both. The settles and the looks at the queues are sent together."""
+        """Settle and then claim. The settlements and the peeks are sent together."""
         parts = _by_queue([item.delivery for item in settle.items])
         calls, notes = self._settle_calls(settle, parts), self._looks_for_notes(settle.items)
         queues, wanted = list(dict.fromkeys(reserve.queues)), reserve
@@ -334,7 +332,7 @@ class RedisClusterTransport(ClusterWorkflows):
         ]
 
     def _look(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Look:
-        """The first step of a claim: a look at the queue, or the claim itself if there is no other queue."""
+        """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
             look = self._looks.simple(self._home(queue), n)
             if look is not None:
@@ -350,24 +348,28 @@ class RedisClusterTransport(ClusterWorkflows):
             return reserved(all_or_error(replies)[0])
         deliveries: list[Any] = []
         errors: list[Exception] = []
-        batch = secrets.token_hex(6)  # one for all queues, because blame looks at what was claimed together
+        batch = secrets.token_hex(6)  # shared by all queues, because reaping considers tasks claimed together
         more, due, left, hasty = False, None, params.limit, True
         for _ in range(ROUNDS):
             peeked, more, due, errors = self._read(params, looks, replies, left, hasty=hasty)
             picks = choose_from(peeked, left, runs=params.runs)
-            told = plans(peeked, picks, left)
-            if not told and (any(look.lines for look in looks) or (errors and hasty)):
-                hasty = False  # nothing in line: ask what is due and when, and wait for the nodes that did not reply
+            queue_plans = plans(peeked, picks, left)
+            if not queue_plans and (any(look.lines for look in looks) or (errors and hasty)):
+                hasty = False  # nothing is ready: check the timers, and wait for nodes that did not reply
                 looks = [self._look(params, look.queue, left, simple=False) for look in looks]
                 replies = self._each(_wishes(looks))
                 continue
-            if not told:
+            if not queue_plans:
                 break
-            claims = self._each([self._claim_call(params, name, left, plan, batch) for name, plan in told.items()])
+            claims = self._each(
+                [self._claim_call(params, name, left, plan, batch) for name, plan in queue_plans.items()]
+            )
             errors += [claim for claim in claims if isinstance(claim, Exception)]
-            answers = {name: reserved(claim) for name, claim in zip(told, claims, strict=True) if _is_answer(claim)}
+            answers = {
+                name: reserved(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
+            }
             more = more or any(answer.more for answer in answers.values())
-            given = {name: iter(answers[name].deliveries if name in answers else ()) for name in told}
+            given = {name: iter(answers[name].deliveries if name in answers else ()) for name in queue_plans}
             found = [delivery for pick in picks if (delivery := next(given[pick.name], None)) is not None]
             deliveries += found
             left -= len(found)
@@ -378,23 +380,23 @@ class RedisClusterTransport(ClusterWorkflows):
             replies = self._each(asked, hasty=len(asked) if hasty else 0)
         else:
             more = True
-        if not deliveries:  # else what was claimed elsewhere would wait until its leases end
+        if not deliveries:  # raising after a partial claim would strand those tasks until their leases expire
             all_or_error(errors)
         return Reserved(deliveries=deliveries, more=more, next_due=None if deliveries else due)
 
     def _read(
         self, params: Reserve, looks: Sequence[Look], replies: Sequence[Any], n: int, *, hasty: bool
     ) -> tuple[list[Peeked], bool, int | None, list[Exception]]:
-        """What the queues would give, whether there is more to do in them, when something falls due, and errors."""
+        """Return the peeked queues, whether they have more to process, the next due time, and any errors."""
         peeked: list[Peeked] = []
         errors: list[Exception] = []
         again: list[Look] = []
-        said: list[Sequence[bytes]] = []
+        script_replies: list[Sequence[bytes]] = []
         for look, answer in zip(looks, replies, strict=True):
             if isinstance(answer, Exception):
                 errors.append(answer)
             elif not look.lines:
-                said.append(answer)
+                script_replies.append(answer)
                 peeked += self._looks.of_script(look.queue, answer)
             elif (simple := self._looks.of_lines(look, answer, n)) is not None:
                 peeked.append(simple)
@@ -406,10 +408,10 @@ class RedisClusterTransport(ClusterWorkflows):
                 if isinstance(answer, Exception):
                     errors.append(answer)
                 else:
-                    said.append(answer)
+                    script_replies.append(answer)
                     peeked += self._looks.of_script(look.queue, answer)
-        dues = [int(answer[1]) for answer in said if answer[1]]
-        more = any(answer[0] == b"1" for answer in said)
+        dues = [int(answer[1]) for answer in script_replies if answer[1]]
+        more = any(answer[0] == b"1" for answer in script_replies)
         return peeked, more, min(dues, default=None), errors
 
     def _claimed(self, found: Reserved) -> Reserved:
@@ -429,7 +431,7 @@ class RedisClusterTransport(ClusterWorkflows):
     # ── schedules ──
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Write the schedules that are still as they were read, and publish their tasks."""
+        """Apply the writes whose revision still matches, and enqueue their messages."""
         moves = [
             write.seen is not None and write.row is not None and write.row.queue != write.queue for write in writes
         ]
@@ -452,7 +454,7 @@ class RedisClusterTransport(ClusterWorkflows):
         return moved
 
     def _where_they_are(self, found: list[Found]) -> list[ScheduleRow]:
-        """The schedules that were found. One that is moving is found here until it has arrived."""
+        """Return the schedules found. A moving schedule is reported at its source until it has arrived."""
         rows: list[ScheduleRow] = []
         for home, row in found:
             if row.queue != home:
@@ -466,7 +468,7 @@ class RedisClusterTransport(ClusterWorkflows):
     # ── waiting ──
 
     def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
-        """All of them, for no script sees two."""
+        """Return all queues in the range, because no script can check several."""
         names = self.queue_names(start, count)
         return len(names), names
 
@@ -487,7 +489,7 @@ class RedisClusterTransport(ClusterWorkflows):
     # ── operators ──
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-        """Queue dead letters again with a new budget and a new place."""
+        """Requeue dead letters with a new retry budget and a new position."""
         answers: list[bool] = []
         homes = self._homes_of(task_ids)
         for home, group in groupby(zip(homes, task_ids, strict=True), key=itemgetter(0)):
@@ -515,10 +517,10 @@ class RedisClusterTransport(ClusterWorkflows):
         arrived = self._run(ARRIVE, to, task_id, record, log, life, end, home=to, again=True)
         self._run(DEPART, home, task_id, "", life, home=home, again=True)
         self._remember(to, (task_id,))
-        return bool(arrived) or self.replay([task_id], queue)[0]  # that was an earlier move; now replay it
+        return bool(arrived) or self.replay([task_id], queue)[0]  # an earlier move was completed; now replay
 
     def delete_queue(self, queue: str) -> bool:
-        """Forget a queue that has no unfinished tasks."""
+        """Delete a queue that has no unfinished tasks."""
         gone = super().delete_queue(queue)
         if gone:
             self._enlisted.discard(queue)
@@ -527,7 +529,7 @@ class RedisClusterTransport(ClusterWorkflows):
             if self._runner.command("GETRANGE", at.of_queue("state", queue), 0, 0) or self._runner.command(
                 "EXISTS", at.schedules
             ):
-                self._enlist({queue})  # somebody used it again before it left the index, or is about to
+                self._enlist({queue})  # the queue was reused before it left the index, or soon will be
         return gone
 
     def flush(self) -> None:
@@ -544,7 +546,7 @@ class RedisClusterTransport(ClusterWorkflows):
 
 
 def _by_queue(items: Sequence[Any]) -> dict[str, list[int]]:
-    """The positions of these messages or deliveries, by queue."""
+    """Group the positions of these messages or deliveries by queue."""
     found: dict[str, list[int]] = {}
     for at, item in enumerate(items):
         found.setdefault(item.queue, []).append(at)
@@ -552,7 +554,7 @@ def _by_queue(items: Sequence[Any]) -> dict[str, list[int]]:
 
 
 def _spread(parts: Mapping[str, Sequence[int]], replies: Iterable[Iterable[T]]) -> list[T]:
-    """The replies of all queues in the order of the positions."""
+    """Merge the replies of all queues back into the original order."""
     found: dict[int, T] = {}
     for part, reply in zip(parts.values(), replies, strict=True):
         found.update(zip(part, reply, strict=True))
@@ -568,7 +570,7 @@ def _is_answer(reply: Any) -> bool:
 
 
 def _with_news(errors: Sequence[Exception], stored: Sequence[str]) -> Exception:
-    """The error of a batch, with the queues that have stored their part. ``TransportUnavailable`` would deny that."""
+    """Return a batch's error, naming the queues that stored their part. TransportUnavailable would imply none."""
     error = next((error for error in errors if isinstance(error, OutcomeUnknown)), errors[0])
     if stored:
         text = f"{error.args[0]}; what this batch had for {', '.join(map(repr, stored))} was stored"

@@ -1,9 +1,9 @@
-"""Workflows on a cluster, where no script sees two queues, nor a queue and a workflow.
+"""Workflows on a cluster, where a script cannot access two queues, or a queue and a workflow.
 
-A workflow's counts are in a slot of its own. The script that ends a step also writes a note of it beside the step's
-queue (``ends``). Its caller then takes the notes to the workflow, where each counts once (``lua/count.lua``), opens the
-steps that may run now in their queues, tells the workflow so, and deletes the notes. All of this can be repeated: if
-the caller dies on the way, maintenance continues from the notes, about a second later.
+A workflow's counts are in a slot of their own. The script that finishes a step also writes a *note* of the event to the
+``ends`` hash of the step's queue. Its caller then delivers the notes to the workflow, which counts each once
+(``lua/count.lua``). It opens the steps that became runnable in their queues, confirms that to the workflow, and deletes
+the notes. Every stage is repeatable. If the caller dies, maintenance resumes from the notes about a second later.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ COUNT, LET = script("count"), script("let")
 
 
 class ClusterWorkflows(RedisTransport):
-    """``Workflows`` over slots."""
+    """``Workflows`` across slots."""
 
     _counted: dict[bytes, Sequence[bytes]]
-    """Notes that were taken to their workflows, and are deleted with the next settle or by maintenance."""
+    """Notes that were delivered to their workflows, to be deleted by the next settle or by maintenance."""
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
         """Store steps and their stages, so that no step runs unless all of them were stored.
@@ -93,7 +93,7 @@ class ClusterWorkflows(RedisTransport):
         self._commands(commands)
 
     def open_steps(self, workflow: str) -> bool:
-        """Open steps that may run and were not opened yet."""
+        """Open runnable steps that were not opened yet."""
         self._advance(workflow, ())
         return False
 
@@ -104,7 +104,7 @@ class ClusterWorkflows(RedisTransport):
             self._each_home(LET, (), [root.decode()], 0, again=True)
 
     def _advance(self, workflow: str, events: Sequence[str]) -> None:
-        """Take notes to a workflow, and open the steps that may run now."""
+        """Deliver events to a workflow, and open the steps that became runnable."""
         done = b""
         while True:
             left, root, blocks = self._run(COUNT, workflow, done, *events, home=flow_home(workflow), again=True)
@@ -118,10 +118,10 @@ class ClusterWorkflows(RedisTransport):
                 return
             done, events = left, ()
 
-    # ── the notes of queues ──
+    # ── notes of finished steps ──
 
     def _looks_for_notes(self, items: Iterable[Settlement]) -> dict[bytes, Bundle]:
-        """What to send behind a settle of steps: it reads their queues' notes, and deletes those that were counted."""
+        """Return the commands that follow a settle of steps, to delete counted notes and read new ones."""
         queues = {item.delivery.queue for item in items if is_step(item.delivery.id) or type(item.outcome) is Await}
         looks = {}
         for queue in queues:
@@ -133,36 +133,36 @@ class ClusterWorkflows(RedisTransport):
         return looks
 
     def _bring_found(self, looks: Iterable[bytes], replies: Iterable[Any]) -> None:
-        """After that settle. Maintenance looks again where a look has failed."""
+        """Deliver the notes read after a settle. Maintenance handles those that could not be read."""
         found = {key: reply[-1] for key, reply in zip(looks, replies, strict=True) if not isinstance(reply, Exception)}
         self._take(found)
         self._counted.update({key: notes for key, notes in found.items() if notes})
 
     def _bring_ends(self, queues: Iterable[str]) -> None:
-        """Take the notes of these queues to their workflows, and delete them."""
+        """Deliver these queues' notes to their workflows, and delete them."""
         keys = [self._at(self._home(queue)).of_queue("ends", queue) for queue in queues]
         found = dict(zip(keys, self._commands([("HKEYS", key) for key in keys]), strict=True))
         self._take(found)
         self._commands([("HDEL", key, *notes) for key, notes in found.items() if notes])
 
     def _take(self, notes: Mapping[bytes, Sequence[bytes]]) -> None:
-        """Take notes to their workflows."""
+        """Deliver notes to their workflows."""
         for found in notes.values():
             events: dict[str, list[tuple[int, str, str]]] = {}
             for note in found:
                 task_id, life, kind = note.decode().split(":")
                 workflow = kind[1:] or workflow_of(task_id)
                 number = 0 if kind[1:] else number_of(task_id)
-                if number == 0 and not kind[1:]:  # a root has ended, but maybe not all of its steps
+                if number == 0 and not kind[1:]:  # a root has finished, but some steps may not have
                     self._runner.command("ZADD", self._at(FLOWS).looks, "XX", self.now(), workflow)
                     continue
-                order = (int(life), "" if kind == "r" else kind)  # a step was replayed before it ended again
+                order = (int(life), "" if kind == "r" else kind)  # a replay precedes the step's next outcome
                 events.setdefault(workflow, []).append((*order, f"{number}:{life}:{kind[0]}"))
             for workflow, happened in events.items():
                 self._advance(workflow, [event for *_, event in sorted(happened)])
 
     def maintain(self, params: Maintain) -> Maintained:
-        """One bounded round over all queues."""
+        """Run one bounded round of maintenance, and deliver the pending notes of all queues."""
         done = super().maintain(params)
         queues = self.queue_names()
         noted = self._commands([("EXISTS", self._at(self._home(queue)).of_queue("ends", queue)) for queue in queues])
@@ -170,7 +170,7 @@ class ClusterWorkflows(RedisTransport):
         return done
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        """Cancel tasks that wait, ask those that run to stop."""
+        """Cancel waiting tasks and ask running ones to stop."""
         states = super().cancel(task_ids)
         self._bring_ends_in(task_ids)
         return states
@@ -191,7 +191,7 @@ def _waits(message: Message) -> bool:
 
 
 def _pages(workflow: str, ranges: str) -> Iterator[list[str]]:
-    """The ids of the steps "first:last,first:last,", in batches."""
+    """Yield batches of the step ids in ranges of the form "first:last,first:last,"."""
     for words in filter(None, ranges.split(",")):
         first, last = map(int, words.split(":"))
         for start in range(first, last + 1, PUBLISH_BATCH):
