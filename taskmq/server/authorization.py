@@ -38,6 +38,9 @@ CONSUME: Scopes = ("workers:consume",)
 MANAGE_QUEUE: Scopes = ("queues:manage",)
 MANAGE_SCHEDULE: Scopes = ("schedules:manage",)
 
+_READ_BATCH = 100
+"""Number of complete tasks that one access check holds in memory."""
+
 
 class Authorizer:
     """The access decisions for one token. Methods marked as blocking read the store unless the token covers all queues.
@@ -108,6 +111,20 @@ class Authorizer:
             return task if sent else replace(task, args=[], kwargs={}, tags=[], partition=None, limit=None, key=None)
         has_errors = task.error is not None or task.attempts
         return _without_errors(task) if has_errors and not self.allows_steps(READ, task) else task
+
+    def without_step_errors(self, tasks: Sequence[TaskInfo]) -> list[TaskInfo]:
+        """Return a brief listing without the errors that quote steps which the token may not read. Blocking.
+
+        A brief listing omits ``returned``, so ``redacted`` cannot tell which of its tasks wait for steps.
+        """
+        if self.allows_all(READ):
+            return list(tasks)
+        with_errors = [task.id for task in tasks if task.error is not None]
+        hidden = set(with_errors)
+        for start in range(0, len(with_errors), _READ_BATCH):
+            complete = self._store.get(with_errors[start : start + _READ_BATCH])
+            hidden -= {task.id for task in complete if task is not None and self.allows_steps(READ, task)}
+        return [_without_errors(task) if task.id in hidden else task for task in tasks]
 
     def with_result(self, task: TaskInfo) -> TaskInfo:
         """Return a task with the value that its steps have produced, if they exist and may be read. Blocking."""

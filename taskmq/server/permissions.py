@@ -65,7 +65,7 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
     "POST /v1/queues/{queue_id}/purge": _QUEUE,
     "GET /v1/queues/{queue_id}/partitions": {_R: "q"},
     "POST /v1/queues/{queue_id}/partitions": _QUEUE,
-    "PUT /v1/queues/{queue_id}/push": _QUEUE,
+    "PUT /v1/queues/{queue_id}/push": {_Q: "&", _R: "&"},
     "GET /v1/queues/{queue_id}/push": _QUEUE,
     "DELETE /v1/queues/{queue_id}/push": _QUEUE,
     "POST /v1/queues/{queue_id}/push/rotate": _QUEUE,

@@ -252,6 +252,7 @@ def test_root_gives_no_access_to_steps_in_other_queues(world: World) -> None:
     assert handler in world.admin.http.get(f"/v1/tasks/{step['task_id']}/why").text
     assert handler not in world.send(token, "GET", f"/v1/tasks/{step['task_id']}/why").text
 
+    own.run(own.enqueue(), outcome="dead", error={"message": "own error"})
     other.run(handler, outcome="dead", error={"message": other.secret})
     assert other.secret in str(world.admin.task(root, wait_ms=10_000)["error"])
     for method, path, body in (
@@ -260,9 +261,11 @@ def test_root_gives_no_access_to_steps_in_other_queues(world: World) -> None:
         ("POST", "/v1/store/get", {"ids": [root]}),
         ("POST", "/v1/store/find", {"find": {"states": ["FAILED"]}}),
         ("POST", "/v1/store/line", {"line": {"queue": "own", "state": "FAILED"}}),
+        ("POST", "/v1/store/line", {"line": {"queue": "own", "state": "FAILED", "brief": True}}),
     ):
         text = world.send(token, method, path, body).text
         assert root in text
+        assert "own error" in text or path.endswith((root, "/get")), path
         assert other.secret not in text, path
     assert world.send(token, "POST", f"/v1/tasks/{root}/replay").status_code == 403
     assert world.send(token, "POST", "/v1/store/replay", {"ids": [root]}).status_code == 403
@@ -282,6 +285,16 @@ def test_purge_does_not_cancel_steps_in_other_queues(world: World) -> None:
     assert world.send(world.token("queues:manage", queues=[first.queue_id, second.queue_id]), *purge).is_success
     steps = world.admin.http.get(f"/v1/workflows/{root}/steps").json()["data"]["items"]
     assert [step["state"] for step in steps] == ["CANCELLED", "CANCELLED"]
+
+
+def test_setting_a_push_target_needs_the_read_scope_for_its_queue(world: World) -> None:
+    token, own = world.token("queues:manage"), world.own()
+    put = ("PUT", f"{own.path}/push", {"url": "http://127.0.0.1/not-permitted"})
+    assert world.send(token, *put).status_code == 403
+    assert world.send(token, "DELETE", f"{own.path}/push").is_success
+    elsewhere, _ = world.server.grant(Grant("queues:manage"), Grant("tasks:read", [world.other.queue_id]))
+    assert "tasks:read" in world.send(elsewhere, *put).json()["error"]["message"]
+    assert world.send(world.token("queues:manage", "tasks:read"), *put).json()["error"]["field"] == "url"
 
 
 def test_schedule_hides_versions_for_other_queues(world: World) -> None:

@@ -1,4 +1,4 @@
-"""Where a queue's tasks are delivered to, over HTTP. Who may change a queue may change that."""
+"""HTTP routes for a queue's push target. All need ``queues:manage``; setting a target also needs ``tasks:read``."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from msgspec import Meta
 from taskmq._protocol.times import format_time
 from taskmq._utils.urls import origin_of
 from taskmq.errors import TransportError
+from taskmq.server.authorization import READ
 from taskmq.server.database import migrations, push_targets
 from taskmq.server.database.push_targets import PushSettings, Target
 from taskmq.server.errors import ApiError, invalid, not_found
@@ -67,6 +68,7 @@ class RotateSecret(msgspec.Struct, forbid_unknown_fields=True):
 async def put(call: Call) -> Reply:
     """Deliver the queue's tasks to this URL from now on, and resume a paused target."""
     queue, settings = await find(call, MANAGE), call.body
+    call.access.check_queue(READ, queue.queue_id)  # the target receives the queue's payloads
     hosts = Hosts(call.node.settings.push_hosts)
     try:
         await hosts.addresses(hosts.place(settings.url))

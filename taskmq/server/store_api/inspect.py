@@ -97,7 +97,8 @@ async def line(call: Call) -> Reply:
     def work() -> Reply:
         store = call.node.store_of(call.identity)
         found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
-        return answer({"tasks": _named(call, found.tasks), "cursor": found.cursor})
+        tasks = call.access.without_step_errors(found.tasks) if wanted.brief else found.tasks
+        return answer({"tasks": _named(call, tasks), "cursor": found.cursor})
 
     return await call.on_thread(work)
 
