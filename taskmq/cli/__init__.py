@@ -1,1 +1,1 @@
-"""The ``taskmq`` command: one file a command, each imported when it is called."""
+"""The ``taskmq`` command line. Each command has its own module, which is imported only when it is run."""

@@ -1,4 +1,4 @@
-"""``taskmq admin``: what only who has the database may do – the first credentials, tokens, applications, namespaces."""
+"""``taskmq admin``: manage a server's tenants and tokens through direct database access."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 @click.group("admin")
 def command() -> None:
-    """What only who has the database may do."""
+    """Administer a server. Requires direct database access."""
 
 
 @command.command()
 @database_option
 @place_options
-@click.option("--queue", metavar="NAME", required=True, callback=a_name)
-@click.option("--worker-access", is_flag=True, help="Also scopes for workers.")
+@click.option("--queue", metavar="NAME", required=True, callback=a_name, help="Name of the queue.")
+@click.option("--worker-access", is_flag=True, help="Also grant the scopes that workers need.")
 @file_options
 @json_option
 def bootstrap(
@@ -43,9 +43,10 @@ def bootstrap(
     output: str,
     as_json: bool,
 ) -> None:
-    """Make what is missing of an application, a namespace, an environment and a queue; and always a new token.
+    """Set up an application and create its first token.
 
-    The token goes into the file and nowhere else.
+    Creates the application, namespace, environment and queue if they do not exist. A new token is created every time,
+    and is written only to the output file.
     """
     with new_file(output) as file, opened(database) as db:
         from taskmq.server.database import tenants
@@ -59,33 +60,38 @@ def bootstrap(
 
         def make() -> tuple[QueueRecord, tenants.NewToken]:
             with db.write() as connection:
-                place = tenants.make_scope(connection, application, namespace, environment)
-                record = tenants.make_queue(connection, place.environment_id, queue)
-                made = tenants.make_token(connection, place.environment_id, "bootstrap", grants, expires_at)
-                tenants.note(connection, place.environment_id, "cli", "bootstrap", made.token_id)
-            return record, made
+                scope_row = tenants.make_scope(connection, application, namespace, environment)
+                record = tenants.make_queue(connection, scope_row.environment_id, queue)
+                token_record = tenants.make_token(connection, scope_row.environment_id, "bootstrap", grants, expires_at)
+                tenants.note(connection, scope_row.environment_id, "cli", "bootstrap", token_record.token_id)
+            return record, token_record
 
         try:
-            record, made = make()
-        except Conflict:  # somebody else was making the same: it is there now
-            record, made = make()
+            record, token_record = make()
+        except Conflict:  # another process created the same objects, so they exist now
+            record, token_record = make()
         stores = Stores(db.url)
         try:
             apply(db, stores, record)
         finally:
             stores.close()
         names = {"application": application, "namespace": namespace, "environment": environment}
-        write(file, credentials(made, grants, names, url, {"queue_id": record.queue_id, "name": queue}))
-    ids = {"queue_id": record.queue_id, "token_id": made.token_id}
+        write(file, credentials(token_record, grants, names, url, {"queue_id": record.queue_id, "name": queue}))
+    ids = {"queue_id": record.queue_id, "token_id": token_record.token_id}
     echo_fields(as_json, **names, queue=queue, **ids, output=output)
 
 
 @command.command()
 @database_option
-@click.option("--limit", metavar="N", type=click.IntRange(1), default=100, show_default=True, help="How many lines.")
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(1), default=100, show_default=True, help="Show at most N entries."
+)
 @json_option
 def audit(database: str | None, limit: int, as_json: bool) -> None:
-    """Show who has changed what in all applications, newest first. Who: a token's id, or cli."""
+    """Show the audit log of all applications.
+
+    Entries are listed newest first. The actor is a token id, or "cli" for an admin command.
+    """
     with opened(database) as db:
         from taskmq.server.database import tenants
 

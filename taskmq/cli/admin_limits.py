@@ -1,4 +1,4 @@
-"""``taskmq admin application limits``: what an application may have and do, and what it has."""
+"""``taskmq admin application limits``: set an application's quotas and show its usage."""
 
 from __future__ import annotations
 
@@ -29,16 +29,17 @@ def _rate(_: click.Context, param: click.Parameter, value: str | None) -> Rate |
 @click.command("limits")
 @database_option
 @click.argument("name", callback=a_name)
-@click.option("--max-queued", metavar="N", type=_COUNT, help="Tasks that wait or are due later; more are refused.")
-@click.option("--max-running", metavar="N", type=_COUNT, help="Tasks in workers' hands.")
-@click.option("--submit-rate", metavar="RATE", callback=_rate, help="Submits in a time: 100/s, 5/m, 20/h.")
-@click.option("--start-rate", metavar="RATE", callback=_rate, help="Starts in a time.")
-@click.option("--connections", metavar="N", type=_COUNT, help="Connected workers.")
+@click.option("--max-queued", metavar="N", type=_COUNT, help="Maximum number of waiting and scheduled tasks.")
+@click.option("--max-running", metavar="N", type=_COUNT, help="Maximum number of claimed tasks.")
+@click.option("--submit-rate", metavar="RATE", callback=_rate, help="Maximum rate of submissions: 100/s, 5/m, 20/h.")
+@click.option("--start-rate", metavar="RATE", callback=_rate, help="Maximum rate of task starts.")
+@click.option("--connections", metavar="N", type=_COUNT, help="Maximum number of connected workers.")
 @json_option
 def limits(database: str | None, name: str, as_json: bool, **options: Any) -> None:
-    """Set quotas of an application, and show them all with what is used. 0 lifts one.
+    """Set an application's quotas and show its usage.
 
-    They hold for all its environments together. Servers notice a new one within some seconds, a changed one at once.
+    Quotas apply to all of the application's environments together. A value of 0 removes a quota. Servers apply a
+    changed quota immediately, and a new one within a few seconds.
     """
     with opened(database) as db:
         from taskmq.server.database import quotas as quota_rows
@@ -53,7 +54,7 @@ def limits(database: str | None, name: str, as_json: bool, **options: Any) -> No
         changes = {option: value for option, value in options.items() if value is not None}
         try:
             _change(db, application_id, changes)
-        except Conflict:  # somebody else was the first to set any: they are there now
+        except Conflict:  # another process created the quota row first, so it exists now
             _change(db, application_id, changes)
         with db.read() as connection:
             quotas, _ = quota_rows.read(connection, application_id)
@@ -82,7 +83,7 @@ def _change(db: Database, application_id: str, changes: dict[str, Any]) -> None:
 
 
 def _usage(db: Database, application_id: str) -> Usage | None:
-    """None: it has no environment yet."""
+    """Return the application's usage, or None if it has no environment yet."""
     from taskmq.server.database import quotas as quota_rows
     from taskmq.server.database import tenants
     from taskmq.server.stores import Stores

@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 
 @click.group()
 def push() -> None:
-    """Deliver the tasks of a queue to a URL. QUEUE_ID: as taskmq admin queue list shows it.
+    """Deliver a queue's tasks to a URL.
 
-    The secret that the requests are signed with is printed when it is made, and never again.
+    Use "taskmq admin queue list" to find a QUEUE_ID. The secret that signs the requests is printed only once, when it
+    is created.
     """
 
 
@@ -33,9 +34,22 @@ def push() -> None:
 @database_option
 @click.argument("queue_id")
 @click.argument("url")
-@click.option("--concurrency", metavar="N", type=click.IntRange(1, 100), default=10, show_default=True)
-@click.option("--timeout", "longest", metavar="30s", default="30s", show_default=True, help="Of one request.")
-@click.option("--push-host", metavar="HOST", multiple=True, envvar="TASKMQ_PUSH_HOSTS", help="As for taskmq server.")
+@click.option(
+    "--concurrency",
+    metavar="N",
+    type=click.IntRange(1, 100),
+    default=10,
+    show_default=True,
+    help="Maximum number of concurrent requests.",
+)
+@click.option("--timeout", "longest", metavar="30s", default="30s", show_default=True, help="Timeout of each request.")
+@click.option(
+    "--push-host",
+    metavar="HOST",
+    multiple=True,
+    envvar="TASKMQ_PUSH_HOSTS",
+    help="An allowed host, as for taskmq server.",
+)
 @json_option
 def set_target(
     database: str | None,
@@ -46,8 +60,11 @@ def set_target(
     push_host: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Deliver a queue's tasks to this URL from now on. Also resumes a target that a 410 response has paused."""
-    import asyncio  # not at the top: help needs no event loop
+    """Set the URL that receives a queue's tasks.
+
+    This also resumes a target that a 410 response has paused.
+    """
+    import asyncio  # imported lazily to keep --help fast
 
     timeout = microseconds("--timeout", longest, 1.0, 3600.0)
     with opened(database) as db:
@@ -74,7 +91,7 @@ def _queue(connection: Connection, queue_id: str) -> QueueRecord:
 
     queue = queue_rows.living(connection, queue_id)
     if queue is None:
-        raise CliError(f"there is no queue {queue_id}: taskmq admin queue list shows their ids", MISSING)
+        raise CliError(f"there is no queue {queue_id}: run taskmq admin queue list to see the ids", MISSING)
     return queue
 
 
@@ -83,7 +100,7 @@ def _target(connection: Connection, queue_id: str) -> tuple[QueueRecord, Target]
 
     queue, target = _queue(connection, queue_id), push_targets.find(connection, queue_id)
     if target is None:
-        raise CliError(f"the tasks of the queue {queue.name} are delivered nowhere", MISSING)
+        raise CliError(f"queue {queue.name} has no push target: set one with taskmq admin push set", MISSING)
     return queue, target
 
 
@@ -92,7 +109,7 @@ def _target(connection: Connection, queue_id: str) -> tuple[QueueRecord, Target]
 @click.argument("queue_id")
 @json_option
 def show(database: str | None, queue_id: str, as_json: bool) -> None:
-    """Show where a queue's tasks are delivered to, and what is wrong with that."""
+    """Show a queue's push target and any delivery error."""
     with opened(database) as db, db.read() as connection:
         _, target = _target(connection, queue_id)
     settings = target.settings
@@ -105,11 +122,19 @@ def show(database: str | None, queue_id: str, as_json: bool) -> None:
 @database_option
 @click.argument("queue_id")
 @click.option(
-    "--overlap", metavar="1d", default="1d", show_default=True, callback=days, help="For which the old one signs, too."
+    "--overlap",
+    metavar="1d",
+    default="1d",
+    show_default=True,
+    callback=days,
+    help="How long to also sign with the old secret.",
 )
 @json_option
 def rotate(database: str | None, queue_id: str, overlap: int, as_json: bool) -> None:
-    """Replace the secret; requests have two signatures until the overlap is over."""
+    """Replace the signing secret.
+
+    Requests carry two signatures until the overlap ends.
+    """
     with opened(database) as db:
         from taskmq.server.database import push_targets, tenants
 
@@ -124,7 +149,10 @@ def rotate(database: str | None, queue_id: str, overlap: int, as_json: bool) -> 
 @database_option
 @click.argument("queue_id")
 def delete(database: str | None, queue_id: str) -> None:
-    """Deliver a queue's tasks no more: they wait for workers."""
+    """Remove a queue's push target.
+
+    The queue's tasks then wait for workers.
+    """
     with opened(database) as db:
         from taskmq.server.database import push_targets, tenants
 

@@ -1,4 +1,4 @@
-"""``taskmq admin application|namespace|environment|queue``: who pays, and what belongs to whom."""
+"""``taskmq admin application|namespace|environment|queue``: manage a server's tenants."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _listing(database: str | None, as_json: bool, table: str, columns: tuple[str
 
 @click.group()
 def application() -> None:
-    """Who pays."""
+    """Manage applications and their quotas."""
 
 
 @application.command("list")
@@ -47,14 +47,14 @@ def list_applications(database: str | None, as_json: bool) -> None:
 @database_option
 @click.argument("name", callback=a_name)
 def create_application(database: str | None, name: str) -> None:
-    """Make an application."""
+    """Create an application."""
     with opened(database) as db:
         from taskmq.server.database import tenants
 
         check_migrated(db.url)
         with db.write() as connection:
             if tenants.find_application(connection, name) is not None:
-                raise CliError(f"there is an application {name} already", CONFLICT)
+                raise CliError(f"application {name} already exists", CONFLICT)
             application_id = tenants.make_application(connection, name)
             tenants.note(connection, None, "cli", "application.create", application_id, {"name": name})
     echo(f"application={name} application_id={application_id}")
@@ -65,7 +65,7 @@ application.add_command(limits)
 
 @click.group()
 def namespace() -> None:
-    """Namespaces of applications."""
+    """Manage the namespaces of applications."""
 
 
 @namespace.command("list")
@@ -78,10 +78,10 @@ def list_namespaces(database: str | None, as_json: bool) -> None:
 
 @namespace.command("create")
 @database_option
-@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name)
+@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name, help="Name of the application.")
 @click.argument("name", callback=a_name)
 def create_namespace(database: str | None, owner: str, name: str) -> None:
-    """Make a namespace of an application."""
+    """Create a namespace in an application."""
     with opened(database) as db:
         from taskmq.server.database import tenants
 
@@ -91,7 +91,7 @@ def create_namespace(database: str | None, owner: str, name: str) -> None:
             if application_id is None:
                 raise CliError(f"there is no application {owner}", MISSING)
             if tenants.find_namespace(connection, name) is not None:
-                raise CliError(f"there is a namespace {name} already", CONFLICT)
+                raise CliError(f"namespace {name} already exists", CONFLICT)
             namespace_id = tenants.make_namespace(connection, name, application_id)
             detail = {"name": name, "application": owner}
             tenants.note(connection, None, "cli", "namespace.create", namespace_id, detail)
@@ -102,7 +102,10 @@ def create_namespace(database: str | None, owner: str, name: str) -> None:
 @database_option
 @click.argument("name", callback=a_name)
 def delete_namespace(database: str | None, name: str) -> None:
-    """Delete a namespace without environments, and free its name."""
+    """Delete a namespace that has no environments.
+
+    Its name can then be used again.
+    """
     with opened(database) as db:
         from taskmq.server.database import tenants
 
@@ -119,7 +122,7 @@ def delete_namespace(database: str | None, name: str) -> None:
 
 @click.group()
 def environment() -> None:
-    """Environments of namespaces."""
+    """Manage the environments of namespaces."""
 
 
 @environment.command("list")
@@ -132,11 +135,11 @@ def list_environments(database: str | None, as_json: bool) -> None:
 
 @environment.command("create")
 @database_option
-@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name)
-@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name)
+@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name, help="Name of the application.")
+@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name, help="Name of the namespace.")
 @click.argument("name", callback=a_name)
 def create_environment(database: str | None, owner: str, within: str, name: str) -> None:
-    """Make an environment, and its namespace if that is missing."""
+    """Create an environment, and its namespace if needed."""
     with opened(database) as db:
         from taskmq.server.database import tenants
 
@@ -145,7 +148,7 @@ def create_environment(database: str | None, owner: str, within: str, name: str)
             if tenants.find_application(connection, owner) is None:
                 raise CliError(f"there is no application {owner}", MISSING)
             if tenants.find_scope(connection, owner, within, name) is not None:
-                raise CliError(f"there is an environment {owner}/{within}/{name} already", CONFLICT)
+                raise CliError(f"environment {owner}/{within}/{name} already exists", CONFLICT)
             made = tenants.make_scope(connection, owner, within, name).environment_id
             detail = {"namespace": within, "environment": name}
             tenants.note(connection, made, "cli", "environment.create", made, detail)
@@ -154,10 +157,13 @@ def create_environment(database: str | None, owner: str, within: str, name: str)
 
 @environment.command("delete")
 @database_option
-@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name)
+@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name, help="Name of the namespace.")
 @click.argument("name", callback=a_name)
 def delete_environment(database: str | None, within: str, name: str) -> None:
-    """Delete an environment with its queues, tokens and schedules; refused while a task in it is unfinished."""
+    """Delete an environment.
+
+    Its queues, tokens and schedules are deleted with it. The command fails if the environment has unfinished tasks.
+    """
     with opened(database) as db:
         from taskmq.server import environments
         from taskmq.server.database import tenants
@@ -177,13 +183,13 @@ def delete_environment(database: str | None, within: str, name: str) -> None:
         finally:
             stores.close()
         if not gone:
-            raise CliError(f"there is no environment {name} in a namespace {within}", MISSING)
+            raise CliError(f"there is no environment {name} in namespace {within}", MISSING)
     echo(f"deleted={name} environment_id={found} namespace={within}")
 
 
 @click.group()
 def queue() -> None:
-    """Queues of all environments."""
+    """List the queues of all environments."""
 
 
 @queue.command("list")

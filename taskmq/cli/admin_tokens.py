@@ -1,4 +1,4 @@
-"""``taskmq admin token``: make, list, narrow, replace and revoke tokens."""
+"""``taskmq admin token``: create, list, narrow, rotate and revoke tokens."""
 
 from __future__ import annotations
 
@@ -29,20 +29,25 @@ if TYPE_CHECKING:
 
 
 _scopes = click.option(
-    "--scope", "scopes", metavar="S[:Q,…]", multiple=True, required=True, help="For all queues or these."
+    "--scope",
+    "scopes",
+    metavar="S[:Q,…]",
+    multiple=True,
+    required=True,
+    help="A scope, for all queues or only the listed ones. Repeatable.",
 )
 
 
 @click.group()
 def token() -> None:
-    """Make, list, narrow, replace and revoke tokens."""
+    """Create, list, narrow, rotate and revoke tokens."""
 
 
 @token.command()
 @database_option
 @place_options
 @_scopes
-@click.option("--name", metavar="NAME", default="cli", show_default=True, callback=a_name)
+@click.option("--name", metavar="NAME", default="cli", show_default=True, callback=a_name, help="Name of the token.")
 @file_options
 @json_option
 def create(
@@ -57,7 +62,10 @@ def create(
     output: str,
     as_json: bool,
 ) -> None:
-    """Make a token; the only way to grant tokens:manage, environments:manage and limits:manage."""
+    """Create a token.
+
+    This is the only way to grant tokens:manage, environments:manage and limits:manage.
+    """
     with new_file(output) as file, opened(database) as db:
         from taskmq.server.database import tenants
 
@@ -122,7 +130,10 @@ def list_tokens(database: str | None, as_json: bool) -> None:
 @database_option
 @click.argument("token_id")
 def revoke(database: str | None, token_id: str) -> None:
-    """End a token; servers notice within five seconds."""
+    """Revoke a token.
+
+    Servers stop accepting it within five seconds.
+    """
     with opened(database) as db:
         from taskmq.server.database import tenants
 
@@ -147,7 +158,10 @@ def _find(connection: Connection, token_id: str) -> Token:
 @click.argument("token_id")
 @_scopes
 def narrow(database: str | None, token_id: str, scopes: tuple[str, ...]) -> None:
-    """Leave a token only these of its rights; servers notice within five seconds."""
+    """Reduce a token to the given scopes.
+
+    Servers apply the change within five seconds.
+    """
     with opened(database) as db:
         from taskmq.server.database import tenants
 
@@ -163,7 +177,9 @@ def narrow(database: str | None, token_id: str, scopes: tuple[str, ...]) -> None
 @token.command()
 @database_option
 @click.argument("token_id")
-@click.option("--overlap", metavar="1h", callback=days, help="How long the old one still opens. [not at all]")
+@click.option(
+    "--overlap", metavar="1h", callback=days, help="How long the old token stays valid. [default: no overlap]"
+)
 @file_options
 @json_option
 def rotate(
@@ -175,7 +191,10 @@ def rotate(
     output: str,
     as_json: bool,
 ) -> None:
-    """Replace a token: the new one has the same scopes and, without --expires, the same expiry."""
+    """Replace a token with a new one.
+
+    The new token has the same scopes and, unless --expires is given, the same expiry.
+    """
     with new_file(output) as file, opened(database) as db:
         from taskmq.server.database import tenants
 

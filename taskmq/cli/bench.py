@@ -1,4 +1,4 @@
-"""``taskmq bench``: how fast is this store, from here, with this worker?"""
+"""``taskmq bench``: measure a store's throughput and latency from this machine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,12 @@ if TYPE_CHECKING:
 @click.argument("module_app", metavar="[MODULE:NAME]", required=False)
 @target_options
 @click.option(
-    "--tasks", metavar="N", type=click.IntRange(1, 1_000_000), default=2000, show_default=True, help="For each measure."
+    "--tasks",
+    metavar="N",
+    type=click.IntRange(1, 1_000_000),
+    default=2000,
+    show_default=True,
+    help="Number of tasks for each measurement.",
 )
 @click.option(
     "--payload",
@@ -31,7 +36,7 @@ if TYPE_CHECKING:
     type=click.IntRange(0, 900_000),
     default=100,
     show_default=True,
-    help="Of each task's argument.",
+    help="Size of each task's argument.",
 )
 @click.option(
     "--concurrency",
@@ -39,14 +44,16 @@ if TYPE_CHECKING:
     type=click.IntRange(1, 1000),
     default=8,
     show_default=True,
-    help="Of the worker's threads.",
+    help="Number of worker threads.",
 )
 @json_option
 def command(target: Target, tasks: int, payload: int, concurrency: int, as_json: bool) -> None:
-    """Measure the store from here: publish, claim and settle, a worker's no-op tasks, and the time to a task's start.
+    """Measure a store's throughput and latency.
 
-    It works in a namespace of its own, which is removed at the end, also when it is interrupted; other tasks of the
-    store are not touched, but they share its disk and its processor.
+    Measures enqueueing, claiming and settling, a worker running no-op tasks, and the time from enqueue to start.
+
+    The benchmark uses a temporary namespace, which is deleted at the end, even after an interrupt. Other tasks in the
+    store are not touched, but they share its disk and CPU with the benchmark.
     """
     from taskmq.cli.bench_runner import measure
 
@@ -62,7 +69,7 @@ def command(target: Target, tasks: int, payload: int, concurrency: int, as_json:
 
 
 def _throw_away(app: App) -> App:
-    """An app for a namespace that nobody else has."""
+    """Return an app with the same store and a new, random namespace."""
     from taskmq._config.app_config import MAX_BODY
     from taskmq.app import App
     from taskmq.transport.registry import SERVERS

@@ -1,4 +1,4 @@
-"""The measures of ``taskmq bench``. Each is one number; all use an app whose namespace is thrown away afterwards."""
+"""The measurements of ``taskmq bench``. They use an app whose namespace is deleted afterwards."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from taskmq.transport.base import Publish, Reserve, Settle, Settlement
 
 BATCH = 100
 MOST_SINGLE = 2000
-"""Most publishes one by one: each waits for the disk."""
+"""The maximum number of tasks enqueued one at a time, since each waits for the disk."""
 MOST_LATENCY = 500
 PATIENCE = 60.0
 """Seconds to wait for one task to start."""
@@ -25,7 +25,7 @@ WARM_UP = 5
 
 
 class Measured(NamedTuple):
-    """What came out. Rates are tasks a second."""
+    """The results of a benchmark. Rates are tasks per second."""
 
     publish_single: float
     publish_batch: float
@@ -36,7 +36,7 @@ class Measured(NamedTuple):
 
 
 def measure(app: App, tasks: int, payload: int, concurrency: int) -> Measured:
-    """All measures, one after the other; raises what the store raises."""
+    """Run all measurements in turn. Store errors propagate."""
 
     @app.task(name="bench.noop", queue="bench")
     def noop(data: str) -> None:
@@ -65,7 +65,7 @@ def measure(app: App, tasks: int, payload: int, concurrency: int) -> Measured:
 
 @contextmanager
 def _quiet() -> Iterator[None]:
-    """No log lines of the workers between the figures, unless something is wrong."""
+    """Suppress log records below WARNING while measuring."""
     log = logging.getLogger("taskmq")
     level = log.level
     log.setLevel(logging.WARNING)
@@ -76,15 +76,15 @@ def _quiet() -> Iterator[None]:
 
 
 def _drained(app: App, concurrency: int) -> float:
-    """Seconds from a worker's start until everything published has run."""
-    begun = perf_counter()
+    """Return the seconds from a worker's start until all enqueued tasks have run."""
+    start = perf_counter()
     with app.worker(queues=["bench"], concurrency=concurrency, name="bench") as worker:
         worker.drain()
-        return perf_counter() - begun
+        return perf_counter() - start
 
 
 def _latencies(app: App, count: int, data: str, concurrency: int) -> list[float]:
-    """Seconds from each call of ``enqueue`` to its handler's first line, an idle worker waiting; ascending."""
+    """Return the sorted times, in seconds, from ``enqueue`` to the start of the handler on an idle worker."""
     started = SimpleQueue[float]()
 
     @app.task(name="bench.mark", queue="bench-latency")
@@ -104,30 +104,30 @@ def _latencies(app: App, count: int, data: str, concurrency: int) -> list[float]
 
 
 def _publish_single(messages: Sequence[Message], app: App) -> float:
-    begun = perf_counter()
+    start = perf_counter()
     for message in messages:
         app.store.publish(Publish(messages=[message]))
-    return len(messages) / (perf_counter() - begun)
+    return len(messages) / (perf_counter() - start)
 
 
 def _publish_batches(messages: Sequence[Message], app: App) -> float:
-    begun = perf_counter()
+    start = perf_counter()
     for batch in _batches(messages):
         app.store.publish(Publish(messages=batch))
-    return len(messages) / (perf_counter() - begun)
+    return len(messages) / (perf_counter() - start)
 
 
 def _claim_settle(app: App) -> float:
-    """As a worker's fetch loop does it: what has ended is settled in the exchange that claims the next."""
+    """Drain the queue as a worker does, settling each batch in the call that claims the next. Return the rate."""
     claim = Reserve(queues=["bench"], limit=BATCH, worker="bench")
-    begun = perf_counter()
+    start = perf_counter()
     count = 0
     claimed = app.store.reserve(claim)
     while claimed.deliveries:
         count += len(claimed.deliveries)
         ended = Settle(items=[Settlement(delivery, Ack(), started_ago=0) for delivery in claimed.deliveries])
         claimed = app.store.settle_and_reserve(ended, claim)[1]
-    return count / (perf_counter() - begun)
+    return count / (perf_counter() - start)
 
 
 def _batches(messages: Sequence[Message]) -> Iterator[Sequence[Message]]:

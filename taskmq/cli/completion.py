@@ -1,4 +1,4 @@
-"""``taskmq completion``: the shell's own script, and what it is told about the store and the app."""
+"""``taskmq completion``: print a shell completion script, and complete queue, handler and schedule names."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SHELLS = ("bash", "zsh", "fish")
 @click.command("completion")
 @click.argument("shell", type=click.Choice(_SHELLS))
 def command(shell: str) -> None:
-    """Print a shell's script for tab completion of commands, options, queues and handlers.
+    """Print a tab completion script for commands, options, queues and handlers.
 
     \b
     bash:  eval "$(taskmq completion bash)"     in ~/.bashrc; bash 4.4 or newer
@@ -39,12 +39,12 @@ def command(shell: str) -> None:
 
 
 def complete_queues(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
-    """The names of the store's queues."""
+    """Complete the names of the store's queues."""
     return _names(ctx, incomplete, lambda app: [queue.name for queue in app.store.stats()])
 
 
 def complete_handlers(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
-    """The names of the app's handlers; without an app, those that its store's tasks have."""
+    """Complete the names of the app's handlers or, without an app, the handlers of the stored tasks."""
     return _names(
         ctx,
         incomplete,
@@ -53,7 +53,7 @@ def complete_handlers(ctx: click.Context, param: click.Parameter, incomplete: st
 
 
 def complete_schedules(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
-    """The names of the store's schedules."""
+    """Complete the names of the store's schedules."""
 
     def read(app: App) -> list[str]:
         from taskmq.transport.scheduling import scheduling
@@ -64,7 +64,7 @@ def complete_schedules(ctx: click.Context, param: click.Parameter, incomplete: s
 
 
 def _names(ctx: click.Context, incomplete: str, read: Callable[[App], list[str]]) -> list[str]:
-    """What ``read`` gives for the target of the line so far; nothing where that fails: a TAB must not print errors."""
+    """Return the matching names that ``read`` finds for the command line so far. Completion must never print errors."""
     given = ctx.params
     try:
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
@@ -72,6 +72,6 @@ def _names(ctx: click.Context, incomplete: str, read: Callable[[App], list[str]]
             refuse_nothing(target)
             with closing(open_app(target)) as app:
                 names = read(app)
-    except Exception:  # no app, no store, a broken one: then there is nothing to propose
+    except Exception:  # without a working app and store there are no suggestions
         return []
     return sorted({name for name in names if name.startswith(incomplete)})

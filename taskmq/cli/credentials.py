@@ -1,4 +1,4 @@
-"""What the admin commands share: options that name a place, and files that hold a token."""
+"""Shared options of the admin commands, and the credentials files that they write."""
 
 from __future__ import annotations
 
@@ -27,16 +27,18 @@ _PLACE = ("application", "namespace", "environment")
 def place_options(command: Any) -> Any:
     """Add ``--application``, ``--namespace`` and ``--environment``."""
     for name in reversed(_PLACE):
-        command = click.option(f"--{name}", metavar="NAME", required=True, callback=a_name)(command)
+        command = click.option(
+            f"--{name}", metavar="NAME", required=True, callback=a_name, help=f"Name of the {name}."
+        )(command)
     return command
 
 
 def file_options(command: Any) -> Any:
-    """Add ``--url``, ``--expires`` and ``--output``: a new token, and the file that it goes into."""
+    """Add ``--url``, ``--expires`` and ``--output``, which describe a new token and its credentials file."""
     options = (
-        click.option("--url", metavar="URL", help="Of the server, to be written into the file."),
-        click.option("--expires", metavar="90d", callback=days, help="When the token ends. [never]"),
-        click.option("--output", metavar="FILE", required=True, help="A new file for the credentials, mode 0600."),
+        click.option("--url", metavar="URL", help="The server's URL, to record in the credentials file."),
+        click.option("--expires", metavar="90d", callback=days, help="Lifetime of the token. [default: unlimited]"),
+        click.option("--output", metavar="FILE", required=True, help="Credentials file to create, with mode 0600."),
     )
     for option in reversed(options):
         command = option(command)
@@ -44,12 +46,12 @@ def file_options(command: Any) -> Any:
 
 
 def a_name(_: click.Context, param: click.Parameter, value: str | None) -> str | None:
-    """A name, checked."""
+    """Validate a name given on the command line."""
     return value if value is None else check_name(f"--{param.name}", value)
 
 
 def days(_: click.Context, param: click.Parameter, value: str | None) -> int | None:
-    """A duration, also in days."""
+    """Parse a duration given on the command line and return it in microseconds."""
     if value is None:
         return None
     if re.fullmatch(r"[0-9]{1,5}d", value):
@@ -59,7 +61,7 @@ def days(_: click.Context, param: click.Parameter, value: str | None) -> int | N
 
 @contextlib.contextmanager
 def new_file(path: str) -> Any:
-    """A new private file; removed again if anything fails."""
+    """Create a private file and yield its descriptor. Remove the file if the block raises."""
     from taskmq._protocol.credentials import create_private
 
     try:
@@ -68,7 +70,7 @@ def new_file(path: str) -> Any:
         raise CliError(f"{path} exists; nothing was done", CONFLICT) from None
     except OSError as error:
         code = CONFLICT if os.path.islink(path) else FAILED
-        raise CliError(f"{path} cannot be made: {error.strerror or error}", code) from None
+        raise CliError(f"{path} cannot be created: {error.strerror or error}", code) from None
     try:
         yield file
     except BaseException:
@@ -80,7 +82,7 @@ def new_file(path: str) -> Any:
 
 
 def write(file: int, content: dict[str, Any]) -> None:
-    """Write it, down to the disk."""
+    """Write the content as JSON and flush it to disk."""
     from taskmq._protocol.strict_json import dumps
 
     data = dumps(content) + b"\n"
@@ -92,7 +94,7 @@ def write(file: int, content: dict[str, Any]) -> None:
 def credentials(
     made: NewToken, grants: Iterable[Grant], names: dict[str, str], url: str | None, queue: dict[str, str] | None
 ) -> dict[str, Any]:
-    """The content of a credentials file."""
+    """Return the content of a credentials file."""
     return {
         "format": 1,
         **({} if url is None else {"url": url}),

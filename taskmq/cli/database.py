@@ -1,4 +1,4 @@
-"""Which database the server's commands work on, and their exit codes, which are those of the protocol."""
+"""Select the database for the server's commands, and map errors to the protocol's exit codes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SQL = ("sqlite", "postgresql", "mysql", "mariadb", "mysql+mysqldb", "mariadb+mys
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
-_TEXT = "The SQL database. [TASKMQ_DATABASE_URL, or a TASKMQ_URL of a SQL database]"
+_TEXT = "URL of the SQL database. [default: TASKMQ_DATABASE_URL, or TASKMQ_URL if it is a SQL database]"
 
 
 def database_option(command: _Command) -> _Command:
@@ -35,15 +35,15 @@ def database_option(command: _Command) -> _Command:
 
 
 def database_or_url_option(command: _Command) -> _Command:
-    """Add ``--database``, also as ``--url``: for commands that know no other URL."""
+    """Add ``--database`` with the alias ``--url``, for commands that take no other URL."""
     return click.option("--database", "--url", "database", metavar="URL", help=_TEXT)(command)
 
 
 def database_url(given: str | None) -> str:
-    """The database's URL; warns of a password that everybody can see in the list of processes."""
+    """Return the database URL. Warn if it was given on the command line with a password, which other users can see."""
     if given is not None:
         if without_secrets(given) != given and any(given in argument for argument in sys.argv):
-            echo("taskmq: the password is in the command line, for all to see: use TASKMQ_DATABASE_URL", err=True)
+            echo("taskmq: other users can see a password in the command line: use TASKMQ_DATABASE_URL", err=True)
         return given
     url = os.environ.get("TASKMQ_DATABASE_URL")
     if url:
@@ -51,12 +51,12 @@ def database_url(given: str | None) -> str:
     url = named("url") or ""
     if url.partition(":")[0] in SQL:
         return str(url)
-    raise ConfigError("which database? Give --database, or set TASKMQ_DATABASE_URL, e.g. sqlite:///taskmq.db")
+    raise ConfigError("no database is configured: pass --database or set TASKMQ_DATABASE_URL, e.g. sqlite:///taskmq.db")
 
 
 @contextmanager
 def protocol_exits() -> Iterator[None]:
-    """Errors as one line, with the exit codes of the protocol."""
+    """Convert errors to one-line CliErrors with the protocol's exit codes."""
     try:
         yield
     except ModuleNotFoundError as error:
@@ -76,7 +76,7 @@ def protocol_exits() -> Iterator[None]:
 
 @contextmanager
 def opened(url: str | None) -> Iterator[Database]:
-    """The server's tables, closed at the end."""
+    """Open the server's database, and close it when the block ends."""
     with protocol_exits():
         from taskmq.server.database.engine import Database
 
@@ -88,9 +88,9 @@ def opened(url: str | None) -> Iterator[Database]:
 
 
 def check_migrated(url: str, *, whole: bool = False) -> None:
-    """Raise where the database is behind the program. ``whole``: also where it lacks tables of what is new."""
+    """Raise CliError if required migrations are missing. With ``whole``, optional ones are required too."""
     from taskmq.server.database import migrations
 
     status = migrations.status(url)
     if not status.ready or (whole and status.pending):
-        raise CliError(f"{status.pending} migrations are missing: taskmq migrate up", USAGE)
+        raise CliError(f"{status.pending} migrations are missing: run taskmq migrate up", USAGE)

@@ -1,4 +1,4 @@
-"""``taskmq dead``: the dead letters, tasks that failed for good."""
+"""``taskmq dead``: manage dead letters, the tasks that failed permanently."""
 
 from __future__ import annotations
 
@@ -32,34 +32,36 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 @click.group("dead")
 def command() -> None:
-    """List, show, replay and purge dead letters: tasks that failed for good."""
+    """List, show, replay and purge dead letters (permanently failed tasks)."""
 
 
 def _filters(function: _Command) -> _Command:
-    function = click.option(
-        "--handler", metavar="NAME", shell_complete=complete_handlers, help="Only of this handler."
-    )(function)
-    return click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Only of this queue.")(function)
+    function = click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler.")(
+        function
+    )
+    return click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Filter by queue.")(function)
 
 
 def _selection(function: _Command) -> _Command:
-    """Either ids, or ``--all`` with filters."""
-    function = click.option("--all", "everything", is_flag=True, help="All that --queue and --handler leave.")(function)
+    """Add the arguments that select dead letters: either ids, or ``--all`` with filters."""
+    function = click.option("--all", "everything", is_flag=True, help="Select all that match --queue and --handler.")(
+        function
+    )
     return click.argument("task_ids", metavar="[ID...]", nargs=-1, callback=check_ids)(_filters(function))
 
 
 def _check_selection(task_ids: tuple[str, ...], everything: bool, queue: str | None, handler: str | None) -> None:
     if bool(task_ids) == everything:
-        raise click.UsageError("name the dead letters by their ids, or say --all")
+        raise click.UsageError("pass either the ids of dead letters or --all")
     if task_ids and (queue or handler):
-        raise click.UsageError("--queue and --handler narrow --all; they do not go with ids")
+        raise click.UsageError("--queue and --handler filter --all and cannot be used with ids")
 
 
 @command.command("list")
 @target_options
 @_filters
 @click.option(
-    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="At most so many."
+    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N tasks."
 )
 @json_option
 def list_dead(
@@ -69,7 +71,7 @@ def list_dead(
     limit: int,
     as_json: bool,
 ) -> None:
-    """List dead letters, the most recently published first."""
+    """List dead letters, most recently enqueued first."""
     with opened_store(target) as store:
         echo_dead(islice(_find(store, queue, handler), limit), as_json)
 
@@ -79,11 +81,11 @@ def list_dead(
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(target: Target, task_id: str, as_json: bool) -> None:
-    """Show everything about a dead letter, with the error and traceback of each attempt."""
+    """Show a dead letter with its errors and tracebacks."""
     with opened_store(target) as store:
         task = find_task(store, task_id)
     if task.state is not TaskState.FAILED:
-        raise CliError(f"task {task_id} is no dead letter: {task.state} (see: taskmq task show {task_id})", FAILED)
+        raise CliError(f"task {task_id} is not a dead letter: {task.state} (see: taskmq task show {task_id})", FAILED)
     if as_json:
         echo_json(task_json(task))
     else:
@@ -93,7 +95,7 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
 @command.command("replay")
 @target_options
 @_selection
-@click.option("--to", metavar="QUEUE", help="Into this queue instead of their own.")
+@click.option("--to", metavar="QUEUE", help="Replay into this queue instead of the original one.")
 @json_option
 def replay(
     target: Target,
@@ -104,7 +106,7 @@ def replay(
     to: str | None,
     as_json: bool,
 ) -> int:
-    """Queue dead letters again, each with a new budget of attempts."""
+    """Enqueue dead letters again with a new retry budget."""
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
@@ -116,7 +118,7 @@ def replay(
 @command.command("purge")
 @target_options
 @_selection
-@click.option("--yes", is_flag=True, help="Do not ask before --all.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation with --all.")
 @json_option
 def purge(
     target: Target,
@@ -127,13 +129,13 @@ def purge(
     yes: bool,
     as_json: bool,
 ) -> int:
-    """Delete dead letters for good, with their idempotency keys."""
+    """Delete dead letters and their idempotency keys."""
     _check_selection(task_ids, everything, queue, handler)
     with opened_store(target) as store:
         if task_ids:
             return echo_outcomes(purge_outcomes(store, task_ids), as_json)
         if not yes:
-            click.confirm("Delete all of these dead letters for good?", abort=True, err=True)
+            click.confirm("Delete all of these dead letters permanently?", abort=True, err=True)
         _echo_count("deleted", "purged", _find(store, queue, handler).purge_all(), as_json)
     return OK
 

@@ -1,4 +1,4 @@
-"""``taskmq dev``: a worker that is started anew whenever the code changes."""
+"""``taskmq dev``: run a worker and restart it when the code changes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from taskmq.cli.target import app_option, find_app
 from taskmq.errors import ConfigError
 
 TICK = 100
-"""Milliseconds between two looks whether the worker has ended by itself."""
+"""The interval, in milliseconds, between checks of whether the worker has exited."""
 
 
 @click.command("dev", context_settings={"ignore_unknown_options": True})
@@ -29,35 +29,42 @@ TICK = 100
     metavar="PATH",
     multiple=True,
     type=click.Path(exists=True),
-    help="A folder or file whose .py files count; repeatable. [the working directory]",
+    help="A directory or file to watch for changes to .py files. Repeatable. [default: the working directory]",
 )
-@click.option("--grace", metavar="DURATION", default="5", show_default=True, help="For running tasks, at each restart.")
+@click.option(
+    "--grace",
+    metavar="DURATION",
+    default="5",
+    show_default=True,
+    help="How long running tasks may continue at each restart.",
+)
 @click.argument("worker_options", metavar="[WORKER OPTIONS]...", nargs=-1, type=click.UNPROCESSED)
 def command(
     module_app: str | None, app: str | None, paths: tuple[str, ...], grace: str, worker_options: tuple[str, ...]
 ) -> int:
-    """Run an app's tasks, and start the worker anew whenever a .py file changes.
+    """Run a worker and restart it when a .py file changes.
 
-    Code that cannot be imported is shown, and the next change is waited for. Ctrl-C ends it: running tasks have --grace
-    to end; a second one ends now. Options that dev does not know go to the worker (see: taskmq worker --help).
+    If the code cannot be imported, the error is shown and dev waits for the next change. Ctrl-C stops the worker after
+    giving running tasks --grace to finish, and a second Ctrl-C stops it immediately. Other options are passed to the
+    worker (see: taskmq worker --help).
     """
-    if module_app is not None and module_app.startswith("-"):  # the worker's options, without an app before them
+    if module_app is not None and module_app.startswith("-"):  # a worker option, not an app
         worker_options = (module_app, *worker_options)
         module_app = None
     if module_app and app:
         raise click.UsageError("the app is given twice, as the argument and as --app")
     found = find_app(module_app or app)
-    longest = seconds("--grace", grace, 0.0, 86400.0)
+    grace_seconds = seconds("--grace", grace, 0.0, 86400.0)
     watch = watcher()
     from taskmq.cli.reload import Reloader
 
     worker = ["worker", found, "--debug", "--grace", grace, *worker_options]
-    Reloader(worker, longest).run(lambda stop: changes(watch, paths or ["."], stop))
+    Reloader(worker, grace_seconds).run(lambda stop: changes(watch, paths or ["."], stop))
     return OK
 
 
 def watcher() -> Any:
-    """The library that watches files; raises ConfigError with the way out where it is not installed."""
+    """Import watchfiles. Raise ConfigError with the install command if it is missing."""
     try:
         return importlib.import_module("watchfiles")
     except ModuleNotFoundError as error:
@@ -65,7 +72,7 @@ def watcher() -> Any:
 
 
 def changes(watchfiles: Any, paths: Iterable[str], stop: Event) -> Iterator[list[str]]:
-    """The names of .py files that have changed, as often as some have; and, several times a second, an empty list."""
+    """Yield the names of changed .py files after each change, and an empty list several times a second in between."""
     seen = watchfiles.watch(
         *paths,
         watch_filter=watchfiles.PythonFilter(),

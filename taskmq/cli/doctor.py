@@ -1,4 +1,4 @@
-"""``taskmq doctor``: what is wrong, and what to do about it."""
+"""``taskmq doctor``: report problems and suggest fixes."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _COLUMNS = ("level", "check", "what is wrong", "what to do")
 @target_options
 @json_option
 def command(target: Target, as_json: bool) -> int:
-    """Say what is wrong with a store, its workers and an app's settings, and what to do about it.
+    """Check a store, its workers and an app's settings for problems, and suggest fixes.
 
-    Looks at durability, disk and integrity of the store, at clocks, at queues without workers, unknown handlers,
-    stuck partitions, dead letters, leases, and at what an app asks for that the store or the workers do not do.
+    Checks the store's durability, disk space and integrity, and looks for wrong clocks, queues without workers, unknown
+    handlers, stuck partitions, dead letters, short leases, and settings that the store or the workers do not honor.
 
     \b
-    Exit codes: 0 nothing, or warnings only; 1 at least one error: tasks are lost or do not run.
+    Exit codes: 0 no problems, or only warnings; 1 at least one error (tasks are being lost or do not run).
     """  # noqa: D301 - click reads the \b
     refuse_nothing(target)
     findings = _examine(target)
@@ -38,14 +38,14 @@ def command(target: Target, as_json: bool) -> int:
     elif findings:
         echo_table(_COLUMNS, [(one.level, one.check, one.text, one.fix) for one in findings])
     else:
-        echo("nothing is wrong, as far as can be seen from here")
+        echo("no problems found")
     return FAILED if any(finding.level == "error" for finding in findings) else OK
 
 
 def _examine(target: Target) -> list[Finding]:
     try:
         app = open_app(target)
-    except ConfigError as error:  # a wrong URL, an app that cannot be imported: what doctor is there to find
+    except ConfigError as error:  # report an invalid URL or a failed import as a finding
         from taskmq._diagnostics.doctor import unusable
 
         return [unusable(error)]

@@ -1,4 +1,4 @@
-"""``taskmq enqueue``: publish one task, or one for each row of a file."""
+"""``taskmq enqueue``: enqueue one task, or one for each row of a file."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _FORMATS: dict[str, Format] = {
     ".json": "json",
     ".jsonl": "jsonl",
     ".ndjson": "jsonl",
-    ".xlsx": "csv",  # a workbook: the reader says what to do
+    ".xlsx": "csv",  # a workbook: the reader rejects it with instructions
     ".xls": "csv",
     ".ods": "csv",
 }
@@ -67,7 +67,7 @@ _ROWS_ONLY = {
 
 
 def _encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) -> str | None:
-    """The codec's own name, which must be one for text."""
+    """Validate a text encoding and return its canonical name."""
     if name is None:
         return None
     try:
@@ -81,65 +81,105 @@ def _encoding(_ctx: click.Context, _param: click.Parameter, name: str | None) ->
 @click.command("enqueue")
 @click.argument("handler", shell_complete=complete_handlers)
 @target_options
-@click.option("--args", "args_json", metavar="JSON", help="Positional arguments, a JSON array.")
-@click.option("--kwargs", "kwargs_json", metavar="JSON", help="Named arguments, a JSON object.")
-@click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Instead of the handler's.")
-@click.option("--priority", metavar="0-9", type=int, help="Larger is more urgent; instead of the handler's.")
-@click.option("--partition", metavar="CODE", help='"!x" is an ordered partition, "x" a parallel one.')
-@click.option("--delay", metavar="DURATION", help="Not before so long from now: 30, 5m, 2h.")
-@click.option("--key", metavar="KEY", help="Idempotency key: published again, it is the same task.")
-@click.option("--key-ttl", metavar="DURATION", help="How long keys are kept. [rows: 30d; one task: as its record]")
+@click.option("--args", "args_json", metavar="JSON", help="Positional arguments, as a JSON array.")
+@click.option("--kwargs", "kwargs_json", metavar="JSON", help="Keyword arguments, as a JSON object.")
+@click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Queue to use. [default: the handler's]")
+@click.option("--priority", metavar="0-9", type=int, help="Priority; 9 is the most urgent. [default: the handler's]")
+@click.option("--partition", metavar="CODE", help='Partition code: "!x" is ordered, "x" is parallel.')
+@click.option("--delay", metavar="DURATION", help="Delay before the task may start, e.g. 30, 5m or 2h.")
+@click.option("--key", metavar="KEY", help="Idempotency key. Repeating the command returns the original task.")
+@click.option(
+    "--key-ttl",
+    metavar="DURATION",
+    help="How long to keep keys. [default: 30d with --from, otherwise as long as the task]",
+)
 @click.option(
     "--from",
     "path",
     metavar="FILE",
     type=_FILE,
-    help="One task for each row of a CSV or JSON file, or of - for standard input.",
+    help="Enqueue one task for each row of a CSV or JSON file. Use - for standard input.",
 )
-@click.option("--format", "form", type=click.Choice(get_args(Format)), help="[by the file's name]")
-@click.option("--encoding", metavar="NAME", callback=_encoding, help="Such as cp1252. [UTF-8, or UTF-16 if it is that]")
-@click.option("--separator", type=click.Choice(list(SEPARATORS.values())), help="Between cells. [as the header shows]")
-@click.option("--header-line", metavar="LINE", type=click.IntRange(1, 1000), help="Where CSV names its columns.")
-@click.option("--decimal", type=click.Choice(get_args(Decimal)), help="What 1,234 and 1.234 are. [asks if it matters]")
-@click.option("--dates", type=click.Choice(get_args(Order)), help="What 03/04/2026 is. [asks if it matters]")
-@click.option("--totals", type=click.Choice(get_args(Totals)), help="Of a last row called Total. [asks]")
-@click.option("--partition-column", metavar="COLUMN", help="The row's partition.")
-@click.option("--ordered-by-column", metavar="COLUMN", help="The same, every partition an ordered one.")
-@click.option("--priority-column", metavar="COLUMN", help="The row's priority; empty: as without.")
-@click.option("--key-column", metavar="COLUMN", help="The row's idempotency key, instead of one made from the row.")
+@click.option(
+    "--format", "form", type=click.Choice(get_args(Format)), help="File format. [default: from the file name]"
+)
+@click.option(
+    "--encoding",
+    metavar="NAME",
+    callback=_encoding,
+    help="File encoding, e.g. cp1252. [default: UTF-8, or UTF-16 if detected]",
+)
+@click.option(
+    "--separator",
+    type=click.Choice(list(SEPARATORS.values())),
+    help="CSV separator. [default: detected from the header]",
+)
+@click.option("--header-line", metavar="LINE", type=click.IntRange(1, 1000), help="Line number of the CSV header.")
+@click.option(
+    "--decimal",
+    type=click.Choice(get_args(Decimal)),
+    help="Decimal separator. Required if a number such as 1,234 is ambiguous.",
+)
+@click.option(
+    "--dates",
+    type=click.Choice(get_args(Order)),
+    help="Date order. Required if a date such as 03/04/2026 is ambiguous.",
+)
+@click.option(
+    "--totals",
+    type=click.Choice(get_args(Totals)),
+    help="How to treat a last row labelled Total. Required if there is one.",
+)
+@click.option("--partition-column", metavar="COLUMN", help="Column with each row's partition code.")
+@click.option(
+    "--ordered-by-column", metavar="COLUMN", help="Like --partition-column, but makes every partition ordered."
+)
+@click.option(
+    "--priority-column", metavar="COLUMN", help="Column with each row's priority. Empty cells use the default."
+)
+@click.option(
+    "--key-column", metavar="COLUMN", help="Column with each row's idempotency key. [default: derived from the row]"
+)
 @click.option(
     "--column-arg",
     "column_args",
     metavar="COLUMN[=PARAMETER]",
     multiple=True,
-    help="Only these columns become arguments.",
+    help="Pass only these columns as arguments, optionally renamed. Repeatable.",
 )
-@click.option("--source-id", metavar="NAME", help="What the rows' keys are made with. [the file's base name]")
-@click.option("--skip-conflicts", is_flag=True, help="Leave rows alone that were published with other options.")
-@click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; publish nothing.")
+@click.option(
+    "--source-id", metavar="NAME", help="Source name used to derive the rows' keys. [default: the file's base name]"
+)
+@click.option("--skip-conflicts", is_flag=True, help="Skip rows that were already enqueued with different options.")
+@click.option(
+    "--dry-run", is_flag=True, help="Validate the file and show how its first rows are read, without enqueueing."
+)
 @json_option
 def command(target: Target, handler: str, as_json: bool, **options: Any) -> None:
-    """Publish one task, or one for each row of a file.
+    """Enqueue one task, or one for each row of a file.
 
-    With an app, HANDLER is one of its handlers and the arguments are checked against its signature. With --url, or
-    where no app is named, the task is published by HANDLER's name alone.
+    With an app, HANDLER must be one of its handlers, and the arguments are checked against its signature. With --url,
+    or if no app is configured, the task is enqueued by HANDLER's name without that check.
 
-    One task: prints its id.
+    For a single task, the command prints the task's id.
+
+    With --from, each row becomes a task, and its columns become keyword arguments. Values are converted according to
+    the handler's annotations, or passed as strings if there is no app.
 
     \b
-    Rows (--from): each becomes a task whose named arguments are its columns, read as the handler's annotations say
-    (without an app: as text). The first line of CSV names the columns; JSON is one object a line, or an array.
-      Cells may be separated by commas, semicolons, tabs or bars. With an app, titles above the header are passed over,
-      and the header may spell the parameters' names in other case or with blanks.
-      --priority-column is not passed as an argument, the other columns are. With an app, a column that only
-      steers is passed if the handler has a parameter of that name. --column-arg says exactly which are passed.
-      A regular file is checked as a whole before anything is published; it goes out in batches of 1,000.
-      The same file again publishes nothing twice, and a file that was appended to only its new rows: each row has
-      a key made from the file's base name, the handler, its content, and which occurrence of that content it is.
-      An edited row is a new one. A renamed file is a new source, unless --source-id names the old one.
+    * A CSV file names its columns in the first line, and may separate cells with commas, semicolons, tabs or bars.
+      With an app, title lines above the header are skipped, and column names may differ from the parameter names
+      in case and spaces.
+    * A JSON file holds one object per line, or an array of objects.
+    * The priority column is not passed as an argument. With an app, a partition or key column is passed only if
+      the handler has a parameter of that name. Use --column-arg to choose the columns explicitly.
+    * A regular file is validated completely before anything is enqueued. Rows are sent in batches of 1,000.
+    * Running the command again enqueues only new rows. Each row's key is derived from the file's base name, the
+      handler, the row's content, and how often that content has occurred. An edited row therefore counts as new,
+      and so does every row of a renamed file, unless you pass the old name as --source-id.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     rows = options["path"] is not None
-    _refuse(options, _ONE_ONLY if rows else _ROWS_ONLY, "does not go with --from" if rows else "goes with --from")
+    _refuse(options, _ONE_ONLY if rows else _ROWS_ONLY, "cannot be used with --from" if rows else "requires --from")
     using = {name: options[name] for name in _USING if options[name] is not None}
     with closing(open_app(target)) as app:
         task = _task(app, handler, target).using(**using)
@@ -156,14 +196,14 @@ def _refuse(options: dict[str, Any], names: Mapping[str, str], why: str) -> None
 
 
 def _task(app: App, handler: str, target: Target) -> BoundTask[..., Any]:
-    """The app's handler of this name; raises UnknownHandler. Without an app: the name alone."""
+    """Return the app's handler with this name or raise UnknownHandler. Without an app, return a reference by name."""
     if target.app is None:
         return app.ref(handler)
     found = app.handlers.get(handler)
     if found is None:
         near = difflib.get_close_matches(handler, app.handlers, n=1)
         hint = f"did you mean {near[0]}?" if near else f"it has {', '.join(sorted(app.handlers)) or 'none at all'}"
-        raise UnknownHandler(f"the app {target.app} has no handler {handler!r}; {hint} (--url URL publishes by name)")
+        raise UnknownHandler(f"the app {target.app} has no handler {handler!r}; {hint} (use --url to enqueue by name)")
     return found
 
 
@@ -180,7 +220,7 @@ def _enqueue_one(task: BoundTask[..., Any], options: dict[str, Any], as_json: bo
         return
     echo(handle.id)
     if handle.duplicate:
-        echo("taskmq: the key was published before: this is the id of that task", err=True)
+        echo("taskmq: the key is already in use: this is the id of the original task", err=True)
 
 
 def _parse(text: str | None, name: str, kind: type, what: str) -> Any:
@@ -204,7 +244,7 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
 
     source = _source(options["path"], options)
     key_ttl = options["key_ttl"] or _KEY_TTL
-    task.using(key="any", key_ttl=key_ttl)  # raises: a wrong option is no fault of the first row
+    task.using(key="any", key_ttl=key_ttl)  # validate now, so that the error is not attributed to the first row
     recipe = Recipe(
         task=task,
         columns=_columns(options, source.reading.form),
@@ -236,7 +276,7 @@ def _source(path: str, options: dict[str, Any]) -> Source:
     found = options["form"] or _FORMATS.get(Path(path).suffix.lower())
     if found is None:
         name = "standard input" if path == _STDIN else path
-        raise click.UsageError(f"the name does not tell the format of {name}: say --format csv or --format json")
+        raise click.UsageError(f"cannot infer the format of {name}: pass --format csv or --format json")
     separator = next((sign for sign, name in SEPARATORS.items() if name == options["separator"]), None)
     reading = Reading(found, options["encoding"], separator, options["header_line"], options["totals"])
     if path == _STDIN:
@@ -250,7 +290,7 @@ def _columns(options: dict[str, Any], form: Format) -> Columns:
 
     parallel, ordered = options["partition_column"], options["ordered_by_column"]
     if parallel and ordered:
-        raise click.UsageError("give --partition-column or --ordered-by-column, not both")
+        raise click.UsageError("--partition-column and --ordered-by-column are mutually exclusive")
     arguments = dict(_column_arg(text) for text in options["column_args"])
     return Columns(
         partition=ordered or parallel,

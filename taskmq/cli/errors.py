@@ -1,7 +1,7 @@
-"""Exit codes, and how an error becomes one line on stderr.
+"""Exit codes, and the conversion of errors to one line on stderr.
 
-A command returns its exit code (None: OK) or raises. Whatever it raises leaves as one line that says what, where and
-what next; the traceback comes only with ``--debug``.
+A command returns its exit code (None means OK) or raises. Every exception is reported as one line that names the
+problem and the next step. The traceback is printed only with ``--debug``.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ INTERRUPTED = 130
 
 EPILOG = """\b
 Exit codes:
-  0    done; a worker: stopped when asked to, nothing lost; doctor: no error found
-  1    the operation failed, in whole or in part; doctor: it found an error
-  2    usage or configuration: a wrong option, argument, file, URL or app; nothing was done
-  3    not found: there is no such task or handler
-  4    the store cannot be reached or answered with an error
+  0    success (a worker stopped on request and lost nothing; doctor found no error)
+  1    the operation failed in whole or in part (doctor found an error)
+  2    invalid option, argument, file, URL or app; nothing was done
+  3    the task, handler or schedule was not found
+  4    the store is unreachable or returned an error
   70   a bug in taskmq: please report it with the output of --debug
   130  interrupted
 """
 
 OWN_PROCESS = "taskmq.own_process"
-"""The ``obj`` of a command that has its process for itself: nothing comes after it."""
+"""The ``obj`` of a command that owns its process, which exits when the command returns."""
 
 _DEBUG = "taskmq.debug"
 _LONGEST = 1000
@@ -63,17 +63,17 @@ _CODES: tuple[tuple[type[TaskMQError], int], ...] = (
 )
 
 _NEXT: tuple[tuple[type[TaskMQError], str], ...] = (
-    (OutcomeUnknown, "it may or may not have happened: look with taskmq status or taskmq task list"),
-    (TransportUnavailable, "nothing happened: try again when the store is back"),
+    (OutcomeUnknown, "it may or may not have taken effect: check with taskmq status or taskmq task list"),
+    (TransportUnavailable, "nothing was changed: try again when the store is available"),
 )
 
 
 class CliError(click.ClickException):
-    """What the user is told, in one line, and the exit code."""
+    """An error with a one-line message for the user and an exit code."""
 
     def __init__(self, message: str, code: int = FAILED) -> None:
         super().__init__(_line(message))
-        self.exit_code = code  # type: ignore[misc]  # click has one a class; ours differ by instance
+        self.exit_code = code  # type: ignore[misc]  # click declares it per class
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Print the line to stderr."""
@@ -87,21 +87,21 @@ def _line(text: str) -> str:
 
 
 def explain(error: TaskMQError) -> CliError:
-    """The line and the exit code of one of the library's errors."""
+    """Convert a library error to a CliError with the matching exit code."""
     code = next(code for kind, code in _CODES if isinstance(error, kind))
     advice = next((f" ({text})" for kind, text in _NEXT if isinstance(error, kind)), "")
     return CliError("; ".join([f"{error}{advice}", *getattr(error, "__notes__", ())]), code)
 
 
 def set_debug(ctx: click.Context, _: click.Parameter, value: bool) -> None:
-    """Callback of every ``--debug`` option, before or after the command's name."""
+    """Enable tracebacks. This is the callback of every ``--debug`` option, before or after the command's name."""
     if value:
         ctx.meta[_DEBUG] = True
 
 
 @contextmanager
 def one_line(ctx: click.Context | None = None) -> Iterator[None]:
-    """Turn every error inside into a CliError; with ``--debug`` print its traceback first."""
+    """Convert any error in the block to a CliError. With ``--debug``, print its traceback first."""
     try:
         yield
     except click.exceptions.Exit:
@@ -115,11 +115,11 @@ def one_line(ctx: click.Context | None = None) -> Iterator[None]:
     except click.ClickException as error:
         raise CliError(error.format_message(), error.exit_code) from error
     except click.Abort as error:
-        raise CliError("stopped at the question; nothing was done", FAILED) from error
+        raise CliError("aborted; nothing was done", FAILED) from error
     except KeyboardInterrupt as error:
         raise CliError(str(error) or "interrupted", INTERRUPTED) from error
     except BrokenPipeError:
-        raise  # the reader of our output is gone: click ends quietly
+        raise  # the output pipe was closed, and click exits quietly
     except TaskMQError as error:
         _trace(ctx)
         raise explain(error) from error

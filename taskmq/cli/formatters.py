@@ -1,4 +1,4 @@
-"""How a task, a queue and a worker are shown, and what the commands that name tasks share."""
+"""Format tasks, queues and workers, and report the outcomes of commands that take task ids."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ _LIST = ("id", "state", "queue", "handler", "priority", "partition", "attempt", 
 _DEAD = ("id", "queue", "handler", "partition", "attempt", "died", "reason", "error")
 
 
-_GONE = "not found: never published, or its retention is over"
+_GONE = "not found: it was never enqueued, or its retention period has passed"
 
 
 def check_ids(ctx: click.Context, param: click.Parameter, ids: tuple[str, ...]) -> tuple[str, ...]:
-    """Callback of every argument that takes ids: what is no id is refused before anything is done."""
+    """Validate task ids as a click callback, so that an invalid id is rejected before anything is changed."""
     return tuple(check_id(task_id) for task_id in ids)
 
 
 def task_json(task: TaskInfo) -> dict[str, Any]:
-    """Everything about a task, as programs read it."""
+    """Return the JSON representation of a task."""
     fields: dict[str, Any] = msgspec.to_builtins(msgspec.structs.replace(task, returned=None))
     del fields["returned"], fields["places"]
     for place in task.places:
@@ -53,7 +53,7 @@ def task_json(task: TaskInfo) -> dict[str, Any]:
 
 
 def _steps_text(place: Place) -> str:
-    """Whose results belong there, as ``workflow show`` numbers them: ``step 1``, or ``steps 1-12, 14``."""
+    """Name the steps whose results fill a position, as ``workflow show`` does: ``step 1`` or ``steps 1-12, 14``."""
     if isinstance(place.steps, int):
         return f"step {place.steps}"
     ranges = zip(place.steps[::2], place.steps[1::2], strict=True)
@@ -61,7 +61,7 @@ def _steps_text(place: Place) -> str:
 
 
 def queue_json(queue: QueueStats) -> dict[str, Any]:
-    """A queue's counts and settings, as programs read them."""
+    """Return the JSON representation of a queue's counts and settings."""
     age = queue.oldest_ready_age
     return {
         "name": queue.name,
@@ -85,13 +85,13 @@ def queue_json(queue: QueueStats) -> dict[str, Any]:
 
 
 def worker_json(worker: WorkerInfo) -> dict[str, Any]:
-    """A worker's row, as programs read it."""
+    """Return the JSON representation of a worker."""
     fields: dict[str, Any] = msgspec.to_builtins(worker)
     return fields | {"started_at": iso(worker.started_at), "seen_at": iso(worker.seen_at)}
 
 
 def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool) -> None:
-    """List tasks, one a line."""
+    """Print tasks, one per line."""
     if as_json:
         for task in tasks:
             echo_json(task_json(task))
@@ -113,7 +113,7 @@ def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool) -> None:
 
 
 def echo_dead(tasks: Iterable[TaskInfo], as_json: bool) -> None:
-    """List dead letters, one a line, with why they died."""
+    """Print dead letters with the reason for their failure, one per line."""
     if as_json:
         echo_tasks(tasks, as_json)
         return
@@ -140,7 +140,7 @@ def _limit_text(limit: Limit) -> str:
 
 
 def echo_task(task: TaskInfo) -> None:
-    """Everything about one task, for people: what is empty is left out."""
+    """Print all non-empty fields of a task."""
     fields = task_json(task)
     traceback, attempts = fields.pop("traceback"), fields.pop("attempts")
     fields["attempt"] = f"{fields['attempt']} of {fields.pop('max_attempts')}"
@@ -159,7 +159,7 @@ def echo_task(task: TaskInfo) -> None:
 
 
 def progress_text(progress: Progress) -> str:
-    """How far a task says it is, for people: ``30 of 120 (25%): reading``."""
+    """Format a progress report, as in ``30 of 120 (25%): reading``."""
     text = f"{progress.done:g}"
     if progress.total is not None:
         text += f" of {progress.total:g}"
@@ -177,7 +177,7 @@ def _echo_attempt(attempt: Attempt, ended_at: str) -> None:
 
 
 def queue_rows(queues: Sequence[QueueStats]) -> Iterator[tuple[str, ...]]:
-    """A line of the status table for each queue."""
+    """Yield a row of the status table for each queue."""
     for queue in queues:
         counts = (queue.ready, queue.scheduled, queue.running, queue.retrying, queue.dead)
         yield (
@@ -191,46 +191,46 @@ def queue_rows(queues: Sequence[QueueStats]) -> Iterator[tuple[str, ...]]:
 
 
 def echo_outcomes(outcomes: Iterable[tuple[str, int, str]], as_json: bool) -> int:
-    """Print what became of each named task, and return the worst exit code.
+    """Print the outcome for each task and return the highest exit code.
 
-    An outcome is the task's id, its exit code and a few words. What went wrong goes to stderr, unless as JSON.
+    An outcome is a task id, an exit code and a message. Failures go to stderr unless the output is JSON.
     """
     worst = OK
-    for task_id, code, words in outcomes:
+    for task_id, code, message in outcomes:
         worst = max(worst, code)
         if as_json:
-            echo_json({"id": task_id, "ok": code == OK, "outcome": words})
+            echo_json({"id": task_id, "ok": code == OK, "outcome": message})
         else:
-            echo(f"{task_id} {words}", err=code != OK)
+            echo(f"{task_id} {message}", err=code != OK)
     return worst
 
 
 def cancel_outcome(task_id: str, state: TaskState | None) -> tuple[str, int, str]:
-    """What a cancel did, given the state the task is in now."""
+    """Return the outcome of a cancel request, given the task's state afterwards."""
     if state is None:
         return task_id, NOT_FOUND, _GONE
     if state is TaskState.RUNNING:
-        return task_id, OK, "is running: its worker is asked to stop it"
+        return task_id, OK, "is running: its worker has been asked to stop it"
     if state is TaskState.CANCELLED:
         return task_id, OK, "cancelled"
     return task_id, FAILED, f"had already ended: {state}"
 
 
 def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:
-    """Delete dead letters, nothing else, and tell what became of each."""
+    """Delete the given tasks that are dead letters, and yield the outcome for each."""
     found = store.get(task_ids)
     store.purge([task.id for task in found if task is not None and task.state is TaskState.FAILED])
     for task_id, task in zip(task_ids, found, strict=True):
         if task is None:
             yield task_id, NOT_FOUND, _GONE
         elif task.state is not TaskState.FAILED:
-            yield task_id, FAILED, f"is no dead letter: {task.state}; it was left alone"
+            yield task_id, FAILED, f"is not a dead letter: {task.state}; it was not deleted"
         else:
             yield task_id, OK, "deleted"
 
 
 def replay_outcomes(store: Store, task_ids: Sequence[str], queue: str | None) -> Iterator[tuple[str, int, str]]:
-    """Queue dead letters again, and tell what became of each."""
+    """Replay dead letters and yield the outcome for each."""
     replayed = store.replay(task_ids, None if queue is None else check_name("queue", queue))
     found = store.get(task_ids) if store.capabilities.records else [None] * len(task_ids)
     for task_id, done, task in zip(task_ids, replayed, found, strict=True):
@@ -239,7 +239,7 @@ def replay_outcomes(store: Store, task_ids: Sequence[str], queue: str | None) ->
         elif task is None:
             yield task_id, NOT_FOUND, _GONE
         else:
-            yield task_id, FAILED, f"is no dead letter: {task.state}; only a FAILED task is queued again"
+            yield task_id, FAILED, f"is not a dead letter: {task.state}; only a FAILED task can be queued again"
 
 
 def _rate(rate: Rate | str | None) -> dict[str, Any] | None:

@@ -1,4 +1,4 @@
-"""``taskmq health``: the answer for a container's probe."""
+"""``taskmq health``: liveness and readiness probes for containers."""
 
 from __future__ import annotations
 
@@ -9,32 +9,35 @@ from taskmq.cli.terminal import echo
 
 
 @click.command("health")
-@click.option("--ready", is_flag=True, help="Have each worker ask its store, too.")
+@click.option("--ready", is_flag=True, help="Also check that each worker can reach its store.")
 @click.option("--app", metavar="MODULE:NAME", help="Check only the workers of this app, as it was given to them.")
 @click.option("--name", metavar="NAME", help="Check only the worker that was started with this --name.")
 @click.option("--pid", metavar="PID", type=int, help="Check only the worker with this process id.")
 def command(ready: bool, app: str | None, name: str | None, pid: int | None) -> None:
-    """Say whether the workers of this container are alive, also while their store is away.
+    """Check that the workers in this container are alive.
 
-    It asks the processes of taskmq worker and app.run_worker(), and loads neither an app nor a store. Exit code 0: all
-    are well; 1: there is none, or one does not answer; 4: with --ready, the store of one does not answer. Needs Linux.
+    Queries the processes of "taskmq worker" and app.run_worker() without loading an app or opening a store, so an
+    unreachable store does not fail the check unless --ready is given. Requires Linux.
+
+    Exit codes: 0 all workers are healthy; 1 there is no worker, or one does not respond; 4 with --ready, a worker's
+    store does not respond.
     """
-    from taskmq.worker.health import ALIVE, READY, ask  # not at the top: help needs no worker
+    from taskmq.worker.health import ALIVE, READY, ask  # imported lazily to keep --help fast
 
     try:
         workers = _select(app, name, pid)
     except OSError as error:
-        raise CliError(f"workers are found on Linux only: {error}") from error
+        raise CliError(f"taskmq health can find workers on Linux only: {error}") from error
     if not workers:
         filters = [
             f"--{key} {value}" for key, value in (("app", app), ("name", name), ("pid", pid)) if value is not None
         ]
-        raise CliError(f"no worker here matches {' '.join(filters)}" if filters else "no worker runs here")
+        raise CliError(f"no worker here matches {' '.join(filters)}" if filters else "no worker is running here")
     for worker in workers:
         if ask(worker, ALIVE) != ALIVE:
             raise CliError(f"the worker process {worker} does not answer")
-        if ready and (fault := ask(worker, READY)) != READY:
-            raise CliError(f"the store of the worker process {worker} fails: {fault or 'no answer'}", STORE)
+        if ready and (problem := ask(worker, READY)) != READY:
+            raise CliError(f"the store of the worker process {worker} fails: {problem or 'no answer'}", STORE)
     echo(f"{READY if ready else ALIVE}: {', '.join(map(str, workers))}")
 
 

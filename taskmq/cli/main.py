@@ -1,4 +1,4 @@
-"""The root of the command line. It knows the commands' names and first lines; their code is imported when called."""
+"""The root command. It holds the names and summaries of the commands, and imports each only when it is run."""
 
 from __future__ import annotations
 
@@ -12,39 +12,39 @@ from taskmq.cli.errors import EPILOG, OWN_PROCESS, one_line, set_debug
 from taskmq.cli.terminal import echo
 
 _COMMANDS = {
-    "worker": "Run an app's tasks until told to stop.",
-    "health": "Say whether the workers of this container are alive.",
-    "dev": "The same, started anew whenever the code changes.",
-    "enqueue": "Publish one task, or one for each row of a CSV or JSON Lines file.",
+    "worker": "Run a worker for an app's tasks.",
+    "health": "Check that the workers in this container are alive.",
+    "dev": "Run a worker and restart it when the code changes.",
+    "enqueue": "Enqueue one task, or one for each row of a CSV or JSON file.",
     "status": "Show queues and workers.",
     "task": "List, show, cancel and retry tasks.",
     "workflow": "List, show, retry and cancel workflows.",
-    "why": "Say why a task does not run now.",
+    "why": "Explain why a task is not running.",
     "queue": "Pause, resume, configure, purge and delete queues.",
-    "partition": "Look at partitions; pause, resume, release, skip and purge them.",
-    "schedule": "List and show schedules; pause, resume, run and delete them.",
+    "partition": "List, pause, resume, release, skip and purge partitions.",
+    "schedule": "List, show, pause, resume, run and delete schedules.",
     "dead": "List, show, replay and purge dead letters.",
-    "doctor": "Say what is wrong, and what to do about it.",
-    "web": "Show queues, tasks and workers in a browser.",
-    "server": "Serve the API and workers over a SQL database.",
-    "migrate": "Bring a SQL database to this program's schema.",
-    "admin": "Make a server's first credentials, and tokens.",
-    "move": "Move the waiting tasks of one store to another.",
-    "bench": "Measure a store.",
-    "completion": "Print a shell's script for tab completion.",
+    "doctor": "Check for problems and suggest fixes.",
+    "web": "Serve the dashboard.",
+    "server": "Serve the HTTP and worker APIs from a SQL database.",
+    "migrate": "Upgrade or downgrade a database schema.",
+    "admin": "Administer a server's applications, tokens and push targets.",
+    "move": "Move waiting tasks from one store to another.",
+    "bench": "Measure a store's throughput and latency.",
+    "completion": "Print a tab completion script for a shell.",
 }
-"""Name → first line of help. The command is ``command`` in ``taskmq.cli.<name>``."""
+"""The summary of each command, by name. The command itself is ``command`` in ``taskmq.cli.<name>``."""
 
 
 class Root(click.Group):
-    """A group that imports a command when it is called, and lets every error out as one line."""
+    """A group that imports its commands lazily and reports every error as one line."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names, in the order in which a user meets them."""
+        """Return the command names in the order of the help text."""
         return list(_COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import the command, or None for an unknown name."""
+        """Import and return a command, or return None for an unknown name."""
         if cmd_name not in _COMMANDS:
             return None
         command: click.Command = importlib.import_module(f"taskmq.cli.{cmd_name}").command
@@ -58,12 +58,12 @@ class Root(click.Group):
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
-        """Parse the root's own options; a wrong one is told in one line too."""
+        """Parse the root command's options, reporting errors as one line."""
         with one_line():
             return super().make_context(info_name, args, parent, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command; what it returns is the exit code."""
+        """Run the command and exit with its return value."""
         with one_line(ctx):
             code = super().invoke(ctx)
         ctx.exit(code or 0)
@@ -79,13 +79,16 @@ class Root(click.Group):
 @click.option("--debug", is_flag=True, expose_value=False, callback=set_debug, help="Show the traceback of an error.")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """A task queue with priority, fairness and order, the same on every store.
+    """A task queue with priority, fairness and ordering that behave the same on every store.
+
+    Commands find the app in their argument, --app, TASKMQ_APP, or the app setting under [tool.taskmq] in
+    ./pyproject.toml.
+
+    Except for worker and dev, they also work with only a store URL. Pass it as --url. If no app is configured, it
+    defaults to TASKMQ_URL, the url setting under [tool.taskmq], or sqlite:///taskmq.db.
 
     \b
-    The app comes from the command's argument, --app, TASKMQ_APP, or [tool.taskmq] app in ./pyproject.toml.
-    All but worker and dev also work with a store's URL alone, from --url, or without an app from TASKMQ_URL,
-    [tool.taskmq] url, or sqlite:///taskmq.db.
-    Listings are tables, or with --json one JSON object a line; times in them are UTC.
+    Listings are printed as tables, or with --json as one JSON object per line. Times are in UTC.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     if ctx.invoked_subcommand is None:
         echo(ctx.get_help(), multiline=True)

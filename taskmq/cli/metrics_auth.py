@@ -1,4 +1,4 @@
-"""Who may read metrics from elsewhere than this machine."""
+"""Read the token that gives other machines access to the metrics."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from taskmq.errors import ConfigError
 
 
 def metrics_token() -> str | None:
-    """The token that opens ``/metrics`` to other machines; raises ConfigError."""
+    """Return the token for remote access to ``/metrics``, or None. Raise ConfigError if its file is invalid."""
     path = os.environ.get("TASKMQ_METRICS_TOKEN_FILE")
     if not path:
         return None

@@ -1,6 +1,6 @@
-"""``taskmq migrate``: bring a SQL database to the schema of this program, or back.
+"""``taskmq migrate``: upgrade or downgrade a database schema.
 
-One schema for workers and server: the store's tables, and the few that only a server uses.
+Workers and the server share one schema: the store's tables, plus a few that only a server uses.
 """
 
 from __future__ import annotations
@@ -16,15 +16,17 @@ from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.terminal import echo
 from taskmq.transport.registry import open_broker_migrator
 
-namespace_option = click.option("--namespace", metavar="NAME", help="On RabbitMQ: the namespace to migrate. [default]")
+namespace_option = click.option(
+    "--namespace", metavar="NAME", help="Namespace to migrate, on RabbitMQ only. [default: default]"
+)
 
 
 @click.group("migrate")
 def command() -> None:
-    """Bring a SQL database to the schema of this program, or back.
+    """Upgrade or downgrade a database schema.
 
-    Workers on SQLite and Redis need none of it: what they need they make when they are opened. A PostgreSQL, MySQL or
-    MariaDB database does, and so does the file of a server.
+    PostgreSQL, MySQL and MariaDB databases need migrations, and so does the SQLite file of a server. Workers on SQLite
+    and Redis create what they need when they open the store.
 
     On RabbitMQ, "up" rebuilds the queues that an earlier release created.
     """
@@ -32,11 +34,11 @@ def command() -> None:
 
 @command.command()
 @database_or_url_option
-@click.option("--to", metavar="N", type=click.IntRange(0), help="Up to this step. [the latest]")
+@click.option("--to", metavar="N", type=click.IntRange(0), help="Stop after this migration. [default: the latest]")
 @namespace_option
 @json_option
 def up(database: str | None, to: int | None, namespace: str | None, as_json: bool) -> None:
-    """Apply what is missing."""
+    """Apply pending migrations."""
     with protocol_exits():
         if broker := _broker(database, namespace):
             if to is not None:
@@ -56,7 +58,10 @@ def up(database: str | None, to: int | None, namespace: str | None, as_json: boo
 @namespace_option
 @json_option
 def status(database: str | None, namespace: str | None, as_json: bool) -> int:
-    """Say where the database is; exit code 1 if steps are missing."""
+    """Show the current schema version.
+
+    Exits with code 1 if migrations are pending.
+    """
     with protocol_exits():
         if broker := _broker(database, namespace):
             layout = broker.status()
@@ -71,13 +76,13 @@ def status(database: str | None, namespace: str | None, as_json: bool) -> int:
 
 @command.command()
 @database_or_url_option
-@click.option("--to", metavar="N", type=click.IntRange(0), required=True, help="Undo all steps above this one.")
-@click.option("--yes", is_flag=True, help="Yes, with all that is in their tables.")
+@click.option("--to", metavar="N", type=click.IntRange(0), required=True, help="Undo all migrations after this one.")
+@click.option("--yes", is_flag=True, help="Confirm that the data in the dropped tables is deleted.")
 @json_option
 def down(database: str | None, to: int, yes: bool, as_json: bool) -> None:
-    """Undo steps, with all that is in their tables."""
+    """Undo migrations and delete the data in their tables."""
     if not yes:
-        raise click.UsageError("this deletes what is in the tables; say --yes")
+        raise click.UsageError("this deletes the data in the dropped tables; pass --yes to confirm")
     with protocol_exits():
         from taskmq.server.database import migrations
 
@@ -89,9 +94,12 @@ def down(database: str | None, to: int, yes: bool, as_json: bool) -> None:
 
 @command.command()
 @database_or_url_option
-@click.option("--to", metavar="N", type=click.IntRange(0), help="Up to this step. [the latest]")
+@click.option("--to", metavar="N", type=click.IntRange(0), help="Stop after this migration. [default: the latest]")
 def sql(database: str | None, to: int | None) -> None:
-    """Print the statements for a new database; without --database for SQLite."""
+    """Print the SQL that creates a new database.
+
+    The dialect is that of --database, or SQLite if the option is omitted.
+    """
     with protocol_exits():
         from taskmq.server.database import migrations
 

@@ -1,4 +1,4 @@
-"""``taskmq move``: the waiting tasks of one store, to another one."""
+"""``taskmq move``: move waiting tasks from one store to another."""
 
 from __future__ import annotations
 
@@ -21,39 +21,42 @@ from taskmq.transport.registry import open_store
 from taskmq.transport.transfer import MovingStore, moving
 
 _STAYS = {
-    "running": "that run: they end there; repeat this then, for those that are retried",
+    "running": "that are running: they finish there; repeat this afterwards to move any that are retried",
     "behind": "in partitions that are blocked by a running, delayed, dead or rejected task, or by a workflow: "
     "repeat this later",
-    "steps": "of workflows: they end there, once `taskmq queue resume` lets their queues go on",
-    "dead": "that are dead: `taskmq dead replay` there makes them wait; then repeat this",
+    "steps": "of workflows: they finish there, after you resume their queues with `taskmq queue resume`",
+    "dead": "that are dead: to move them, run `taskmq dead replay` there, then repeat this",
     "conflicts": "with an idempotency key that the new store has for another task: cancel each at the old store, "
     "then repeat this",
     "full": "that exceed max_queued at the new store: raise the limit or wait for room, then repeat this",
 }
-"""What is said of each field of ``Left``."""
+"""The explanation for each field of ``Left``."""
 _NAMED = 20
 """Number of tasks or partitions that a message names; ``--json`` lists all of them."""
 
 
 @click.command("move")
-@click.option("--from", "source", metavar="URL", required=True, help="The store that the tasks leave.")
-@click.option("--to", "target", metavar="URL", required=True, help="The store that they come to.")
-@click.option("--queue", "queues", metavar="NAME", multiple=True, help="Only this queue; may be given again. [all]")
-@click.option("--namespace", metavar="NAME", default="default", help="The namespace in both stores. [default]")
+@click.option("--from", "source", metavar="URL", required=True, help="URL of the old store.")
+@click.option("--to", "target", metavar="URL", required=True, help="URL of the new store.")
+@click.option(
+    "--queue", "queues", metavar="NAME", multiple=True, help="Move only this queue. Repeatable. [default: all]"
+)
+@click.option("--namespace", metavar="NAME", default="default", help="Namespace in both stores. [default: default]")
 @click.option("--dry-run", is_flag=True, help="Check both stores and count the tasks; change nothing.")
 @json_option
 def command(source: str, target: str, queues: tuple[str, ...], namespace: str, dry_run: bool, as_json: bool) -> int:
-    """Move the waiting tasks of one store to another.
+    """Move waiting tasks from one store to another.
+
+    Tasks keep their ids, order, priorities, partitions, due times, attempts, limits and idempotency keys. Schedules are
+    moved too, and so are the settings of queues that the new store does not have yet.
 
     \b
-    They keep their ids, order, priorities, partitions, due times, attempts, limits and idempotency keys. Schedules
-    move, too, and the settings of queues that are new there.
-      What runs stays and ends where it is, and so do workflows, ended tasks and dead letters.
-      The queues are paused in both stores. At the end they go on at the new one; at the old one they stay paused.
-      Start the new store's workers afterwards, or they may run newer tasks of an ordered partition first.
-      It can be interrupted at any moment: the same command goes on from there. Until then leave the queues paused.
+    * Running tasks finish in the old store. Workflows, finished tasks and dead letters also stay there.
+    * The queues are paused in both stores. Afterwards they are resumed in the new store and stay paused in the old.
+    * Start the new store's workers afterwards, or they may run newer tasks of an ordered partition first.
+    * If the move is interrupted, leave the queues paused and run the same command again to continue.
 
-    Exit code 1: tasks other than dead letters are left at the old store, or a partition stays paused at the new one.
+    Exit code 1: tasks other than dead letters remain in the old store, or a partition stays paused in the new one.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     _refuse_new_file(source)
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
@@ -69,8 +72,8 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
         except KeyboardInterrupt as interrupt:
             raise CliError(f"interrupted; {_so_far(move)}", INTERRUPTED) from interrupt
         except TaskMQError as error:
-            told = explain(error)
-            raise CliError(f"{told.message}; {_so_far(move)}", told.exit_code) from error
+            cli_error = explain(error)
+            raise CliError(f"{cli_error.message}; {_so_far(move)}", cli_error.exit_code) from error
     return _tell(move, left, as_json)
 
 
@@ -94,8 +97,8 @@ def _opened(url: str, namespace: str) -> MovingStore:
 
 def _so_far(move: Move) -> str:
     return (
-        f"{counted(move.moved, 'task has', 'tasks have')} moved, and the same command goes on from there; "
-        "leave the queues paused till then"
+        f"{counted(move.moved, 'task has', 'tasks have')} moved; run the same command again to continue, and "
+        "leave the queues paused until then"
     )
 
 
@@ -140,7 +143,7 @@ def _remarks(move: Move, left: Left) -> Iterator[str]:
         )
     if move.unsorted:
         yield (
-            f"the new store keeps {_partitions(move.unsorted)} paused, because newer tasks stand ahead of moved ones: "
+            f"the new store keeps {_partitions(move.unsorted)} paused, because newer tasks are ahead of moved ones: "
             "stop the publishers and repeat this, or accept the order with `taskmq partition resume`"
         )
     if move.overtaken:

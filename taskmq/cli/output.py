@@ -1,4 +1,4 @@
-"""What commands print: tables for people, tab-separated lines for pipes, JSON for programs."""
+"""Print command output: tables for terminals, tab-separated lines for pipes, and JSON."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 def json_option(command: _Command) -> _Command:
     """Add ``--json`` to a command, as ``as_json``."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object a line.")(command)
+    return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
 
 
 def echo_json(value: Any) -> None:
@@ -37,9 +37,9 @@ def echo_fields(as_json: bool, **fields: str) -> None:
 
 
 def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: Container[str] = ()) -> None:
-    """Print a table, the columns of ``numbers`` to the right.
+    """Print a table, with the columns in ``numbers`` aligned to the right.
 
-    When the output is no terminal: tab-separated lines, the first one a header.
+    If stdout is not a terminal, print a header and the rows as tab-separated lines instead.
     """
     if not sys.stdout.isatty():
         for row in (columns, *rows):
@@ -59,7 +59,7 @@ def echo_table(columns: Sequence[str], rows: Iterable[Sequence[str]], numbers: C
 
 @contextmanager
 def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
-    """A bar on stderr while the block runs, if that is a terminal; yields what moves it on."""
+    """Show a progress bar on stderr, if it is a terminal. Yield a function that advances the bar."""
     if not sys.stderr.isatty():
         yield lambda count: None
         return
@@ -73,7 +73,7 @@ def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
 
 
 def iso(us: int | None) -> str | None:
-    """A stored time as RFC 3339 in UTC with six digits, as in the HTTP API; None: there is none, or nobody knows it."""
+    """Format a stored time as RFC 3339 in UTC with microseconds, like the HTTP API. Return None if it is unknown."""
     if us is None or us >= UNKNOWN:
         return None
     moment = datetime.fromtimestamp(us // 1_000_000, tz=UTC).replace(microsecond=us % 1_000_000)
@@ -81,13 +81,13 @@ def iso(us: int | None) -> str | None:
 
 
 def short_time(us: int | None) -> str:
-    """A stored time for people: UTC, to the second."""
+    """Format a stored time in UTC, to the second."""
     text = iso(us)
     return "" if text is None else f"{text[:10]} {text[11:19]}"
 
 
 def duration(us: int | None) -> str:
-    """A length of time for people, in its two largest units; empty for None."""
+    """Format a duration with its two largest units. Return an empty string for None."""
     if us is None:
         return ""
     if us < 1_000_000:

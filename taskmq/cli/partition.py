@@ -1,4 +1,4 @@
-"""``taskmq partition``: operators' hands on one partition."""
+"""``taskmq partition``: inspect and control partitions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _COLUMNS = ("partition", "waiting", "running", "weight", "state", "worker")
 
 @click.group("partition")
 def command() -> None:
-    """Look at partitions; pause, resume, release, skip and purge them. The CODE of an ordered one starts with "!"."""
+    """List, pause, resume, release, skip and purge partitions.
+
+    The CODE of an ordered partition starts with "!".
+    """
 
 
 @contextmanager
@@ -38,11 +41,14 @@ def _opened(target: Target, queue: str, code: str) -> Iterator[PartitionControl]
 @command.command("list")
 @target_options
 @_queue
-@click.option("--stopped", is_flag=True, help="Only those that are paused, blocked or held by a dead task.")
-@click.option("--limit", metavar="N", type=click.IntRange(min=1), help="Only the first so many by code.")
+@click.option("--stopped", is_flag=True, help="List only partitions that are paused, blocked or held by a dead task.")
+@click.option("--limit", metavar="N", type=click.IntRange(min=1), help="Show only the first N, ordered by code.")
 @json_option
 def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None, as_json: bool) -> None:
-    """List the partitions of a queue that have something in line, running, blocked or stopped."""
+    """List a queue's active partitions.
+
+    A partition is active if it has queued or running tasks, or is blocked or stopped.
+    """
     page = limit if limit is not None and limit <= MOST_SHOWN else None
     with opened_store(target) as store:
         partitions = store.partitions(check_name("queue", queue), stopped=stopped, limit=page)
@@ -59,7 +65,7 @@ def info(target: Target, queue: str, code: str, as_json: bool) -> None:
     with _opened(target, queue, code) as partition:
         found = partition.info()
     if found is None:
-        raise CliError(f"queue {queue} has nothing of partition {code}: it is empty", NOT_FOUND)
+        raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
     _echo([found], as_json)
 
 
@@ -68,7 +74,10 @@ def info(target: Target, queue: str, code: str, as_json: bool) -> None:
 @_queue
 @_code
 def pause(target: Target, queue: str, code: str) -> None:
-    """Let nothing more of a partition be claimed, now or later; running tasks go on."""
+    """Pause a partition.
+
+    Workers stop claiming its current and future tasks. Running tasks continue.
+    """
     with _opened(target, queue, code) as partition:
         partition.pause()
     echo(f"partition {code} of queue {queue} is paused")
@@ -79,7 +88,7 @@ def pause(target: Target, queue: str, code: str) -> None:
 @_queue
 @_code
 def resume(target: Target, queue: str, code: str) -> None:
-    """Let a paused partition be claimed from again."""
+    """Resume a paused partition."""
     with _opened(target, queue, code) as partition:
         partition.resume()
     echo(f"partition {code} of queue {queue} is open")
@@ -90,7 +99,10 @@ def resume(target: Target, queue: str, code: str) -> None:
 @_queue
 @_code
 def release(target: Target, queue: str, code: str) -> None:
-    """Try the dead head of a held partition again, in its place and with a new budget."""
+    """Retry the dead task that holds a partition.
+
+    The task keeps its position and gets a new retry budget.
+    """
     with _opened(target, queue, code) as partition:
         if not partition.release():
             raise CliError(f"partition {code} of queue {queue} is not held", FAILED)
@@ -102,20 +114,26 @@ def release(target: Target, queue: str, code: str) -> None:
 @_queue
 @_code
 def skip(target: Target, queue: str, code: str) -> None:
-    """Go on without the head: a held one stays dead, a waiting one becomes dead."""
+    """Skip the first task of an ordered partition.
+
+    A dead task stays dead, and a waiting task becomes dead.
+    """
     with _opened(target, queue, code) as partition:
         if not partition.skip_head():
             raise CliError(f"partition {code} of queue {queue} has no head that could be skipped", FAILED)
-    echo(f"partition {code} of queue {queue} goes on without its head")
+    echo(f"partition {code} of queue {queue} continues without its head")
 
 
 @command.command("purge")
 @target_options
 @_queue
 @_code
-@click.confirmation_option("--yes", prompt="Cancel everything that waits in this partition?")
+@click.confirmation_option("--yes", prompt="Cancel all waiting tasks in this partition?")
 def purge(target: Target, queue: str, code: str) -> None:
-    """Cancel everything that waits in a partition, and lift a hold; running tasks go on."""
+    """Cancel a partition's waiting tasks.
+
+    This also clears a hold. Running tasks continue.
+    """
     with _opened(target, queue, code) as partition:
         count = partition.purge()
     echo(f"cancelled {counted(count, 'task')} of partition {code}")

@@ -1,4 +1,4 @@
-"""``taskmq enqueue --from FILE --dry-run``: arguments, types and the first rows, as they would be published."""
+"""``taskmq enqueue --from FILE --dry-run``: show the arguments and types of the first rows."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool) -> None:
-    """Print what the first tasks are called with, and how many there would be."""
+    """Print the arguments of the first tasks and the total number of rows."""
     rows = [(line, _row(message, recipe)) for line, message in first]
     types = {name: _type(name, value, recipe) for _, row in reversed(rows) for name, value in row.items()}
     if as_json:
@@ -32,7 +32,7 @@ def show(first: list[Item], count: int, recipe: Recipe, name: str, as_json: bool
 
 
 def _row(message: Any, recipe: Recipe) -> dict[str, Any]:
-    """The arguments; in brackets what columns say of the task itself."""
+    """Return a task's arguments, plus the task options that come from columns, whose names are in parentheses."""
     row: dict[str, Any] = envelope.decode_value(envelope.decode(message.body).kwargs)
     columns = recipe.columns
     if columns.partition is not None:

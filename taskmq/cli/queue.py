@@ -1,4 +1,4 @@
-"""``taskmq queue``: operators' hands on one queue."""
+"""``taskmq queue``: control and configure queues."""
 
 from __future__ import annotations
 
@@ -22,12 +22,15 @@ _name = click.argument("name", metavar="NAME", shell_complete=complete_queues)
 
 @click.group("queue")
 def command() -> None:
-    """Pause, resume, configure, purge and delete queues; "taskmq status" lists them."""
+    """Pause, resume, configure, purge and delete queues.
+
+    Use "taskmq status" to list them.
+    """
 
 
 @contextmanager
 def _opened(target: Target, name: str) -> Iterator[QueueControl]:
-    """The queue. If the store has not known it, stderr says so: the name may be mistyped."""
+    """Yield the queue. Warn on stderr if it did not exist before, because the name may be mistyped."""
     with opened_store(target) as store:
         queue = QueueControl(store, check_name("queue", name))
         known = queue_names(store)
@@ -42,7 +45,10 @@ def _opened(target: Target, name: str) -> Iterator[QueueControl]:
 @target_options
 @_name
 def pause(target: Target, name: str) -> None:
-    """Let nothing more be claimed from a queue; running tasks go on."""
+    """Pause a queue.
+
+    Workers stop claiming its tasks. Running tasks continue.
+    """
     with _opened(target, name) as queue:
         queue.pause()
     echo(f"queue {name} is paused")
@@ -52,7 +58,7 @@ def pause(target: Target, name: str) -> None:
 @target_options
 @_name
 def resume(target: Target, name: str) -> None:
-    """Let a queue be claimed from again."""
+    """Resume a paused queue."""
     with _opened(target, name) as queue:
         queue.resume()
     echo(f"queue {name} is open")
@@ -61,16 +67,19 @@ def resume(target: Target, name: str) -> None:
 @command.command("configure")
 @target_options
 @_name
-@click.option("--weight", type=int, metavar="N", help="Share among queues of one priority, 1 to 1,000,000.")
-@click.option("--order", metavar="ORDER", help="strict or aging.")
-@click.option("--aging-step", metavar="DURATION", help="What a priority level is worth in an aging queue, e.g. 30s.")
-@click.option("--max-running", type=int, metavar="N", help="Tasks in workers' hands at once; 0 lifts the limit.")
-@click.option("--max-queued", type=int, metavar="N", help="Tasks that may wait; more are refused. 0 lifts the limit.")
-@click.option("--rate", metavar="RATE", help="Starts in a time: 100/s, 5/m, 20/h; 0 lifts it.")
-@click.option("--on-dead", metavar="WHAT", help="What a dead task does to its ordered partition: continue or hold.")
-@click.option("--lease", metavar="DURATION", help="Lease of a delivery, e.g. 30s.")
+@click.option("--weight", type=int, metavar="N", help="Share of claims among queues of equal priority, 1 to 1,000,000.")
+@click.option("--order", metavar="ORDER", help="Ordering policy: strict or aging.")
+@click.option("--aging-step", metavar="DURATION", help="Waiting time that one priority level counts as, e.g. 30s.")
+@click.option("--max-running", type=int, metavar="N", help="Maximum number of claimed tasks. 0 removes the limit.")
+@click.option("--max-queued", type=int, metavar="N", help="Maximum number of waiting tasks. 0 removes the limit.")
+@click.option("--rate", metavar="RATE", help="Maximum rate of task starts: 100/s, 5/m, 20/h. 0 removes the limit.")
+@click.option("--on-dead", metavar="WHAT", help="What an ordered partition does after a dead task: continue or hold.")
+@click.option("--lease", metavar="DURATION", help="Lease duration, e.g. 30s.")
 def configure(target: Target, name: str, **options: Any) -> None:
-    """Change settings of a queue. They stay when workers start, except for one with --apply-config."""
+    """Change a queue's settings.
+
+    The changes survive worker restarts, unless a worker is started with --apply-config.
+    """
     changes = {option: value for option, value in options.items() if value is not None}
     for limit in ("max_running", "max_queued", "rate"):
         if changes.get(limit) in (0, "0"):
@@ -85,9 +94,12 @@ def configure(target: Target, name: str, **options: Any) -> None:
 @command.command("purge")
 @target_options
 @_name
-@click.confirmation_option("--yes", prompt="Cancel everything that waits in this queue?")
+@click.confirmation_option("--yes", prompt="Cancel all waiting tasks in this queue?")
 def purge(target: Target, name: str) -> None:
-    """Cancel everything that waits in a queue; running tasks go on."""
+    """Cancel a queue's waiting tasks.
+
+    Running tasks continue.
+    """
     with _opened(target, name) as queue:
         count = queue.purge()
     echo(f"cancelled {counted(count, 'task')} of queue {name}")
@@ -96,9 +108,9 @@ def purge(target: Target, name: str) -> None:
 @command.command("delete")
 @target_options
 @_name
-@click.confirmation_option("--yes", prompt="Forget this queue, its history and its keys?")
+@click.confirmation_option("--yes", prompt="Delete this queue, its history and its keys?")
 def delete(target: Target, name: str) -> None:
-    """Forget a queue that has no unfinished tasks."""
+    """Delete a queue that has no unfinished tasks."""
     with _opened(target, name) as queue:
         queue.delete()
     echo(f"queue {name} is deleted")

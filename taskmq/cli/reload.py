@@ -1,8 +1,8 @@
-"""A worker process that is replaced whenever the code changes.
+"""Run a worker process and replace it whenever the code changes.
 
-The worker is a process of its own, because nothing short of a new interpreter forgets old code for sure. It is in a
-session of its own, because Ctrl-C goes to all of a terminal's processes: the worker would take it together with the
-signal that it gets from here for a first and a second one, and would not let its tasks end.
+The worker is a separate process because only a new interpreter reliably unloads old code. It has its own session
+because Ctrl-C reaches every process of a terminal. The worker would otherwise receive both that signal and the one
+forwarded from here, treat the second as a demand to exit immediately, and abandon its running tasks.
 """
 
 from __future__ import annotations
@@ -19,17 +19,18 @@ from taskmq.cli.terminal import echo
 from taskmq.worker.os_signals import meant_for_us
 
 STUBBORN = 15.0
-"""Seconds beyond its grace after which a worker that was told to stop is killed; it should not need half of that."""
+"""Seconds after the grace period before a worker that has not stopped is killed. It should need less than half."""
 
 Changes = Callable[[Event], Iterable[list[str]]]
-"""Given what ends it: the names of what has changed, and empty lists in between, as moments to look at the worker.
+"""A function that takes a stop event and yields lists of changed file names.
 
-The first list comes when it watches.
+It yields empty lists in between, which are opportunities to check on the worker. The first list means that watching has
+begun.
 """
 
 
 class Reloader:
-    """Runs ``taskmq`` with these words, again and again. ``grace``: seconds that it needs to stop."""
+    """A supervisor that runs ``taskmq`` with the arguments ``words``, allowing ``grace`` seconds for each stop."""
 
     def __init__(self, words: Sequence[str], grace: float) -> None:
         self._patience = grace + STUBBORN
@@ -38,7 +39,7 @@ class Reloader:
         self._stop = Event()
 
     def run(self, changes: Changes) -> None:
-        """Start the worker, start it anew after each change, and end it at a signal."""
+        """Start the worker, restart it after each change, and stop it on a signal."""
         before = {number: signal.signal(number, self._signalled) for number in meant_for_us()}
         try:
             watching = iter(changes(self._stop))
@@ -48,7 +49,7 @@ class Reloader:
                 if self._stop.is_set():
                     break
                 if changed:
-                    _say(f"changed: {', '.join(changed)}; starting anew")
+                    _say(f"changed: {', '.join(changed)}; restarting")
                     self._end()
                     self._start()
                 else:
@@ -61,18 +62,18 @@ class Reloader:
 
     def _start(self) -> None:
         if not self._stop.is_set():
-            # A compiled module counts as new if the source has its size and its second: a quick change could be missed.
+            # Python reuses bytecode if the source has the same size and mtime second, which could hide a quick edit.
             environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
             self._worker = subprocess.Popen(self._words, start_new_session=True, env=environment)  # noqa: S603
 
     def _look(self) -> None:
-        """Say once that the worker has ended by itself."""
+        """Report once if the worker has exited on its own."""
         if self._worker is not None and self._worker.poll() is not None:
             _say(f"the worker has ended with exit code {self._worker.returncode}; waiting for the next change")
             self._worker = None
 
     def _end(self, told: bool = False) -> None:
-        """Let the worker end: tell it to, unless it has been told, and wait."""
+        """Wait for the worker to exit, first sending SIGTERM unless it has already been signalled."""
         if self._worker is None:
             return
         if not told:
@@ -80,7 +81,7 @@ class Reloader:
         try:
             self._worker.wait(self._patience)
         except subprocess.TimeoutExpired:
-            _say("the worker does not end; killing it")
+            _say("the worker did not stop in time; killing it")
             self._kill()
 
     def _kill(self) -> None:
@@ -89,7 +90,7 @@ class Reloader:
             self._worker.wait()
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
-        """Hand each signal on: the first one lets tasks end, the second one does not."""
+        """Forward a signal to the worker. The first lets running tasks finish, and the second does not."""
         self._stop.set()
         if self._worker is not None:
             self._worker.terminate()

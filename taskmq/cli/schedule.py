@@ -1,4 +1,4 @@
-"""``taskmq schedule``: what runs when, and operators' hands on it."""
+"""``taskmq schedule``: inspect and control schedules."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 _name = click.argument("name", metavar="NAME", shell_complete=complete_schedules)
 _COLUMNS = ("schedule", "status", "when", "queue", "handler", "next", "last")
 SHOWN = 20
-"""Decisions that people are shown; as JSON all."""
+"""The number of recent ticks in the table. JSON output includes all of them."""
 
 
 @click.group("schedule")
 def command() -> None:
-    """List and show schedules; pause, resume, run and delete them."""
+    """List, show, pause, resume, run and delete schedules."""
 
 
 @contextmanager
@@ -49,7 +49,7 @@ def _schedule(target: Target, name: str) -> Iterator[Schedule]:
 @target_options
 @json_option
 def list_command(target: Target, as_json: bool) -> None:
-    """List schedules: when they run, whether they do, and their next and last task."""
+    """List schedules with their status and next and last run."""
     from taskmq.schedules import list_schedules
 
     with _opened(target) as app:
@@ -66,7 +66,7 @@ def list_command(target: Target, as_json: bool) -> None:
 @_name
 @json_option
 def show(target: Target, name: str, as_json: bool) -> None:
-    """Show a schedule: why it does not run, its versions, and what became of its last ticks."""
+    """Show a schedule's status, versions and recent ticks."""
     with _schedule(target, name) as schedule:
         info = schedule.info()
     if as_json:
@@ -99,9 +99,11 @@ def show(target: Target, name: str, as_json: bool) -> None:
 @command.command("next")
 @target_options
 @_name
-@click.option("--count", metavar="N", type=click.IntRange(1, 1000), default=5, show_default=True, help="So many.")
+@click.option(
+    "--count", metavar="N", type=click.IntRange(1, 1000), default=5, show_default=True, help="Number of times to show."
+)
 def next_command(target: Target, name: str, count: int) -> None:
-    """Say when the next tasks may start, in the schedule's time zone."""
+    """Show the next start times, in the schedule's time zone."""
     with _schedule(target, name) as schedule:
         for start in schedule.next(count):
             echo(start.isoformat(timespec="seconds"))
@@ -111,7 +113,10 @@ def next_command(target: Target, name: str, count: int) -> None:
 @target_options
 @_name
 def pause(target: Target, name: str) -> None:
-    """Let a schedule make no tasks; what it would have made is never made up."""
+    """Pause a schedule.
+
+    Ticks that fall due while it is paused are never run.
+    """
     with _schedule(target, name) as schedule:
         schedule.pause()
     echo(f"schedule {name} is paused")
@@ -121,18 +126,25 @@ def pause(target: Target, name: str) -> None:
 @target_options
 @_name
 def resume(target: Target, name: str) -> None:
-    """Let a paused schedule go on from now."""
+    """Resume a paused schedule from the current time."""
     with _schedule(target, name) as schedule:
         schedule.resume()
-    echo(f"schedule {name} goes on")
+    echo(f"schedule {name} is resumed")
 
 
 @command.command("run")
 @target_options
 @_name
-@click.option("--at", metavar="TIME", help="Make up this past tick, e.g. 2027-03-28T03:00:00+02:00; twice is once.")
+@click.option(
+    "--at",
+    metavar="TIME",
+    help="Run this past tick, e.g. 2027-03-28T03:00:00+02:00. Repeating it creates no second task.",
+)
 def run(target: Target, name: str, at: str | None) -> None:
-    """Publish a schedule's task now, whatever pause and overlap say; print its id."""
+    """Enqueue a schedule's task now and print its id.
+
+    This ignores a pause and the schedule's overlap setting.
+    """
     with _schedule(target, name) as schedule:
         echo(schedule.run(None if at is None else _time(at)).id)
 
@@ -141,7 +153,10 @@ def run(target: Target, name: str, at: str | None) -> None:
 @target_options
 @_name
 def delete(target: Target, name: str) -> None:
-    """Forget a schedule. One that code declares comes back with the next worker that starts."""
+    """Delete a schedule.
+
+    A schedule that is declared in code is created again when the next worker starts.
+    """
     with _schedule(target, name) as schedule:
         schedule.delete()
     echo(f"schedule {name} is deleted")
@@ -155,7 +170,7 @@ def _time(text: str) -> datetime:
 
 
 def when(trigger: Cron | Interval | Once) -> str:
-    """What makes it fire, for people."""
+    """Describe a trigger in words."""
     kind: Any = trigger
     if hasattr(trigger, "expression"):
         return f"{kind.expression} {kind.zone}"

@@ -1,4 +1,4 @@
-"""``taskmq server``: serve the API and workers until told to stop."""
+"""``taskmq server``: serve the HTTP and worker APIs."""
 
 from __future__ import annotations
 
@@ -20,19 +20,25 @@ from taskmq.logs import JsonFormatter, TextFormatter
 
 @click.command("server")
 @database_option
-@click.option("--http-addr", metavar="HOST:PORT", help="Where to listen. [TASKMQ_HTTP_ADDR, or 127.0.0.1:8080]")
-@click.option("--tls-cert", metavar="FILE", help="Certificate chain, PEM.")
-@click.option("--tls-key", metavar="FILE", help="Its key, PEM.")
-@click.option("--insecure", is_flag=True, help="Without TLS although others can reach it: behind a proxy that has it.")
-@click.option("--trusted-proxy", metavar="CIDR", multiple=True, help="Believe X-Forwarded-For of these.")
+@click.option(
+    "--http-addr", metavar="HOST:PORT", help="Address to listen on. [default: TASKMQ_HTTP_ADDR, or 127.0.0.1:8080]"
+)
+@click.option("--tls-cert", metavar="FILE", help="TLS certificate chain, in PEM format.")
+@click.option("--tls-key", metavar="FILE", help="TLS private key, in PEM format.")
+@click.option("--insecure", is_flag=True, help="Allow a non-local address without TLS, for use behind a TLS proxy.")
+@click.option(
+    "--trusted-proxy", metavar="CIDR", multiple=True, help="Trust X-Forwarded-For from these addresses. Repeatable."
+)
 @click.option(
     "--push-host",
     metavar="HOST",
     multiple=True,
     envvar="TASKMQ_PUSH_HOSTS",
-    help="A host that queues may deliver their tasks to: hooks.example.com, http://10.0.0.7:8080. [none]",
+    help="A host that queues may push tasks to, e.g. hooks.example.com or http://10.0.0.7:8080. Repeatable.",
 )
-@click.option("--log-format", type=click.Choice(("json", "text")), default="text", show_default=True)
+@click.option(
+    "--log-format", type=click.Choice(("json", "text")), default="text", show_default=True, help="Log format."
+)
 def command(
     database: str | None,
     http_addr: str | None,
@@ -43,22 +49,30 @@ def command(
     push_host: tuple[str, ...],
     log_format: str,
 ) -> int:
-    """Serve the API and workers until told to stop.
+    """Serve the HTTP and worker APIs from a SQL database.
 
-    Limits by environment: TASKMQ_MAX_BODY, TASKMQ_MAX_BATCH_BODY and TASKMQ_MAX_PAYLOAD in bytes; TASKMQ_REQUEST_RATE a
-    second and TASKMQ_REQUEST_BURST for each token.
-    TASKMQ_CONNECTIONS_PER_APPLICATION of the 128 that a server takes of workers; else one leaves room for the others.
-    TASKMQ_PUSH_REQUESTS at once to the URLs of one application.
-    TASKMQ_AUDIT_DAYS for which the audit is kept.
+    Run "taskmq migrate up" first. On SIGTERM or Ctrl-C the server notifies its workers, takes back the tasks that they
+    have not started, and gives running tasks ten seconds to finish. A second signal stops it immediately.
 
-    Claims of workers: TASKMQ_CLAIM_SLOTS ask the database at once, TASKMQ_CLAIMS_PER_APPLICATION of them for one
-    application; TASKMQ_MAX_CLAIMS may wait. In TASKMQ_CLAIM_CYCLE_MS a connection may claim in vain
-    TASKMQ_EMPTY_CLAIMS times; with TASKMQ_LIMIT_EVERY_CLAIM=1 that bounds the claims that bring tasks, too.
-    TASKMQ_EMPTY_ANSWERS are remembered.
-
-    SIGTERM or Ctrl-C: workers are told, what they have not started goes back, what runs has ten seconds to end. A
-    second one: now. The database must be migrated: taskmq migrate up.
-    """
+    \b
+    Limits are set with environment variables:
+      TASKMQ_MAX_BODY                     size of a request body, in bytes
+      TASKMQ_MAX_BATCH_BODY               size of a batch request's body, in bytes
+      TASKMQ_MAX_PAYLOAD                  size of a task's payload, in bytes
+      TASKMQ_REQUEST_RATE                 requests per second for each token
+      TASKMQ_REQUEST_BURST                burst of requests for each token
+      TASKMQ_CONNECTIONS_PER_APPLICATION  one application's share of the 128 worker connections
+                                          (by default, each application leaves room for the others)
+      TASKMQ_PUSH_REQUESTS                concurrent push requests for each application
+      TASKMQ_AUDIT_DAYS                   days to keep the audit log
+      TASKMQ_CLAIM_SLOTS                  claims that query the database at once
+      TASKMQ_CLAIMS_PER_APPLICATION       one application's share of those slots
+      TASKMQ_MAX_CLAIMS                   waiting claims
+      TASKMQ_EMPTY_CLAIMS                 empty claims for each connection in one cycle
+      TASKMQ_CLAIM_CYCLE_MS               length of that cycle
+      TASKMQ_LIMIT_EVERY_CLAIM            set to 1 to also count the claims that return tasks
+      TASKMQ_EMPTY_ANSWERS                empty claim responses to remember
+    """  # noqa: D301 - click reads the \b
     _log_to_stderr(log_format)
     with opened(database) as db:
         from taskmq.server import run
@@ -87,7 +101,7 @@ def command(
 
 
 def _is_ready(url: str) -> bool:
-    """Whether the database can be served, as soon as it can be reached; False: the server is to stop before."""
+    """Wait until the database is reachable and check its schema. Return False if a signal arrives first."""
     from taskmq.worker.os_signals import SignalWaiter
     from taskmq.worker.startup import wait_for
 
@@ -117,11 +131,11 @@ _LIMITS = {
     "claim_cycle_ms": (10, 60_000),
     "empty_answers": (1, 1_000_000),
 }
-"""Setting → its range."""
+"""The allowed range of each limit."""
 
 
 def limits() -> dict[str, Any]:
-    """What the environment says of limits."""
+    """Read the limits from the environment."""
     found = {}
     for name, (low, high) in _LIMITS.items():
         text = os.environ.get(f"TASKMQ_{name.upper()}")

@@ -1,4 +1,4 @@
-"""``taskmq status``: queues and workers at a glance."""
+"""``taskmq status``: show queues and workers."""
 
 from __future__ import annotations
 
@@ -23,23 +23,25 @@ _WORKER = ("worker", "host", "pid", "pool", "slots", "running", "held", "seen", 
 
 @click.command("status")
 @target_options
-@click.option("--by-priority", is_flag=True, help="Also the ready tasks of each priority, most urgent first.")
-@click.option("--watch", is_flag=True, help="Show it anew until interrupted.")
+@click.option("--by-priority", is_flag=True, help="Show the number of ready tasks at each priority, most urgent first.")
+@click.option("--watch", is_flag=True, help="Refresh the output until interrupted.")
 @click.option(
     "--interval",
     metavar="SECONDS",
     type=click.FloatRange(min=0.1, max=86400),
     default=2.0,
     show_default=True,
-    help="How often, with --watch.",
+    help="Refresh interval for --watch.",
 )
 @json_option
 def command(target: Target, by_priority: bool, watch: bool, interval: float, as_json: bool) -> None:
     """Show queues and workers.
 
     \b
-    ready      may start now                           retrying  waits for its next attempt
-    scheduled  waits for its time, or for other steps  dead      failed for good: see taskmq dead
+    ready      can start now
+    scheduled  waiting for its start time or for other steps
+    retrying   waiting for its next attempt
+    dead       failed permanently (see: taskmq dead --help)
     """  # noqa: D301 - click reads the \b
     with opened_store(target) as store:
         _show(store, by_priority, as_json)
@@ -71,9 +73,9 @@ def _worker_row(worker: WorkerInfo) -> tuple[str, ...]:
 
 
 def _echo_by_priority(queues: list[QueueStats]) -> None:
-    bands = [f"p{priority}" for priority in _BANDS]
+    levels = [f"p{priority}" for priority in _BANDS]
     rows = (
         (queue.name, str(queue.ready), *(str(queue.by_priority.get(priority, 0)) for priority in _BANDS))
         for queue in queues
     )
-    echo_table(("queue", "ready", *bands), rows, numbers=("ready", *bands))
+    echo_table(("queue", "ready", *levels), rows, numbers=("ready", *levels))

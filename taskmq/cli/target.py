@@ -1,7 +1,7 @@
-"""Which app, and which store, a command works on.
+"""Select the app and store that a command works on.
 
-An app goes before a URL, wherever each is named, because it is what the workers run: it knows its store and its
-namespace. Only ``--url`` overrules it. What the command line leaves out is found as every setting is
+A configured app takes precedence over a configured URL, because it defines the store and namespace that the workers
+use. Only ``--url`` overrides it. Anything missing from the command line is looked up like any other setting
 (``_config/sources.py``).
 """
 
@@ -33,7 +33,7 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
 class Target(NamedTuple):
-    """What a command works on: an app as ``module:name``, or a URL with a namespace, or neither."""
+    """The target of a command: an app as ``module:name``, a URL with a namespace, or neither."""
 
     app: str | None = None
     url: str | None = None
@@ -41,9 +41,9 @@ class Target(NamedTuple):
 
 
 def target_options(command: _Command) -> _Command:
-    """Add ``--app``, ``--url``, ``--namespace`` and ``--debug``; the command gets what they lead to as ``target``.
+    """Add ``--app``, ``--url``, ``--namespace`` and ``--debug``, and pass the resolved ``target`` to the command.
 
-    An argument ``module_app`` of the command is another way to name the app.
+    If the command has a ``module_app`` argument, it is accepted as an alternative to ``--app``.
     """
 
     @wraps(command)
@@ -53,41 +53,45 @@ def target_options(command: _Command) -> _Command:
             raise click.UsageError("the app is given twice, as the argument and as --app")
         return command(*args, target=find_target(Target(argument or app, url, namespace)), **kwargs)
 
-    told = click.option("--namespace", metavar="NAME", help="The namespace in the store. [default]")(with_target)
-    told = click.option("--url", metavar="URL", help="The store alone, without an app. [TASKMQ_URL]")(told)
-    return cast(_Command, app_option(told))
+    decorated = click.option("--namespace", metavar="NAME", help="Namespace in the store. [default: default]")(
+        with_target
+    )
+    decorated = click.option("--url", metavar="URL", help="Store URL, used without an app. [default: TASKMQ_URL]")(
+        decorated
+    )
+    return cast(_Command, app_option(decorated))
 
 
 def app_option(command: _Command) -> _Command:
     """Add ``--app`` and ``--debug`` to a command."""
     command = click.option("--debug", is_flag=True, expose_value=False, callback=set_debug, hidden=True)(command)
-    return click.option("--app", metavar="MODULE:NAME", help="The app. [TASKMQ_APP]")(command)
+    return click.option("--app", metavar="MODULE:NAME", help="The app to load. [default: TASKMQ_APP]")(command)
 
 
 def find_target(given: Target) -> Target:
-    """The app or URL to work on, by the rule above; raises ConfigError for a broken pyproject, UsageError for both."""
+    """Resolve the app or URL. Raise UsageError for conflicting options, and ConfigError for an invalid pyproject."""
     if given.app and given.url:
-        raise click.UsageError("give --app or --url: an app brings its own store")
+        raise click.UsageError("--app and --url are mutually exclusive: an app defines its own store")
     if given.url:
         return given
     app = given.app or named("app")
     if app and given.namespace:
-        raise click.UsageError(f"--namespace goes with --url: the app {app} brings its own")
+        raise click.UsageError(f"--namespace requires --url: the app {app} defines its own namespace")
     return Target(app) if app else Target(None, None, given.namespace)
 
 
 def find_app(app: str | None) -> str:
-    """The app; raises ConfigError when no place names one."""
+    """Return the given or configured app. Raise ConfigError if there is none."""
     found = app or named("app")
     if not found:
-        raise ConfigError(f"no app to work for: {_HOW}")
+        raise ConfigError(f"no app is configured: {_HOW}")
     return str(found)
 
 
 def load_app(spec: str) -> App:
-    """Import the app ``module:name`` (name: ``app`` by default), with the working directory on the path.
+    """Import the app ``module:name``, with the working directory on the path. The name defaults to ``app``.
 
-    Raises ConfigError when there is no such module, its import fails, or what it names is no App.
+    Raise ConfigError if the module is missing, its import fails, or the name does not refer to an App.
     """
     module_name, _, attribute = spec.partition(":")
     module = _import(module_name, spec)
@@ -129,10 +133,10 @@ def _import_failed(name: str, error: BaseException) -> ConfigError:
 
 @contextmanager
 def opened_store(target: Target) -> Iterator[Store]:
-    """The store of the target, for a command that only looks at it or steers it; closed at the end.
+    """Open the target's store for an inspection or control command, and close it when the block ends.
 
-    Raises ConfigError instead of making a new, empty default database, which would answer every question with nothing.
-    Another one that is new is told: maybe the file of another folder was meant.
+    Raise ConfigError instead of creating an empty default database, which would give misleading results. If any other
+    SQLite file is created, warn that the user may have meant a file in a different directory.
     """
     refuse_nothing(target)
     with closing(open_app(target)) as app:
@@ -144,13 +148,13 @@ def opened_store(target: Target) -> Iterator[Store]:
 
 
 def refuse_nothing(target: Target) -> None:
-    """Raise ConfigError where the target is the default database and there is none."""
+    """Raise ConfigError if no store is configured and taskmq.db is missing."""
     if target.app is None and target.url is None and find("url") == DEFAULT_URL and not Path("taskmq.db").exists():
-        raise ConfigError(f"no store to look at: there is no taskmq.db in {Path.cwd()}; give --url, or {_HOW}")
+        raise ConfigError(f"no store is configured and there is no taskmq.db in {Path.cwd()}; give --url, or {_HOW}")
 
 
 def open_app(target: Target) -> App:
-    """The app of the target, or one without handlers for its URL (or the default one)."""
+    """Return the target's app, or an app without handlers for its URL or the default URL."""
     if target.app is not None:
         return load_app(target.app)
     from taskmq.app import App

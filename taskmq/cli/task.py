@@ -1,4 +1,4 @@
-"""``taskmq task``: look at single tasks, cancel and retry them."""
+"""``taskmq task``: list, show, cancel and retry tasks."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ def command() -> None:
 
 @command.command("list")
 @target_options
-@click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Only of this queue.")
+@click.option("--queue", metavar="NAME", shell_complete=complete_queues, help="Filter by queue.")
 @click.option(
     "--state",
     "states",
     multiple=True,
     type=click.Choice(TaskState, case_sensitive=False),
-    help="Repeatable. Dead letters are failed.",
+    help="Filter by state; dead letters are failed. Repeatable.",
 )
-@click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Only of this handler.")
-@click.option("--partition", metavar="CODE", help='Only of this partition; an ordered one starts with "!".')
-@click.option("--tag", metavar="TAG", help="Only with this tag.")
+@click.option("--handler", metavar="NAME", shell_complete=complete_handlers, help="Filter by handler.")
+@click.option("--partition", metavar="CODE", help='Filter by partition. An ordered partition starts with "!".')
+@click.option("--tag", metavar="TAG", help="Filter by tag.")
 @click.option(
-    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="At most so many."
+    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N tasks."
 )
 @json_option
 def list_tasks(
@@ -56,7 +56,7 @@ def list_tasks(
     limit: int,
     as_json: bool,
 ) -> None:
-    """List tasks, newest first. Every given condition must hold."""
+    """List the tasks that match all filters, newest first."""
     with opened_store(target) as store:
         found = task_query(store, queue=queue, state=states, handler=handler, partition=partition, tag=tag)
         echo_tasks(islice(found, limit), as_json)
@@ -67,7 +67,7 @@ def list_tasks(
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(target: Target, task_id: str, as_json: bool) -> None:
-    """Show everything about a task: times, arguments, result, and its attempts with their errors."""
+    """Show a task's times, arguments, result and attempts."""
     with opened_store(target) as store:
         task = find_task(store, task_id)
     if as_json:
@@ -81,7 +81,10 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
 @json_option
 def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
-    """Cancel tasks: what waits at once, what runs is asked to stop."""
+    """Cancel tasks.
+
+    Waiting tasks are cancelled immediately, and running tasks are asked to stop.
+    """
     with opened_store(target) as store:
         states = cancel_tasks(store, task_ids)
     return echo_outcomes(map(cancel_outcome, task_ids, states), as_json)
@@ -92,6 +95,6 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
 @json_option
 def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
-    """Queue failed tasks again, each with a new budget of attempts."""
+    """Enqueue failed tasks again with a new retry budget."""
     with opened_store(target) as store:
         return echo_outcomes(replay_outcomes(store, task_ids, None), as_json)

@@ -1,4 +1,4 @@
-"""``taskmq web``: the dashboard, for this machine or for a team."""
+"""``taskmq web``: serve the dashboard, locally or for a team."""
 
 from __future__ import annotations
 
@@ -25,18 +25,22 @@ if TYPE_CHECKING:
 
 @click.command("web")
 @target_options
-@click.option("--listen", metavar="HOST:PORT", default="127.0.0.1:8787", show_default=True, help="Where to listen.")
-@click.option("--read-only", is_flag=True, help="Nobody may change anything. With --add-user: this one may not.")
-@click.option("--password-file", metavar="FILE", type=click.Path(path_type=Path), help="Who may sign in.")
-@click.option("--add-user", metavar="NAME", help="Ask for NAME's password, write it into that file, and end.")
-@click.option("--user-header", metavar="NAME", help="A header in which a proxy names who it has signed in.")
-@click.option("--proxy", metavar="CIDR", multiple=True, help="The addresses of that proxy.")
-@click.option("--tls-cert", metavar="FILE", help="Certificate chain, PEM.")
-@click.option("--tls-key", metavar="FILE", help="Its key, PEM.")
-@click.option("--insecure", is_flag=True, help="Take passwords without TLS: behind a proxy that has it.")
-@click.option("--root-path", metavar="PATH", default="", help="Where a proxy shows it, e.g. /tasks.")
-@click.option("--title", metavar="TEXT", default="", help="Stands beside the name. [the namespace]")
-@click.option("--trace-url", metavar="URL", help="Where traces are: https://jaeger.example/trace/{trace_id}.")
+@click.option(
+    "--listen", metavar="HOST:PORT", default="127.0.0.1:8787", show_default=True, help="Address to listen on."
+)
+@click.option("--read-only", is_flag=True, help="Disable all actions. With --add-user, make that user read-only.")
+@click.option("--password-file", metavar="FILE", type=click.Path(path_type=Path), help="File of users who may sign in.")
+@click.option("--add-user", metavar="NAME", help="Prompt for a password, add the user to --password-file, and exit.")
+@click.option("--user-header", metavar="NAME", help="Header in which an authenticating proxy passes the user name.")
+@click.option("--proxy", metavar="CIDR", multiple=True, help="Addresses of the authenticating proxy. Repeatable.")
+@click.option("--tls-cert", metavar="FILE", help="TLS certificate chain, in PEM format.")
+@click.option("--tls-key", metavar="FILE", help="TLS private key, in PEM format.")
+@click.option("--insecure", is_flag=True, help="Accept passwords without TLS, for use behind a TLS proxy.")
+@click.option("--root-path", metavar="PATH", default="", help="Path prefix under which a proxy serves it, e.g. /tasks.")
+@click.option("--title", metavar="TEXT", default="", help="Label in the page header. [default: the namespace]")
+@click.option(
+    "--trace-url", metavar="URL", help="Template for trace links, e.g. https://jaeger.example/trace/{trace_id}."
+)
 def command(
     target: Target,
     listen: str,
@@ -52,13 +56,13 @@ def command(
     title: str,
     trace_url: str | None,
 ) -> None:
-    """Show the queues, tasks and workers of a store in a browser, and what can be done about them.
+    """Serve a dashboard for inspecting and controlling queues, tasks and workers.
 
     \b
-    Alone on this machine: open the address that it prints.
-    For a team:            taskmq web --password-file team --add-user kim
-                           taskmq web --password-file team --listen 0.0.0.0:8787 --tls-cert … --tls-key …
-    Behind a proxy that signs people in: --user-header X-Forwarded-User --proxy 10.0.0.2
+    On this machine only: run taskmq web and open the address that it prints.
+    For a team:           taskmq web --password-file team --add-user kim
+                          taskmq web --password-file team --listen 0.0.0.0:8787 --tls-cert … --tls-key …
+    Behind an authenticating proxy: taskmq web --user-header X-Forwarded-User --proxy 10.0.0.2
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     if add_user is not None:
         _add(password_file, add_user, read_only)
@@ -82,7 +86,7 @@ def command(
         if actions.level == logging.NOTSET:  # the app's own logging setup may leave the root at WARNING
             actions.setLevel(logging.INFO)
         logging.getLogger("uvicorn").setLevel(logging.WARNING)
-        app.store  # what is wrong with it is told here, and not to each browser  # noqa: B018
+        app.store  # noqa: B018  # open now, so that an error is reported here and not in the browser
         root = f"/{root_path.strip('/')}" if root_path.strip("/") else ""
         dashboard = Dashboard(app, access=access, title=title, trace_url=trace_url)
         key = getattr(sign_in, "key", None)
@@ -95,23 +99,23 @@ def command(
 
 
 def _sign_in(host: str, file: Path | None, header: str | None, proxy: tuple[str, ...], safe: bool) -> SignIn:
-    """How people are known; raises ConfigError where anybody could get in, or read a password."""
+    """Choose the sign-in method. Raise ConfigError if it would leave the dashboard open or expose passwords."""
     from taskmq.web.signin import Key, Passwords, Proxy
 
     local = is_loopback(host)
     if header is not None and file is not None:
-        raise click.UsageError("--password-file or --user-header: one of them says who people are")
+        raise click.UsageError("--password-file and --user-header are mutually exclusive")
     if bool(header) != bool(proxy):
-        raise click.UsageError("--user-header and --proxy go together: others could write that header, too")
+        raise click.UsageError("--user-header and --proxy must be used together, or any client could set the header")
     if header is not None:
         return Proxy(header, proxy)
     if file is not None:
         if not local and not safe:
-            raise ConfigError("passwords would go over the network as they are: give --tls-cert and --tls-key")
+            raise ConfigError("passwords would be sent unencrypted: give --tls-cert and --tls-key")
         return Passwords(file)
     if not local:
         raise ConfigError(
-            f"others can reach {host}: say who may come in, by --password-file, or by --user-header and --proxy"
+            f"others can reach {host}: require sign-in with --password-file, or with --user-header and --proxy"
         )
     return Key()
 
@@ -128,7 +132,7 @@ def _add(file: Path | None, user: str, read_only: bool) -> None:
     from taskmq.web.signin import add_user
 
     if file is None:
-        raise click.UsageError("--add-user goes with --password-file")
+        raise click.UsageError("--add-user requires --password-file")
     password = click.prompt(f"Password for {user}", hide_input=True, confirmation_prompt=True)
     add_user(file, user, password, read_only)
-    echo(f"{user} may {'look' if read_only else 'look and change things'}: {file}")
+    echo(f"{user} has {'read-only' if read_only else 'full'} access: {file}")

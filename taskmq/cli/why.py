@@ -1,4 +1,4 @@
-"""``taskmq why``: what holds a task back."""
+"""``taskmq why``: explain why a task is not running."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from taskmq.handle import find_task
 @click.argument("task_id", metavar="ID")
 @json_option
 def command(target: Target, task_id: str, as_json: bool) -> None:
-    """Say why a task does not run now: what it waits for, who has it, or how it ended."""
+    """Explain what a task is waiting for, which worker runs it, or how it finished."""
     with opened_store(target) as store:
         task = find_task(store, task_id)
         text = why(store, task)

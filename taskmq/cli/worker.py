@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def _prefetch(ctx: click.Context, param: click.Parameter, text: str | None) -> int | str | None:
-    """A number, or the word auto; the worker knows the range."""
+    """Parse a number or ``auto``. The worker checks the range."""
     if text is None:
         return None
     if text != "auto" and not text.isdigit():
@@ -30,21 +30,42 @@ def _prefetch(ctx: click.Context, param: click.Parameter, text: str | None) -> i
 @click.option(
     "--queues",
     metavar="A,'B.*',C=3",
-    help="Only these, * for any text; =3 seeds a weight. [the queues of all handlers]",
+    help="Queues to serve. * is a wildcard, and =3 sets an initial weight. [default: the queues of all handlers]",
 )
-@click.option("--concurrency", metavar="N", type=int, help="Tasks at once. [a few more than CPUs; 100 for asyncio]")
-@click.option("--pool", metavar="KIND", help="threads, asyncio, processes, or solo: one. [threads]")
-@click.option("--max-tasks-per-child", metavar="N", type=int, help="Replace a process of the pool after so many tasks.")
-@click.option("--max-memory-per-child", metavar="MIB", type=int, help="Replace it when it has so much in memory.")
-@click.option("--prefetch", metavar="N", callback=_prefetch, help="Held ready beyond those. [auto]")
-@click.option("--grace", metavar="DURATION", help="For running tasks, when told to stop: 25, 2m. [the app's]")
 @click.option(
-    "--apply-config", is_flag=True, default=None, help="Set the queues as the app has them, over what operators set."
+    "--concurrency",
+    metavar="N",
+    type=int,
+    help="Number of tasks to run at once. [default: a few more than the CPUs; 100 for asyncio]",
 )
-@click.option("--name", metavar="NAME", help="Its id among the workers. [made of host and process]")
-@click.option("--metrics", metavar="HOST:PORT", help="Serve them to Prometheus there: 127.0.0.1:9464. [nowhere]")
-@click.option("--log-level", type=click.Choice(LOG_LEVELS), help="[info, or as the app sets up logging]")
-@click.option("--log-format", type=click.Choice(LOG_FORMATS), help="[text, or as the app sets up logging]")
+@click.option(
+    "--pool", metavar="KIND", help="threads, asyncio, processes, or solo (one task at a time). [default: threads]"
+)
+@click.option("--max-tasks-per-child", metavar="N", type=int, help="Replace a child process after N tasks.")
+@click.option(
+    "--max-memory-per-child", metavar="MIB", type=int, help="Replace a child process that uses this much memory."
+)
+@click.option(
+    "--prefetch", metavar="N", callback=_prefetch, help="Number of tasks to claim ahead of free slots. [default: auto]"
+)
+@click.option(
+    "--grace",
+    metavar="DURATION",
+    help="How long running tasks may continue at shutdown, e.g. 25 or 2m. [default: the app's]",
+)
+@click.option(
+    "--apply-config", is_flag=True, default=None, help="Apply the app's queue settings, overwriting operators' changes."
+)
+@click.option("--name", metavar="NAME", help="Id of this worker. [default: derived from the host and process]")
+@click.option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics at this address, e.g. 127.0.0.1:9464.")
+@click.option(
+    "--log-level", type=click.Choice(LOG_LEVELS), help="Log level. [default: info, unless the app configures logging]"
+)
+@click.option(
+    "--log-format",
+    type=click.Choice(LOG_FORMATS),
+    help="Log format. [default: text, unless the app configures logging]",
+)
 def command(
     module_app: str | None,
     app: str | None,
@@ -53,26 +74,25 @@ def command(
     log_format: str | None,
     **options: Any,
 ) -> int:
-    """Run an app's tasks until told to stop.
+    """Run a worker for an app's tasks.
 
-    SIGTERM or Ctrl-C: what has not been started goes back to the queue at once, what runs has --grace to end; then the
-    exit code is 0. A second one: now.
+    On SIGTERM or Ctrl-C the worker returns its unstarted tasks to the queue, gives running tasks --grace to finish, and
+    exits with code 0. A second signal stops it immediately.
 
-    What is not given here comes from TASKMQ_QUEUES, TASKMQ_POOL…, else from [tool.taskmq] in ./pyproject.toml.
+    Options that are not given are read from the environment (TASKMQ_QUEUES, TASKMQ_POOL and so on), and then from
+    [tool.taskmq] in ./pyproject.toml.
     """
     if module_app and app:
         raise click.UsageError("the app is given twice, as the argument and as --app")
     from taskmq.worker.logs import log_to_stderr
-    from taskmq.worker.process_exit import leave_by  # not at the top: help needs no worker
+    from taskmq.worker.process_exit import leave_by  # imported lazily to keep --help fast
 
     spec = find_app(module_app or app)
     loaded = load_app(spec)
     level = log_level or named("log_level")
     log_to_stderr(level and level.upper(), log_format or named("log_format"))
     if not loaded.handlers and not (options["queues"] or named("queues")):
-        raise CliError(
-            f"the app {module_app or app or ''} has no handlers: is the module imported that has them?", USAGE
-        )
+        raise CliError(f"the app {module_app or app or ''} has no handlers: import the modules that define them", USAGE)
     with loaded:
         worker = loaded.worker(**options, import_as=spec)
         if address := metrics or named("metrics"):
@@ -84,7 +104,7 @@ def command(
 
 
 def _serve_metrics(worker: Worker, address: str) -> None:
-    """Serve a worker's metrics, in a thread that ends with the process; raises ConfigError, CliError."""
+    """Serve a worker's metrics from a daemon thread. Raise ConfigError or CliError if the address cannot be used."""
     from taskmq.metrics import CollectorRegistry, of_worker, start_http_server
 
     host, port = address_of(address)

@@ -1,4 +1,4 @@
-"""``taskmq workflow``: look at workflows, try what failed in them again, cancel them."""
+"""``taskmq workflow``: list, show, retry and cancel workflows."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
 
 MANY = 10
-"""A stage of more steps is one line."""
+"""A stage with more steps than this is summarized in one row."""
 MISSING = "missing"
 
 
@@ -33,14 +33,18 @@ def command() -> None:
 @command.command("list")
 @target_options
 @click.option(
-    "--state", "states", multiple=True, type=click.Choice(TaskState, case_sensitive=False), help="Repeatable."
+    "--state",
+    "states",
+    multiple=True,
+    type=click.Choice(TaskState, case_sensitive=False),
+    help="Filter by state. Repeatable.",
 )
 @click.option(
-    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="At most so many."
+    "--limit", metavar="N", type=click.IntRange(min=1), default=50, show_default=True, help="Show at most N workflows."
 )
 @json_option
 def list_workflows(target: Target, states: tuple[TaskState, ...], limit: int, as_json: bool) -> None:
-    """List workflows that were started, newest first."""
+    """List workflows, newest first."""
     with opened_store(target) as store:
         echo_tasks(islice(task_query(store, handler=ROOT, state=states), limit), as_json)
 
@@ -50,14 +54,14 @@ def list_workflows(target: Target, states: tuple[TaskState, ...], limit: int, as
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(target: Target, task_id: str, as_json: bool) -> None:
-    """Show the steps of a workflow, and what each of them waits for.
+    """Show a workflow's steps and what each is waiting for.
 
-    ID is that of the workflow, of one of its steps, or of a task whose handler returned steps.
+    ID is the id of the workflow, of one of its steps, or of a task whose handler returned steps.
     """
     with opened_store(target) as store:
         root = root_of(store, find_task(store, task_id))
         if root.returned is None:
-            raise click.UsageError(f"task {root.id} has no steps; taskmq task show tells what there is of it")
+            raise click.UsageError(f"task {root.id} has no steps; use taskmq task show instead")
         view = WorkflowView(store, root.returned.workflow)
         if as_json:
             for _, step in view.read(range(1, view.step_count + 1)):
@@ -104,7 +108,10 @@ def _words(store: Store, view: WorkflowView, task: TaskInfo) -> str:
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
 @json_option
 def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
-    """Queue what failed in these workflows again, with a new budget; what succeeded is not run again."""
+    """Retry the failed steps of workflows.
+
+    Each gets a new retry budget. Steps that succeeded are not run again.
+    """
     with opened_store(target) as store:
         return echo_outcomes(replay_outcomes(store, task_ids, None), as_json)
 
@@ -114,7 +121,10 @@ def retry(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
 @json_option
 def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
-    """Cancel workflows with all their steps; what runs is asked to stop."""
+    """Cancel workflows and all their steps.
+
+    Running steps are asked to stop.
+    """
     with opened_store(target) as store:
         states = cancel_tasks(store, task_ids)
     return echo_outcomes(map(cancel_outcome, task_ids, states), as_json)

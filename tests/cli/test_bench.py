@@ -70,7 +70,7 @@ def test_a_worker_that_does_not_start_tasks_is_told(
         (("--tasks", "0"), "0 is not in the range"),
         (("--payload", "1000000"), "1000000 is not in the range"),
         (("--concurrency", "x"), "'x' is not a valid integer"),
-        ((), "no store to look at"),
+        ((), "no store is configured"),
     ],
 )
 def test_a_wrong_line_measures_nothing(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:

@@ -72,7 +72,7 @@ def test_a_worker_runs_tasks_and_ends_well_on_sigterm(taskmq: Taskmq, shop: Path
         (("shop:app", "--queues", "a b"), "queue 'a b'"),
         (("shop:app", "--log-level", "loud"), "'loud' is not one of"),
         (("bare:app",), "the app bare:app has no handlers"),
-        ((), "no app to work for"),
+        ((), "no app is configured"),
     ],
 )
 def test_a_wrong_worker_option_is_one_line(shop: Path, words: tuple[str, ...], told: str) -> None:

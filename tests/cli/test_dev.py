@@ -53,7 +53,7 @@ def test_changed_code_is_run(project: Path, asked: Callable[[], str], capsys: py
     assert answers == ["one", "two"]
     assert reloader._worker is not None
     assert reloader._worker.returncode == 0
-    assert "changed: shop.py; starting anew" in capsys.readouterr().err
+    assert "changed: shop.py; restarting" in capsys.readouterr().err
 
 
 def test_code_that_cannot_be_imported_waits_for_the_next_change(
@@ -101,7 +101,7 @@ def test_a_worker_that_does_not_end_is_killed(
 
     reloader.run(changes)
     assert len(set(pids)) == 2
-    assert "does not end; killing it" in capsys.readouterr().err
+    assert "did not stop in time; killing it" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
@@ -118,7 +118,7 @@ def test_a_signal_lets_running_tasks_end(taskmq: Taskmq, project: Path, number: 
         line_with(process.stderr, "handlers: shop.slow")
         (project / "README.md").write_text("no code")
         (project / "other.py").write_text("x = 1")
-        assert "changed: other.py; starting anew" in line_with(process.stderr, "changed")
+        assert "changed: other.py; restarting" in line_with(process.stderr, "changed")
         line_with(process.stderr, "handlers: shop.slow")
         taskmq("enqueue", "shop.slow", "--url", URL, "--args", '["begin"]')
         Path("begin").write_text("")  # the handler has opened it: it runs
@@ -170,7 +170,7 @@ def test_other_options_go_to_the_worker(
     ("words", "told"),
     [
         (("shop", "--app", "shop"), "given twice"),
-        ((), "no app to work for"),
+        ((), "no app is configured"),
         (("shop", "--watch", "nowhere"), "does not exist"),
         (("shop", "--grace", "soon"), "--grace 'soon' is not a duration"),
     ],

@@ -521,7 +521,7 @@ def test_nothing_is_found_where_nothing_is_wrong(taskmq: Taskmq, place: Place) -
     place.work(store)
     place.publish(store, count=2, partition="p")
     ran = taskmq("doctor", "shop")
-    assert (ran.code, ran.out, ran.err) == (0, "nothing is wrong, as far as can be seen from here\n", "")
+    assert (ran.code, ran.out, ran.err) == (0, "no problems found\n", "")
     assert taskmq("doctor", "shop", "--json").out == ""
 
 
@@ -546,7 +546,7 @@ def test_without_a_store_it_makes_none(taskmq: Taskmq, project: Path) -> None:
     """Where nothing names a store and there is none, doctor says so and makes no database."""
     ran = taskmq("doctor")
     assert (ran.code, ran.out) == (2, "")
-    assert "no store to look at" in ran.err
+    assert "no store is configured" in ran.err
     assert os.listdir() == []
 
 

@@ -40,7 +40,7 @@ def test_a_key_published_twice_is_one_task(taskmq: Taskmq, shop: Path) -> None:
     words = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k")
     first, second = taskmq(*words), taskmq(*words)
     assert (second.code, second.out) == (0, first.out)
-    assert "published before" in second.err
+    assert "already in use" in second.err
     assert len(tasks()) == 1
 
 
@@ -80,8 +80,8 @@ def test_without_app_and_url_the_default_store_is_made(taskmq: Taskmq, project: 
         (2, ("shop.send", "--args", '["a"]', "--priority", "x"), "'x' is not a valid integer"),
         (2, ("shop.send", "--args", '["a"]', "--queue", "a b"), "queue 'a b'"),
         (2, ("shop.send", "--args", '["a"]', "--delay", "soon"), "delay 'soon'"),
-        (2, ("shop.send", "--args", '["a"]', "--key-column", "k"), "--key-column goes with --from"),
-        (2, ("shop.send", "--args", '["a"]', "--url", URL), "give --app or --url"),
+        (2, ("shop.send", "--args", '["a"]', "--key-column", "k"), "--key-column requires --from"),
+        (2, ("shop.send", "--args", '["a"]', "--url", URL), "--app and --url are mutually exclusive"),
         (3, ("shop.sent", "--args", '["a"]'), "did you mean shop.send?"),
         (3, ("xyz",), "it has shop.note, shop.record, shop.send"),
     ],

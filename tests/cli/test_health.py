@@ -59,7 +59,7 @@ def test_a_probe_tells_a_worker_from_its_store(taskmq: Taskmq, project: Path, mo
             freeze(worker)
             assert told("--name", "mail") == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
             worker.kill()
-    assert told() == (1, "taskmq: no worker runs here\n")
+    assert told() == (1, "taskmq: no worker is running here\n")
     Path("over").touch()
 
 

@@ -178,7 +178,7 @@ def test_task_cancel(taskmq: Taskmq, publish: Any) -> None:
     run_one()
     ran = taskmq("task", "cancel", waiting, running, *IN_SHOP)
     assert ran.code == 0
-    assert ran.lines == [f"{waiting} cancelled", f"{running} is running: its worker is asked to stop it"]
+    assert ran.lines == [f"{waiting} cancelled", f"{running} is running: its worker has been asked to stop it"]
     assert [task.state for task in tasks()] == ["RUNNING", "CANCELLED"]
 
 
@@ -200,7 +200,7 @@ def test_task_retry_queues_a_failed_task_again(taskmq: Taskmq, publish: Any) -> 
     ran = taskmq("task", "retry", failed, waiting, NOBODY, *IN_SHOP)
     assert ran.code == 3
     assert ran.lines == [f"{failed} queued again in default"]
-    assert f"{waiting} is no dead letter: QUEUED" in ran.err
+    assert f"{waiting} is not a dead letter: QUEUED" in ran.err
     assert f"{NOBODY} not found" in ran.err
     assert [task.state for task in tasks()] == ["QUEUED", "QUEUED"]
 
@@ -236,7 +236,7 @@ def test_dead_show_is_for_the_dead(taskmq: Taskmq, publish: Any) -> None:
     assert taskmq("dead", "show", dead, *IN_SHOP, "--json").json[0]["id"] == dead
     other = taskmq("dead", "show", waiting, *IN_SHOP)
     assert (other.code, other.out) == (1, "")
-    assert "is no dead letter: QUEUED" in other.err
+    assert "is not a dead letter: QUEUED" in other.err
 
 
 def test_dead_replay_of_ids_may_name_another_queue(taskmq: Taskmq, publish: Any) -> None:
@@ -298,9 +298,9 @@ def test_dead_purge_all_asks(taskmq: Taskmq, publish: Any, answer: str, code: in
         (2, ("task", "show", *IN_SHOP), "Missing argument 'ID'"),
         (2, ("task", "cancel", *IN_SHOP), "Missing argument"),
         (2, ("task", "nothing"), "No such command 'nothing'"),
-        (2, ("dead", "replay", *IN_SHOP), "or say --all"),
-        (2, ("dead", "purge", NOBODY, "--all", *IN_SHOP), "or say --all"),
-        (2, ("dead", "replay", NOBODY, "--queue", "q", *IN_SHOP), "they do not go with ids"),
+        (2, ("dead", "replay", *IN_SHOP), "or --all"),
+        (2, ("dead", "purge", NOBODY, "--all", *IN_SHOP), "or --all"),
+        (2, ("dead", "replay", NOBODY, "--queue", "q", *IN_SHOP), "cannot be used with ids"),
         (3, ("task", "show", NOBODY, *IN_SHOP), f"no task {NOBODY}"),
         (3, ("dead", "show", NOBODY, *IN_SHOP), f"no task {NOBODY}"),
     ],

@@ -20,15 +20,15 @@ FILE = "sqlite:///shop.db"
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["--listen", "0.0.0.0:0"], "say who may come in"),
-        (["--listen", "[::]:0"], "say who may come in"),
+        (["--listen", "0.0.0.0:0"], "require sign-in"),
+        (["--listen", "[::]:0"], "require sign-in"),
         (["--listen", "8787"], "is not of the form host:port"),
         (["--password-file", "nowhere"], "the password file nowhere cannot be read"),
         (["--password-file", "team", "--listen", "0.0.0.0:0"], "give --tls-cert and --tls-key"),
-        (["--user-header", "X-User"], "go together"),
+        (["--user-header", "X-User"], "must be used together"),
         (["--user-header", "X-User", "--proxy", "here"], "--proxy 'here' does not appear to be"),
-        (["--user-header", "X-User", "--proxy", "10.0.0.2", "--password-file", "team"], "one of them"),
-        (["--add-user", "kim"], "goes with --password-file"),
+        (["--user-header", "X-User", "--proxy", "10.0.0.2", "--password-file", "team"], "mutually exclusive"),
+        (["--add-user", "kim"], "requires --password-file"),
         (["--add-user", "kim:x", "--password-file", "team"], "'kim:x' has others"),
     ],
 )
@@ -52,7 +52,7 @@ def test_a_port_that_is_taken(taskmq: Taskmq) -> None:
 def test_passwords_are_asked_for_twice(taskmq: Taskmq, project: Path) -> None:
     """Somebody is added with a password that is neither shown nor stored as it is."""
     ran = taskmq("web", "--password-file", "team", "--add-user", "kim", stdin="secret\nsecret\n")
-    assert "kim may look and change things: team" in ran.out
+    assert "kim has full access: team" in ran.out
     assert "secret" not in (project / "team").read_text() + ran.out
 
 

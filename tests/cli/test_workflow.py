@@ -100,7 +100,7 @@ def test_a_task_without_steps_is_no_workflow(shell: Shell) -> None:
     task = shell.app.ref("fetch").enqueue(1)
     shown = shell("workflow", "show", task.id)
     assert shown.exit_code == 2
-    assert f"task {task.id} has no steps; taskmq task show" in shown.output
+    assert f"task {task.id} has no steps; use taskmq task show" in shown.output
 
 
 def test_steps_that_a_handler_returned_lead_to_its_task(shell: Shell) -> None:
