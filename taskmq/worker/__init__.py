@@ -1,1 +1,1 @@
-"""The runtime: fetch tasks, run handlers, keep leases, stop in order. ``worker.py`` tells how it hangs together."""
+"""The worker runtime: claim tasks, run handlers, renew leases and shut down. ``worker.py`` has an overview."""

@@ -1,4 +1,7 @@
-"""One attempt to run a task, and its pauses: the executor makes them, pools and the event loop go on with them."""
+"""The state of one attempt and of its suspensions.
+
+The executor creates them, and pools and the event loop resume them.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +31,12 @@ class Stop(Enum):
 class Execution(msgspec.Struct, eq=False):
     """One run of a handler.
 
-    ``timeout``     seconds that it may take, or None · ``ends_at`` when they are over (monotonic)
-    ``overdue_at``  the same while its handler runs in a thread, where nothing can stop it
-    ``told``        it was asked to stop, by an operator or because the worker stops
-    ``stop``        the reason that decides its outcome if the handler stops early; None while there is none
-    ``failure``     what its handler has raised, until the hooks ``failed`` have been told
+    * ``timeout``: The time limit in seconds, or None.
+    * ``ends_at``: The monotonic time at which the limit is reached.
+    * ``overdue_at``: The same as ``ends_at`` while the handler runs in a thread, where it cannot be interrupted.
+    * ``told``: Whether a cancel request or a shutdown has asked the handler to stop.
+    * ``stop``: The reason that decides the outcome if the handler stops early, or None.
+    * ``failure``: The handler's exception, kept until the ``failed`` hooks have been called.
     """
 
     task: Task[..., Any]
@@ -47,25 +51,25 @@ class Execution(msgspec.Struct, eq=False):
     stop: Stop | None = None
     failure: BaseException | None = None
     coroutine: Any = None
-    """What can cancel a handler that is awaited: its CoroutineRun or Drive."""
+    """The CoroutineRun or Drive through which an awaited handler can be cancelled."""
 
     @property
     def envelope(self) -> Envelope:
-        """What the task was published with; that of a plain call is decoded only when somebody asks."""
+        """The task's envelope. On the fast path it is decoded only on first access."""
         return self.context._envelope
 
     @property
     def must_not_begin(self) -> bool:
-        """Whether it was asked to stop; a timeout that has ended meanwhile is told as such, when it is awaited."""
+        """Whether the attempt was asked to stop. An expired timeout does not count: it is reported when awaited."""
         return self.told or (self.context._cancelled and monotonic() < self.ends_at)
 
 
 class Pause(msgspec.Struct, eq=False):
-    """An attempt that goes on when something has been awaited.
+    """An attempt that is suspended until something has been awaited.
 
-    ``then``       is called with ``attempt``, what came of it, and the error that came instead, or None
-    ``awaitable``  what is to be awaited; None: what the handler returns when it is called, which is to be on the loop
-    ``handler``    whether it is the handler, which has a timeout and can be cancelled, and not a hook
+    * ``then``: The continuation. It is called with ``attempt``, the result, and the exception or None.
+    * ``awaitable``: The object to await. If None, the handler is called on the loop and its result is awaited.
+    * ``handler``: True for the handler, which has a timeout and can be cancelled, and False for a hook.
     """
 
     then: Callable[[Any, Any, BaseException | None], Outcome | Pause]
@@ -74,14 +78,14 @@ class Pause(msgspec.Struct, eq=False):
     handler: bool = True
 
     def begin(self) -> Awaitable[Any]:
-        """What is to be awaited; on the loop, in the attempt's context."""
+        """Return the object to await. Call this on the loop, in the attempt's context."""
         if self.awaitable is not None:
             return self.awaitable
         assert self.attempt is not None
         return self.attempt.task.function(*self.attempt.args, **self.attempt.kwargs)  # type: ignore[no-any-return]
 
     def drop(self) -> None:
-        """It will not be awaited, which a coroutine must be told."""
+        """Close the awaitable without awaiting it, which avoids a "never awaited" warning."""
         close = getattr(self.awaitable, "close", None)
         if close is not None:
             close()

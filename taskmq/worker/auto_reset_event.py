@@ -1,4 +1,4 @@
-"""A bell: what one thread of the worker waits for and any other rings. A ring that comes early is not lost."""
+"""An event that one thread waits for and any thread can set. It stays set until a wait consumes it."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from threading import Lock
 
 
 class AutoResetEvent:
-    """A binary semaphore: however often it is rung before somebody waits, it ends one wait.
+    """A binary semaphore: any number of ``ring`` calls before a wait end exactly one wait.
 
-    A raw lock and no Event or Condition: those take two locks and an object for each wait, and nobody here has more
-    than one thread waiting.
+    It uses a raw lock because only one thread ever waits. An Event or Condition would need two locks and an allocation
+    for each wait.
     """
 
     __slots__ = ("_lock",)
@@ -19,14 +19,14 @@ class AutoResetEvent:
         self._lock.acquire()
 
     def ring(self) -> None:
-        """End the wait, or the next one. From any thread."""
+        """End the current wait, or the next one. Safe to call from any thread."""
         try:
             self._lock.release()
-        except RuntimeError:  # it rings already
+        except RuntimeError:  # already set
             pass
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until it rings; False when the time (seconds) is over."""
+        """Wait for ``ring``. Return False if the timeout, in seconds, passes first."""
         return self._lock.acquire(timeout=-1 if timeout is None else max(0.0, timeout))
 
 

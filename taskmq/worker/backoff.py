@@ -1,7 +1,7 @@
-"""A store, or whatever else, that fails for a while: how long to wait before the next try, and what to say about it.
+"""Backoff and logging for temporary failures of a store or another dependency.
 
-A running worker takes a ConfigError of its store for an outage, too: a password that was changed there first, a right
-that a restart has forgotten, tables that are still to be made. An operator mends that while the worker lives.
+A running worker also treats its store's ConfigError as an outage. The cause may be a rotated password, a privilege lost
+in a restart, or missing tables, all of which an operator can fix while the worker keeps running.
 """
 
 from __future__ import annotations
@@ -16,33 +16,35 @@ from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, TransportError
 
 FAILURES = (TransportError, ConfigError)
-"""What a store raises that may work again."""
+"""The store errors that may be temporary."""
 
 QUIET = 10.0
-"""Seconds after which a part that has not failed again does not count: it may have nothing to ask."""
+"""Seconds after which a component's last failure is ignored, since the component may simply be idle."""
 
 _NUMBER = re.compile(r"\d+")
 _QUOTED = re.compile(r"\(.*\)|: [^;]*;")
-"""The server's own words in an error. They name the table or command that met the fault, so they vary."""
+"""The server's message within an error. It names the failing table or command, so it varies for the same cause."""
 
 log = logging.getLogger("taskmq.worker")
 
 
 def without_numbers(error: BaseException) -> str:
-    """What an error says, the same whichever process, port or moment it names."""
+    """Return an error's message without digits, so that process ids, ports and times do not make it look new."""
     return _NUMBER.sub("", str(error))
 
 
 def pause(failures: int, first: float, longest: float) -> float:
-    """Seconds until the next try after so many failures in a row: ``first``, doubled with each, at random by half."""
+    """Return the delay in seconds after consecutive failures: doubling from ``first``, capped, with up to 50%
+    jitter.
+    """
     return min(longest, first * 2.0 ** min(failures - 1, 10)) * random.uniform(0.5, 1.0)
 
 
 class Trouble:
-    """What the parts of a worker say together of their store: each thing that is wrong once, and once that it is over.
+    """The store failures of all of a worker's components, shared so that each problem and its end are logged once.
 
-    They meet one fault with different words, so the first of them to meet what does not pass by itself speaks for all
-    while it goes on failing.
+    Components report the same problem with different messages. For a non-retryable error, only the first component to
+    see it logs, for as long as that component keeps failing.
     """
 
     def __init__(self) -> None:
@@ -54,22 +56,22 @@ class Trouble:
         self._tries = 0
 
     def begins(self, part: str, error: BaseException) -> bool:
-        """A part has failed. Whether that is news."""
+        """Record a component's failure and return whether it is new enough to log as a warning."""
         with self._mutex:
             self.failures += 1
-            news, now = not self._failed, monotonic()
+            is_new, now = not self._failed, monotonic()
             if not getattr(error, "retryable", False):
                 if now - self._failed.get(self._speaker, -inf) > QUIET:
                     self._speaker = part
                 reason = _QUOTED.sub("", without_numbers(error))
-                news = news or (part == self._speaker and reason not in self._told)
+                is_new = is_new or (part == self._speaker and reason not in self._told)
                 self._told.add(reason)
             self._failed[part] = now
             self._tries += 1
-            return news
+            return is_new
 
     def ends(self, part: str) -> int:
-        """A part does not fail. How many tries have failed, if no other part does and that is news, else 0."""
+        """Record a component's success. Return the number of failed tries if this ends the outage, and otherwise 0."""
         if not self._failed:
             return 0
         with self._mutex:
@@ -83,11 +85,10 @@ class Trouble:
 
 
 class Outage:
-    """The failures in a row of ``what``. What is news is a warning, the others are for debugging, and the end is told
-    once.
+    """The consecutive failures of one component, which is named ``what`` in the log.
 
-    ``failures``  how many, since it last was ``over``
-    ``trouble``   what it shares with others that fail for the same reason
+    A new problem is logged as a warning, repeats at debug level, and the recovery once. ``failures`` counts the
+    failures since the last call of ``over``. ``trouble`` is shared with components that fail for the same reasons.
     """
 
     def __init__(self, what: str, first: float, longest: float, trouble: Trouble | None = None) -> None:
@@ -98,17 +99,17 @@ class Outage:
         self._longest = longest
 
     def failed(self, error: BaseException, detail: str = "", *, at_most: float = inf) -> float:
-        """It has failed, once more; answers how many seconds to wait, ``at_most`` so many."""
+        """Record a failure and return the seconds to wait before retrying, up to ``at_most``."""
         self.failures += 1
         seconds = min(at_most, pause(self.failures, self._first, self._longest))
-        news = self._trouble.begins(self._what, error)
+        is_new = self._trouble.begins(self._what, error)
         also = f"{detail}, " if detail else ""
-        level = logging.WARNING if news else logging.DEBUG
+        level = logging.WARNING if is_new else logging.DEBUG
         log.log(level, "%s fails (%s); %snext try in %.2f s", self._what, error, also, seconds)
         return seconds
 
     def over(self) -> None:
-        """It has not failed."""
+        """Record a success."""
         self.failures = 0
         tries = self._trouble.ends(self._what)
         if tries:

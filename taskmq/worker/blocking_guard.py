@@ -1,8 +1,8 @@
-"""Handlers that wait for other tasks, and what that does to the worker that runs them.
+"""Guard against handlers that block their worker while they wait for other tasks.
 
-A coroutine that blocks stops the worker's event loop, and with it every other coroutine: that is refused. A handler in
-a thread may wait, but keeps its place meanwhile: when every place waits for what only this worker would run, nothing
-goes on. Whether it comes to that depends on other workers, so the log says it once for each handler.
+A blocking call in a coroutine would stall the event loop and every other coroutine, so it raises an error. A handler in
+a thread may wait, but it keeps its worker slot. If all slots wait for tasks that only this worker would run, the worker
+deadlocks. That depends on the other workers, so it is only logged, once for each handler.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ log = logging.getLogger("taskmq.worker")
 
 
 class Waits:
-    """What the handlers of this worker ask before they wait. ``queues``: names and patterns of those that it serves."""
+    """The checks that run before a handler waits. ``queues`` are the names and patterns that the worker serves."""
 
     def __init__(self, worker: str, queues: Collection[str], loop: Callable[[], AbstractEventLoop]) -> None:
         self.worker = worker
@@ -33,7 +33,7 @@ class Waits:
         self._told: set[tuple[str, str]] = set()
 
     def may_block(self, call: str, instead: str) -> None:
-        """Raise TaskMQError on the worker's event loop."""
+        """Raise TaskMQError if called on the worker's event loop."""
         if "asyncio" not in sys.modules:
             return
         from asyncio import _get_running_loop
@@ -45,14 +45,14 @@ class Waits:
             )
 
     def waits_for(self, context: Context, queue: str) -> None:
-        """Say once that this handler waits for tasks of a queue that the worker itself serves."""
+        """Warn once if this handler waits for a task in a queue that the same worker serves."""
         wait = context.handler, queue
         if wait in self._told or not covers(self._queues, queue):
             return
         self._told.add(wait)
         log.warning(
-            "handler %s waits for the result of a task in queue %s, which this worker serves, too. It keeps its place "
-            "meanwhile: when all places wait, nothing goes on. Give such tasks a queue and a worker of their own",
+            "handler %s waits for the result of a task in queue %s, which this worker also serves. It keeps its slot "
+            "while it waits, so the worker deadlocks if all slots wait. Give such tasks their own queue and worker",
             *wait,
         )
 

@@ -1,8 +1,8 @@
-"""What handlers and hooks return to be awaited: it runs on the worker's event loop while a handler thread waits for it.
+"""Await the results of handlers and hooks on the worker's event loop, while a handler thread waits.
 
-The thread waits, so a coroutine occupies a place of the pool like any other task, and what holds for the others
-(leases, prefetch, shutdown) holds for it. Unlike a function in a thread, it can be stopped: by its timeout and by a
-cancel, both by ``CancelledError`` at its next ``await``.
+Because the thread waits, a coroutine occupies a worker slot like any other task, and leases, prefetch and shutdown
+apply to it in the same way. Unlike a function in a thread, it can be stopped: a timeout or a cancel request raises
+``CancelledError`` at its next ``await``.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from taskmq.worker.attempt import Execution, Pause
 from taskmq.worker.failure import interrupted, timed_out
 
 Answer = tuple[Any, BaseException | None]
-"""What it has returned, and what it has raised instead, or None."""
+"""A coroutine's return value, and its exception or None."""
 
 
 class CoroutineRun:
-    """One pause of an attempt on the loop, from the thread that waits for it."""
+    """One suspension of an attempt, awaited on the loop on behalf of a waiting thread."""
 
     __slots__ = ("_answer", "_cancelled", "_ended", "_loop", "_pause", "_task")
 
@@ -34,7 +34,7 @@ class CoroutineRun:
         self._ended.acquire()
 
     def result(self, context: Context) -> Answer:
-        """Run it to its end, in this context, which nobody else may be in."""
+        """Run the awaitable to completion in ``context``, which no other thread may have entered."""
         attempt = self._pause.attempt if self._pause.handler else None
         if attempt is not None:
             attempt.coroutine = self
@@ -45,7 +45,7 @@ class CoroutineRun:
         return self._answer
 
     def cancel(self) -> None:
-        """Cancel it, from any thread; before it has begun, it does not begin."""
+        """Cancel the awaitable from any thread. If it has not started, it never starts."""
         self._cancelled = True
         if self._task is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._task.cancel)
@@ -57,13 +57,13 @@ class CoroutineRun:
         self._task.add_done_callback(self._end)
 
     def _end(self, task: asyncio.Task[Answer]) -> None:
-        """Not earlier: until now the loop was in the context."""
+        """Release the waiting thread. This must be a done callback, because until then the loop is in the context."""
         self._answer = (None, interrupted()) if task.cancelled() else task.result()
         self._ended.release()
 
     async def answer(self) -> Answer:
-        """What comes of the pause; to be awaited as a task of the loop, in the attempt's context."""
-        # The error is a value here: a SystemExit that leaves an asyncio task would end the loop and all the others.
+        """Await the pause and return its result and exception. Run this as a task, in the attempt's context."""
+        # Return exceptions as values: a SystemExit that escapes an asyncio task would stop the loop and all its tasks.
         pause = self._pause
         try:
             if not pause.handler:
@@ -78,14 +78,14 @@ class CoroutineRun:
             if self._cancelled and task is not None and task.cancelling():  # the handler caught our CancelledError
                 pause.attempt.context._cancel_seen = True
             return result, None
-        except asyncio.CancelledError as error:  # ours, or that of something the handler has awaited: its own affair
+        except asyncio.CancelledError as error:  # from cancel(), or from something that the handler awaited
             return None, interrupted().with_traceback(error.__traceback__) if self._cancelled else error
         except BaseException as error:
             return None, error
 
 
 async def _within(attempt: Execution, pause: Pause) -> Any:
-    """Await the handler for as long as its timeout allows."""
+    """Await the handler within its timeout."""
     bound = attempt.timeout
     scope = asyncio.timeout(None if bound is None else attempt.ends_at - monotonic())
     try:

@@ -1,8 +1,7 @@
-"""How attempts ended, by queue and handler, since the worker started; its row in the table of workers takes that along,
-and ``taskmq.metrics`` shows it to Prometheus.
+"""Count the outcomes of attempts by queue and handler, for the worker's record in the store and for Prometheus.
 
-Only the fetch loop counts, in plain numbers. Others read from their threads; a number may then be ahead of
-another, and is right the next time.
+Only the fetch loop writes the counters. Other threads read them without a lock, so one counter may briefly be ahead of
+another.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.jobs import Job
 
 PAIRS = 200
-"""So many pairs of queue and handler are counted by name, all others together."""
+"""The maximum number of (queue, handler) pairs that are counted separately. The rest are counted together."""
 OTHERS = ""
 ENDS = ("succeeded", "failed", "dead", "deferred", "handed_back", "lost")
 SUCCEEDED, FAILED, DEAD, DEFERRED, HANDED_BACK, LOST = range(len(ENDS))
@@ -25,7 +24,7 @@ _EDGES = (-inf, *map(float, WAITS), inf)
 
 
 class Counts:
-    """Of one handler in one queue: ``ends`` how many attempts ended how, ``runs`` how long they ran, by ``BOUNDS``."""
+    """The counters of one handler in one queue: ``ends`` by outcome, and ``runs`` by run time (``BOUNDS``)."""
 
     __slots__ = ("ends", "runs", "seconds")
 
@@ -36,7 +35,7 @@ class Counts:
 
 
 class Waited:
-    """Of one priority in one queue, or in ``OTHERS``: how long first attempts waited, by ``WAITS``."""
+    """A histogram (``WAITS``) of how long first attempts waited, for one priority in one queue or in ``OTHERS``."""
 
     __slots__ = ("counts", "microseconds")
 
@@ -46,16 +45,16 @@ class Waited:
 
 
 class Meter:
-    """The counts of one worker."""
+    """The counters of one worker."""
 
     def __init__(self) -> None:
         self.handlers: dict[tuple[str, str], Counts] = {}
         self.waits: dict[tuple[str, int], Waited] = {}
 
     def ended(self, jobs: Iterable[Job], how: int) -> None:
-        """Attempts have ended in this way, and the store knows. What neighbours have in common is looked up once."""
+        """Count settled attempts with the outcome ``how``. Consecutive jobs reuse lookups where they can."""
         queue = handler = priority = None
-        shortest, above, up_to = BOUNDS[0], 0.0, 0.0  # the last two: of the last wait's bucket
+        shortest, above, up_to = BOUNDS[0], 0.0, 0.0  # above and up_to bound the last wait's bucket
         for job in jobs:
             delivery, started = job.delivery, job.started
             if delivery.handler != handler or delivery.queue != queue:
@@ -70,8 +69,8 @@ class Meter:
             if delivery.attempt == 1 and how <= DEAD:
                 if delivery.priority != priority:
                     priority = delivery.priority
-                    line = delivery.queue if pair in self.handlers else OTHERS, priority
-                    waits = self.waits.get(line) or self.waits.setdefault(line, Waited())
+                    key = delivery.queue if pair in self.handlers else OTHERS, priority
+                    waits = self.waits.get(key) or self.waits.setdefault(key, Waited())
                 waited = (started - job.claimed) * 1e6 + (job.at - delivery.available_at)
                 if waited <= above or waited > up_to:
                     bucket = bisect_left(WAITS, waited)
@@ -83,7 +82,7 @@ class Meter:
         return self.handlers.setdefault(pair if len(self.handlers) < PAIRS else (OTHERS, OTHERS), Counts())
 
     def totals(self) -> dict[str, Totals]:
-        """The counts by queue, as they stand."""
+        """Return the current totals for each queue."""
         ends: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0, 0])
         for (queue, _), counts in self.handlers.copy().items():
             ends[queue] = [a + b for a, b in zip(ends[queue], counts.ends, strict=False)]

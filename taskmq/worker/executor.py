@@ -1,16 +1,15 @@
-"""One Delivery → Outcome: resolve, decode, call, classify. It never raises and never touches the store.
+"""Turn a Delivery into an Outcome: find the handler, decode the arguments, call it, and classify the result.
 
-Each step is a small function that is handed one Execution. What a handler does to its task is decided here, in
-``_failure`` and ``_answer``; what that does to the queue is the store's business.
+The executor never raises and never settles anything. Each stage is a small method that takes one Execution.
+``_failure`` and ``_signal_outcome`` decide the task's outcome, and the store applies that outcome to the queue.
 
-Handlers and hooks may return something that must be awaited, ``async def`` ones or others. That is done on an event
-loop, and who has one differs: a handler thread waits for the worker's, the pool ``asyncio`` is on it. So the pipeline
-stops there and answers a ``Pause``; whoever runs it has the awaiting done and calls ``then`` with what came of it.
+Any handler or hook may return an awaitable. That needs an event loop, which each pool reaches differently: a handler
+thread waits for the worker's loop, while the ``asyncio`` pool already runs on it. The pipeline therefore returns a
+``Pause``, and its caller awaits it and passes the result to ``then``. The store calls of workflows are awaited in the
+same way, and run in a thread (worker/workflows.py).
 
-What a workflow needs of the store is awaited in the same way, in a thread beside the loop (worker/workflows.py).
-
-An attempt has one context (``contextvars``) of its own, for its hooks, its handler and what either awaits: what
-``before_run`` binds, the handler and ``after_run`` see, and no other task.
+Each attempt has its own ``contextvars`` context for its hooks, its handler and whatever they await. A variable set by
+``before_run`` is visible to the handler and to ``after_run``, but not to other tasks.
 """
 
 from __future__ import annotations
@@ -56,17 +55,17 @@ log = logging.getLogger("taskmq.worker")
 log.addFilter(write_trace)
 
 AFTER_A_FAULT = 5 * SECOND
-"""Before a task is tried again whose attempt broke outside its handler."""
+"""The retry delay after an attempt fails outside its handler."""
 MAX_MISFIT = 1000
-"""Characters that a task keeps of why a worker could not call its handler."""
+"""The maximum length, in characters, of the stored description of a signature mismatch."""
 
 _NOTHING = outcome.Ack()
 _DATA = frozenset({bool, int, float, str, list, tuple, dict})
-"""Types of most results: none of them can be awaited. To ask ``inspect.isawaitable`` takes ten times as long."""
+"""Common result types, none of which is awaitable. Testing these is ten times faster than ``inspect.isawaitable``."""
 
 
 class RunnableApp(Publisher, Protocol):
-    """What running tasks needs of the app."""
+    """The part of App that the executor uses."""
 
     hooks: Hooks
 
@@ -78,13 +77,13 @@ class RunnableApp(Publisher, Protocol):
 
 
 class Executor:
-    """Runs handlers, in whichever thread ``run`` is called.
+    """The pipeline that runs handlers, in whichever thread calls ``run``.
 
-    ``loop``    gives the event loop for ``async def`` ones
-    ``report``  is told the progress of handlers, and ``host`` that they wait for other tasks
+    ``loop`` returns the event loop for ``async def`` handlers. ``report`` receives progress reports, and ``host`` is
+    notified when a handler waits for another task.
 
-    ``run`` is the whole pipeline. A pool that must not block while something is awaited calls ``start`` itself, in a
-    context for this attempt, and goes on from each ``Pause`` until there is an outcome; and ``broken`` if that fails.
+    ``run`` executes the whole pipeline. A pool that must not block calls ``start`` instead, in a new context for the
+    attempt, and resumes each ``Pause`` until it gets an outcome. If that raises, the pool calls ``broken``.
     """
 
     def __init__(
@@ -106,48 +105,48 @@ class Executor:
         self._host = host
         self._patience = round(app.config.misfit_wait_s * SECOND)
         self._pid = getpid()
-        self._running: dict[int, Execution] = {}  # by the id() of the delivery, which lives as long
+        self._running: dict[int, Execution] = {}  # keyed by id(delivery); the value keeps the delivery alive
         self._shutdown_deaths: dict[tuple[str, int], object] = {}
 
     # ── from handler threads ──
 
     def run(self, delivery: Delivery) -> Outcome:
-        """Execute a delivery and say how it ended. Never raises."""
+        """Execute a delivery and return its outcome. Never raises."""
         try:
             context = copy_context()
             ended = context.run(self.start, delivery)
             if type(ended) is Pause:
                 ended = self._wait(context, ended)
-        except BaseException as error:  # whatever arguments, results or our own faults do, the worker goes on
+        except BaseException as error:  # no argument, result or bug may stop the worker
             ended = self.broken(delivery, error)
         self.end_fork()
         return ended  # type: ignore[return-value]
 
     def end_fork(self) -> None:
-        """End a process that a handler has forked: it is not the worker and must not speak for it."""
+        """Exit if this process was forked by a handler, because it must not act as the worker."""
         if getpid() != self._pid:
             _exit(0)
 
     def handler(self, delivery: Delivery) -> Task[..., Any] | None:
-        """The handler of a delivery, if it is known here."""
+        """Return the delivery's handler, or None if it is not registered."""
         return self._handlers.get(delivery.handler)
 
     @property
     def known(self) -> frozenset[str]:
-        """The names of the handlers that are known here."""
+        """The names of the registered handlers."""
         return frozenset(self._handlers)
 
     def bound(self, delivery: Delivery) -> tuple[float, bool] | None:
-        """Seconds that the attempt may take, and whether its handler is a coroutine; None without a timeout."""
+        """Return the attempt's timeout in seconds and whether its handler is a coroutine, or None without a timeout."""
         task = self._handlers.get(delivery.handler)
         try:
             timeout = _timeout(codec.decode(delivery.body), task)
-        except InvalidArgument:  # which the attempt itself will find out
+        except InvalidArgument:  # the attempt itself reports the damaged body
             return None
         return None if timeout is None else (timeout, bool(task and task.can_be_cancelled))
 
     def broken(self, delivery: Delivery, error: BaseException) -> Outcome:
-        """How a delivery ends whose attempt failed outside its handler, before it was finished."""
+        """Return the outcome of an attempt that failed unexpectedly outside its handler."""
         self._running.pop(id(delivery), None)
         text, frames = describe(error), trace(error)
         log.critical("task %s (%s) broke its attempt: %s\n%s", delivery.id, delivery.handler, text, frames)
@@ -188,14 +187,14 @@ class Executor:
         return self._shutdown_deaths.setdefault((delivery.id, delivery.epoch), mine) is mine
 
     def _wait(self, context: contextvars.Context, pause: Pause) -> Outcome:
-        """Have the worker's loop await what an attempt waits for, until it has ended."""
-        from taskmq.worker.coroutines import CoroutineRun  # asyncio: 35 ms for those who need it
+        """Resume a suspended attempt on the worker's loop until it has an outcome."""
+        from taskmq.worker.coroutines import CoroutineRun  # imported lazily: asyncio takes 35 ms
 
         step: Outcome | Pause = pause
         while type(step) is Pause:
             value, error = CoroutineRun(self._loop(), step).result(context)
             step = context.run(step.then, step.attempt, value, error)
-            del error  # or this frame and the error's traceback keep each other, and all they hold, alive
+            del error  # break the reference cycle between this frame and the traceback
         return step  # type: ignore[return-value]
 
     # ── from the heartbeat thread ──
@@ -211,13 +210,13 @@ class Executor:
                 attempt.coroutine.cancel()
 
     def overdue(self, now: float) -> None:
-        """Tell handlers in threads that their timeout is over at ``now`` (monotonic); a thread cannot be ended."""
+        """Set ``cancelled`` for threaded handlers whose timeout has passed at ``now`` (monotonic)."""
         for attempt in list(self._running.values()):
             if now >= attempt.overdue_at and attempt.stop is None:
                 attempt.stop = Stop.TIMEOUT
                 attempt.context.cancelled = True
                 log.warning(
-                    "task %s (%s) runs longer than its timeout: its context says cancelled; a thread cannot be stopped",
+                    "task %s (%s) runs longer than its timeout: current().cancelled is set; a thread cannot be stopped",
                     attempt.delivery.id,
                     attempt.delivery.handler,
                 )
@@ -225,7 +224,7 @@ class Executor:
     # ── the pipeline, in the attempt's context ──
 
     def start(self, delivery: Delivery) -> Outcome | Pause:
-        """Begin an attempt, in a context made for it, and go as far as that is possible without awaiting anything."""
+        """Start an attempt in its own context, and run it until it finishes or has to await something."""
         task = self._handlers.get(delivery.handler)
         if task is not None and not task.timeout and (args := task.signature.plain_args(delivery.body)) is not None:
             return self._enter(Execution(task, delivery, Context(delivery, None, self._report, self._host), args, {}))
@@ -234,12 +233,12 @@ class Executor:
             return attempt  # type: ignore[return-value]
         envelope = attempt.envelope
         if envelope.needs_store:
-            asked = workflows.in_thread(workflows.look, self._app, delivery, envelope)
-            return Pause(self._looked, attempt, asked, handler=False)
+            reading = workflows.in_thread(workflows.look, self._app, delivery, envelope)
+            return Pause(self._looked, attempt, reading, handler=False)
         return self._enter(attempt)
 
     def _looked(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
-        """What other steps have made is known: arguments, or how the task ends without being run."""
+        """Continue after reading other steps, which yielded either the arguments or an outcome without a run."""
         delivery = attempt.delivery
         try:
             if error is not None:
@@ -249,7 +248,9 @@ class Executor:
         except InvalidArgument as fault:
             return self._unusable(delivery, fault)
         except TransportError as failure:
-            log.warning("task %s waits 1 s: what its steps have made cannot be read: %s", delivery.id, failure)
+            log.warning(
+                "task %s is deferred for 1 s: the results of its steps cannot be read: %s", delivery.id, failure
+            )
             return outcome.Defer(SECOND)
         try:
             attempt.args, attempt.kwargs = attempt.task.signature.decode(found.args, found.kwargs)
@@ -258,16 +259,16 @@ class Executor:
         return self._enter(attempt)
 
     def _enter(self, attempt: Execution) -> Outcome | Pause:
-        """Call the hooks, and the handler."""
+        """Call the ``before_run`` hooks and then the handler."""
         enter(attempt.context)
         if self._hooks.before_run:
-            waits = self._hooks.call(("before_run", attempt.context))
-            if waits is not None:
-                return Pause(self._run, attempt, waits, handler=False)
+            awaitable = self._hooks.call(("before_run", attempt.context))
+            if awaitable is not None:
+                return Pause(self._run, attempt, awaitable, handler=False)
         return self._run(attempt)
 
     def _prepare(self, delivery: Delivery) -> Execution | Outcome | Pause:
-        """What is to be run, or how the delivery ends without."""
+        """Return the Execution for a delivery, or its outcome if it cannot be run."""
         task = self._handlers.get(delivery.handler)
         if task is None:
             if delivery.handler != ROOT:
@@ -279,7 +280,7 @@ class Executor:
             return self._unusable(delivery, error)
         args: list[Any]
         kwargs: dict[str, Any]
-        if envelope.needs_store:  # they are not known yet, or not needed any more
+        if envelope.needs_store:  # the arguments are not known yet, or no longer needed
             args, kwargs = [], {}
         else:
             try:
@@ -290,7 +291,7 @@ class Executor:
         return Execution(task, delivery, context, args, kwargs, _timeout(envelope, task))
 
     def _run(self, attempt: Execution, _: Any = None, __: Any = None) -> Outcome | Pause:
-        """Call the handler; from now on it can be cancelled."""
+        """Call the handler. From here on the attempt can be cancelled."""
         self._running[id(attempt.delivery)] = attempt
         task = attempt.task
         if attempt.timeout:
@@ -300,14 +301,14 @@ class Executor:
         attempt.overdue_at = attempt.ends_at
         try:
             result = task.function(*attempt.args, **attempt.kwargs) if attempt.kwargs else task.function(*attempt.args)
-        except BaseException as error:  # a SystemExit, too, ends this task and not the worker
+        except BaseException as error:  # even SystemExit ends only this task
             return self._ended(attempt, None, error)
         return self._ended(attempt, result, None)
 
     def _ended(self, attempt: Execution, result: Any, error: BaseException | None) -> Outcome | Pause:
-        """The handler has returned this, or raised that; what is to be awaited is awaited first."""
+        """Handle the handler's result or exception. An awaitable result is awaited first."""
         if result is not None and type(result) not in _DATA and hasattr(type(result), "__await__"):
-            attempt.overdue_at = math.inf  # what is awaited can be stopped
+            attempt.overdue_at = math.inf  # an awaitable can be cancelled
             return Pause(self._ended, attempt, result)
         self._running.pop(id(attempt.delivery), None)
         ended: Outcome | Pause
@@ -324,13 +325,13 @@ class Executor:
         return ended
 
     def _tell(self, attempt: Execution, ended: Outcome | Pause) -> Outcome | Pause:
-        """Call the hooks that want to know how an attempt has ended, once that is known."""
+        """Call the ``failed``, ``dead`` and ``after_run`` hooks once the outcome is known."""
         if isinstance(ended, Pause):
             return ended
         calls: list[tuple[Any, ...]] = []
         if attempt.failure is not None:
             calls.append(("failed", attempt.context, attempt.failure))
-            attempt.failure = None  # the error knows the frames that know the attempt
+            attempt.failure = None  # break the reference cycle through the traceback
         if type(ended) is outcome.Dead and self._reports_death(attempt):
             calls.append(("dead", attempt.context, ended))
         calls.append(("after_run", attempt.context, ended))
@@ -341,8 +342,8 @@ class Executor:
         return not attempt.told or (attempt.stop is not Stop.CANCEL and self._first_report(attempt.delivery))
 
     def _after_hooks(self, ended: Outcome, *calls: tuple[Any, ...]) -> Outcome | Pause:
-        waits = self._hooks.call(*calls)
-        return ended if waits is None else Pause(lambda *_: ended, awaitable=waits, handler=False)
+        awaitable = self._hooks.call(*calls)
+        return ended if awaitable is None else Pause(lambda *_: ended, awaitable=awaitable, handler=False)
 
     # ── classification ──
 
@@ -373,11 +374,11 @@ class Executor:
             if data is not None and len(data) > self._max_result:
                 raise PayloadTooLarge(
                     f"the result of {attempt.task.name} is {len(data):,} bytes; {self._max_result:,} are allowed "
-                    "(max_result): store the data elsewhere and return its address",
+                    "(max_result): store the data elsewhere and return a reference to it",
                     size=len(data),
                     limit=self._max_result,
                 )
-        except InvalidArgument as error:  # running it again would bring the same, side effects included
+        except InvalidArgument as error:  # no retry: it would repeat the side effects and fail again
             if has_steps(result):
                 stored = workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result)
                 return Pause(self._stored, attempt, stored, handler=False)
@@ -386,12 +387,12 @@ class Executor:
         return outcome.Ack(data)
 
     def _stored(self, attempt: Execution, ended: Any, error: BaseException | None) -> Outcome | Pause:
-        """The steps that it returned are in the store, or could not be stored."""
+        """Continue after the steps that the handler returned have been stored, or storing them has failed."""
         delivery = attempt.delivery
         if isinstance(error, InvalidArgument):
             log.error("task %s (%s) is dead (steps): %s", delivery.id, delivery.handler, error)
             ended = outcome.Dead(STEPS, describe(error), trace(error))
-        elif isinstance(error, ConfigError):  # while a deployment goes on there are older workers
+        elif isinstance(error, ConfigError):  # older workers are still running during a deployment
             log.warning("task %s (%s) waits a minute to return steps: %s", delivery.id, delivery.handler, error)
             ended = outcome.Defer(60 * SECOND)
         elif isinstance(error, TaskMQError):
@@ -403,7 +404,7 @@ class Executor:
     def _answer(
         self, attempt: Execution, signal: control_flow.RetryLater | control_flow.Defer | control_flow.Dead
     ) -> Outcome:
-        """What the handler asked for."""
+        """Return the outcome that the handler requested by raising RetryLater, Defer or Dead."""
         if isinstance(signal, control_flow.Defer):
             return outcome.Defer(signal.delay, partition=signal.partition)
         cause = signal.__cause__ or signal
@@ -419,7 +420,10 @@ class Executor:
         return outcome.Dead(signal.reason, describe(cause), trace(cause))
 
     def _failure(self, attempt: Execution, error: BaseException, reason: str) -> Outcome:
-        """By the retry policy. An interrupted attempt is retried whatever ``on`` and ``never`` say, if any are left."""
+        """Apply the retry policy.
+
+        An interrupted attempt is retried regardless of ``on`` and ``never``, if it can be.
+        """
         delivery = attempt.delivery
         if self._hooks.failed:
             attempt.failure = error
@@ -441,11 +445,11 @@ class Executor:
     def _misfit(
         self, task: Task[..., Any], delivery: Delivery, envelope: Envelope, error: InvalidArgument
     ) -> Outcome | Pause:
-        """The handler does not take the arguments here. Another version may: the task waits for a worker with it.
+        """Leave a task whose arguments do not match this worker's handler to a worker with another version of it.
 
-        It does so for an hour, if nothing else was said, from the first worker on that could not call its handler.
+        The task waits for ``misfit_wait`` (an hour by default), counted from the first mismatch.
         """
-        now = delivery.lease_until - delivery.lease  # the store's, at the claim
+        now = delivery.lease_until - delivery.lease  # the store's time at the claim
         last = envelope.misfit
         until = last.until if last is not None and last.epoch == delivery.epoch - 1 else now + self._patience
         version = version_for_others(delivery.version, task.signature.mark)
@@ -457,7 +461,7 @@ class Executor:
         return outcome.Leave(version, codec.encode(msgspec.structs.replace(envelope, misfit=misfit)), misfit)
 
     def _unusable(self, delivery: Delivery, error: InvalidArgument) -> Outcome | Pause:
-        """Nobody can run it with the arguments that it has."""
+        """Fail a task whose arguments no worker can use."""
         log.error("task %s (%s) is dead (arguments): %s", delivery.id, delivery.handler, error)
         return self._dead_unstarted(delivery, outcome.Dead("arguments", describe(error)))
 
@@ -473,20 +477,20 @@ def _stopped_early(attempt: Execution, error: BaseException | None) -> bool:
 
 
 def _again(delivery: Delivery, delay: int, error: str, traceback: str, *, partition: bool = False) -> Outcome:
-    """A retry, if the budget has one left."""
+    """Return a retry, or a dead letter if no attempts are left."""
     if delivery.attempt >= delivery.max_attempts:
         return outcome.Dead("max_attempts", error, traceback)
     return outcome.Retry(delay, error, traceback, partition=partition)
 
 
 def _timeout(envelope: Envelope, task: Task[..., Any] | None) -> float | None:
-    """Seconds that an attempt may take: as the enqueue has it, or else the handler."""
+    """Return the attempt's timeout in seconds. The task's own takes precedence over the handler's."""
     timeout = envelope.timeout or (task and task.timeout)
     return timeout / SECOND if timeout else None
 
 
 def _policy(attempt: Execution) -> Retry:
-    """The handler's retry policy, with the numbers that were given at the enqueue."""
+    """Return the handler's retry policy, with any backoff settings that the task was enqueued with."""
     wire = attempt.envelope.retry
     if wire is None:
         return attempt.task.retry
@@ -494,5 +498,5 @@ def _policy(attempt: Execution) -> Retry:
     try:
         return dataclasses.replace(attempt.task.retry, **numbers)
     except InvalidArgument as error:  # written by another version or another language
-        log.warning("task %s has retry numbers that are none: %s", attempt.delivery.id, error)
+        log.warning("task %s has invalid retry settings; using the handler's: %s", attempt.delivery.id, error)
         return attempt.task.retry

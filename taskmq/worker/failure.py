@@ -1,4 +1,4 @@
-"""How an exception is written down: one line that says what, and a traceback that is not longer than it may be."""
+"""Format exceptions for storage: a one-line summary and a traceback of bounded size."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from taskmq.outcome import Dead, Defer, Outcome, Retry, storable
 from taskmq.policy.lease import MAX_ATTEMPTS, shutdown_is_free
 
 MAX_TEXT = 2000
-"""Characters of the one line."""
+"""The maximum length of the summary, in characters."""
 MAX_TRACEBACK = 8192
-"""Bytes of the traceback."""
+"""The maximum size of the traceback, in bytes."""
 MIN_MESSAGE = 600
 """Bytes that each exception message in a traceback keeps, however many frames there are."""
 STOPPED = "the worker stopped before the task had ended"
@@ -25,16 +25,16 @@ _OURS = ("taskmq.worker.", "taskmq.django.")
 
 
 class Interrupted(Exception):
-    """The worker ended this attempt: on request, or because its grace at shutdown is over."""
+    """The worker stopped this attempt, because of a cancel request or at the end of a shutdown's grace period."""
 
 
 def timed_out(seconds: float, note: str = "") -> TimeoutError:
-    """The error of an attempt that was ended because it took too long; ``note``: what else there is to say."""
+    """Return the error for an attempt that exceeded its timeout, with ``note`` appended."""
     return TimeoutError(_with(note, f"the attempt took longer than its timeout of {seconds:g} s"))
 
 
 def interrupted(note: str = "") -> Interrupted:
-    """The error of an attempt that was ended because it was to stop."""
+    """Return the error for an attempt that the worker stopped, with ``note`` appended."""
     return Interrupted(_with(note, "cancelled by the worker"))
 
 
@@ -50,11 +50,11 @@ def _with(note: str, text: str) -> str:
 
 
 def describe(error: BaseException) -> str:
-    """``Type: message``; an exception whose text cannot be made is named all the same."""
+    """Return ``Type: message`` for an exception, even if its ``__str__`` raises."""
     kind = type(error).__name__
     try:
         message = str(error)
-    except BaseException as fault:  # whatever a handler's exception does when it is looked at
+    except BaseException as fault:  # __str__ is user code and may raise anything
         message = f"(its text cannot be made: __str__ raised {type(fault).__name__})"
     if kind == "CancelledError" and not message:
         message = "something that the handler waited for was cancelled"
@@ -63,7 +63,7 @@ def describe(error: BaseException) -> str:
 
 
 def write_trace(record: logging.LogRecord) -> bool:
-    """A filter of loggers: the exception of a record is written as ``trace`` has it, whoever formats the record."""
+    """A logging filter that formats a record's exception with ``trace``, whichever formatter is used."""
     if record.exc_info and record.exc_info[1] is not None:
         record.exc_text = safe_traceback(trace(record.exc_info[1]))
     return True
@@ -113,7 +113,7 @@ def _cut_middle(data: bytes, limit: int) -> bytes:
 
 
 def from_handler(frames: TracebackType | None) -> TracebackType | None:
-    """Without the frames of the worker, which say nothing about the fault."""
+    """Skip the worker's own frames, which say nothing about the error."""
     while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OURS):
         frames = frames.tb_next
     return frames

@@ -1,41 +1,38 @@
-"""The fetch loop: the one place on the hot path that talks to the store.
+"""The fetch loop, the only code on the hot path that calls the store.
 
-One turn of the loop, ``step``::
+One iteration, ``step``::
 
-    collect outcomes ──► mark last attempts ──► hand back what is held too long
+    collect outcomes ──► mark last attempts ──► hand back jobs held too long
             ▲                                              │
             │                                              ▼
-          sleep ◄── put jobs on the queue ◄── ONE exchange: settle everything pending, reserve into the room left
+          sleep ◄── put jobs on the queue ◄── one store call: settle all outcomes, claim up to the free capacity
 
-Why one loop. Settling and reserving in one exchange halves the round trips, and batches form by themselves: while
-the exchange is under way, handlers end. A thread per handler that fetches for itself needs a connection each and holds
-tasks nobody else in the process can start; a second thread that only settles gained nothing (70.8k against 70.9k
-tasks a second), nor did claims of half the room, so that handlers work while the store does (41k against 43k).
+Settling and claiming in one call halves the round trips. Batches form naturally, because handlers keep finishing
+while the call is in progress.
 
-When it reserves. ``_hungry`` says whether another reserve may bring something. It is true at the start, after a
-reserve that filled its room or stopped early, after the waiter has seen work, and when something falls due. A reserve
-that brings less than its room, and says it did not stop early, has emptied the queues: then the loop arms the *waiter*,
-which blocks in the store's ``wait`` on its own thread (a connection that waits cannot settle), and is hungry
-again when that returns. An exchange that settles reserves as well, hungry or not: it costs nothing more.
+Claiming. ``_should_claim`` is true when another claim may return tasks: at startup, after a claim that was full or
+stopped early, after the waiter has returned, and when a task falls due. A claim that returns fewer tasks than requested
+without stopping early has emptied the queues. The loop then arms the waiter, which blocks in the store's ``wait`` on
+its own thread, because a waiting connection cannot settle. A call that settles always claims too, at no extra cost.
 
-    variable        says                                              set by           cleared by
-    _hungry         another reserve may bring something               see above        a reserve that emptied the queues
-    _distrust       jobs were held too long: fetch no more ahead      _hand_back       the next outcome
-    _freed          outcomes since the last exchange                  _listen          an exchange
-    _barren         reserves in a row that brought nothing            _received        a delivery
-    _short_handed   when to wake more threads for the last batch      _accept          that moment
-    _ahead          the store's clock minus ours, microseconds        each delivery
+    variable            meaning                                   set by         cleared by
+    _should_claim       another claim may return tasks            see above      a claim that emptied the queues
+    _prefetch_paused    jobs were held too long; do not prefetch  _hand_back     the next outcome
+    _freed              outcomes since the last store call        _poll_events   a store call
+    _empty_claims       consecutive claims without a delivery     _received      a delivery
+    _wake_threads_at    when to wake more threads for a batch     _accept        reaching that time
+    _clock_offset       the store's clock minus ours, in µs       each delivery
 
-How it sleeps. Until the first outcome; but while outcomes come less than 1 ms apart, first up to 2 ms for as many as
-half of what is in hand (``prefetch.wait_for_company``). Never beyond the moment when the job that is held longest
-has been held too long, or something falls due.
+Sleeping. The loop sleeps until the first outcome. While outcomes arrive less than 1 ms apart, it first waits up to 2 ms
+for half of the jobs in flight (``prefetch.wait_for_company``). It never sleeps past the time at which a job must be
+handed back or a task falls due.
 
-Errors. A store that fails changes nothing here: outcomes stay pending and are sent again (a settle is idempotent by
-epoch), after a growing pause of at most two seconds. An outcome whose lease was lost is logged and never sent again.
-Any other exception is a fault of ours; it ends the loop and, by ``threads.py``, the worker.
+Errors. When the store fails, outcomes stay pending and are sent again after a growing delay of at most two seconds.
+That is safe because a settle is idempotent by epoch. An outcome whose lease was lost is logged and never sent again.
+Any other exception is a bug, which ends the loop and, through ``threads.py``, the worker.
 
-``turn`` is held during each step. It matters to the solo pool only: there the loop's own thread runs the handlers, and
-while one runs long, a deputy takes the turns (``pools/solo.py``).
+The ``turn`` lock is held during each step. Only the solo pool needs it: there the loop's own thread runs the handlers,
+and a second thread takes over the loop during a long one (``pools/solo.py``).
 """
 
 from __future__ import annotations
@@ -63,9 +60,9 @@ from taskmq.worker.waiter import Waiter
 
 FIRST_PAUSE = 0.05
 LONGEST_PAUSE = 2.0
-"""Seconds between two tries while the store fails."""
+"""The maximum delay between retries while the store fails, in seconds."""
 EARLIEST_LOOK = 0.001
-"""Seconds before looking for something that should be due already; doubled each time there is still nothing."""
+"""The delay in seconds before polling for a task that should already be due. It doubles after each empty claim."""
 
 
 class Fetch:
@@ -94,14 +91,14 @@ class Fetch:
         self._options = options
         self._news = news
         self.on_lease: Callable[[int], None] = lambda lease: None
-        """Told the shortest lease (microseconds) of each batch."""
+        """Called with the shortest lease of each batch, in microseconds."""
         self._hungry = True
         self._distrust = False
         self._freed = 0
         self._due: float | None = None
         self._barren = 0
         self._short_handed: float | None = None
-        self._ahead = 0  # the store's clock minus ours, microseconds, as the last delivery showed
+        self._ahead = 0  # the store's clock minus ours at the last delivery, in microseconds
         self._resume_at = 0.0
         self._outage = Outage("the store", FIRST_PAUSE, LONGEST_PAUSE, trouble)
         self._hopeless = False
@@ -109,14 +106,14 @@ class Fetch:
         self._drained: list[AutoResetEvent] = []
 
     def ask_drained(self, event: AutoResetEvent) -> None:
-        """Ring ``event`` once nothing is in hand and a reserve begun after this call has found nothing."""
+        """Set ``event`` once no job is in flight and a claim that began after this call has found nothing."""
         self._asks.append(event)
         self._queue.wake()
 
-    # ── one turn ──
+    # ── one iteration ──
 
     def step(self, ready: Callable[[], bool]) -> None:
-        """One turn of the loop. ``ready``: whether the caller has a job to run and must not sleep."""
+        """Run one iteration of the loop. It does not sleep if ``ready()`` says that the caller has a job to run."""
         now = monotonic()
         self._listen(now)
         if self._shutdown.asked:
@@ -132,7 +129,7 @@ class Fetch:
             self._sleep()
 
     def _listen(self, now: float) -> None:
-        """Take notice of what has happened meanwhile."""
+        """Collect outcomes, and process waiter notifications, timers and drain requests."""
         freed = self._settling.collect()
         if freed:
             self._freed += freed
@@ -159,15 +156,15 @@ class Fetch:
     # ── before the exchange ──
 
     def _mark(self) -> None:
-        """Tell the store that these last attempts start now; from here on they are never started again."""
+        """Mark last attempts as started in the store, so that they are never started a second time."""
         marks = self._queue.marks
         jobs = [marks.popleft() for _ in range(len(marks))]
         try:
-            answers = self._store.extend(Extend(items=[Renewal(job.delivery, started=True) for job in jobs]))
+            results = self._store.extend(Extend(items=[Renewal(job.delivery, started=True) for job in jobs]))
         except FAILURES:
             marks.extendleft(reversed(jobs))
             raise
-        for job, answer in zip(jobs, answers, strict=True):
+        for job, answer in zip(jobs, results, strict=True):
             job.lost = answer.lease_until is None
             job.cleared = not job.lost and not answer.cancel
             if not job.cleared:
@@ -175,33 +172,33 @@ class Fetch:
             self._queue.let_go(job)
 
     def _hand_back(self, now: float) -> None:
-        """Give back what has been held too long, last first."""
-        band = prefetch.first_overheld(self._queue.oldest(), now)
-        if band is not None:
+        """Hand back the jobs that have been held too long, last first."""
+        level = prefetch.first_overheld(self._queue.oldest(), now)
+        if level is not None:
             self._distrust = True
-            self._settling.give_back(self._queue.take_back(band))
+            self._settling.give_back(self._queue.take_back(level))
 
     def _room(self, now: float) -> int:
-        """How many to reserve now."""
+        """Return how many tasks to claim now."""
         if self._shutdown.asked or not (self._hungry or self._settling.pending):
             return 0
-        places = self._queue.places
-        if not places:
+        slots = self._queue.places
+        if not slots:
             return 0
         cap = prefetch.most_in_hand(
-            places, self._options.prefetch, self._settling.run_time, self._elapsed(now), self._distrust
+            slots, self._options.prefetch, self._settling.run_time, self._elapsed(now), self._distrust
         )
-        return prefetch.room(cap, self._settling.in_hand, min(self._freed, places))
+        return prefetch.room(cap, self._settling.in_hand, min(self._freed, slots))
 
     def _elapsed(self, now: float) -> float | None:
-        """How long the running ones have been running, on average."""
+        """Return the mean elapsed time of the running jobs, or None if there are none."""
         times = [now - job.started for job in self._queue.running if job is not None]
         return sum(times) / len(times) if times else None
 
     # ── the exchange ──
 
     def _exchange(self, room: int) -> None:
-        """Settle everything pending and reserve into the room, whichever there is, in one exchange."""
+        """Settle the pending outcomes and claim up to ``room`` tasks, in one store call."""
         jobs = self._settling.pending[:]
         if jobs and self._news:
             self._news.send_last(self._store, jobs)
@@ -210,21 +207,21 @@ class Fetch:
         reserve = self._claim(room)
         reserved: Reserved | None = None
         if jobs and room:
-            answers, reserved = self._store.settle_and_reserve(settle, reserve)
+            results, reserved = self._store.settle_and_reserve(settle, reserve)
         elif room:
-            answers, reserved = [], self._store.reserve(reserve)
+            results, reserved = [], self._store.reserve(reserve)
         else:
-            answers = self._store.settle(settle)
+            results = self._store.settle(settle)
         self._outage.over()
         self._hopeless = False
         self._freed = 0
         if jobs:
-            self._settling.answered(jobs, answers)
+            self._settling.answered(jobs, results)
         if reserved is not None:
             self._received(reserved, room, sent)
 
     def _claim(self, room: int) -> Reserve:
-        """A claim of so many: of all that comes, but for what this worker has met and cannot run."""
+        """Build a claim for ``room`` tasks that excludes the handlers that this worker has found it cannot run."""
         options, left = self._options, self._settling.left
         if left.pairs:
             left.review(self._store.get if self._store.capabilities.records else _see_nothing)
@@ -266,11 +263,11 @@ class Fetch:
         self._short_handed = now + prefetch.COMPANY if wake < len(heads) else None
 
     def _when(self, next_due: int | None) -> float | None:
-        """The moment to look again by ourselves; beyond a second the waiter's own timeout is earlier."""
+        """Return the monotonic time of the next poll, or None if the waiter's one-second timeout comes first."""
         if next_due is None:
             return None
         seconds = (next_due - self._ahead) / 1e6 - time_ns() / 1e9
-        # A clock that is wrong (ours, until a delivery has shown the difference) must not make this loop spin.
+        # Our clock may be wrong until a delivery reveals the offset, and that must not make the loop spin.
         seconds = max(seconds, EARLIEST_LOOK * 2 ** min(self._barren, 10))
         return monotonic() + seconds if seconds < 1.0 else None
 
@@ -282,7 +279,7 @@ class Fetch:
     # ── errors ──
 
     def _stumble(self, error: TaskMQError) -> None:
-        """The store fails: keep everything, pause, try again."""
+        """Handle a store failure: keep all outcomes and schedule a retry."""
         if isinstance(error, OutcomeUnknown):
             self._settling.unanswered()
         self._hungry = True
@@ -304,7 +301,7 @@ class Fetch:
         need = prefetch.wait_for_company(self._settling.gap, self._settling.in_hand)
         if need is not None:
             window = self._until(now, now + prefetch.COMPANY if timer is None else min(timer, now + prefetch.COMPANY))
-            # A thread without a job must not wait for company while the store may have one for it.
+            # Do not delay for a batch while a thread is idle and the store may have a task for it.
             if self._queue.sleep(need, window, eager=self._hungry) or self._queue.outcomes:
                 return
         self._queue.sleep(1, None if timer is None else timer - monotonic())
@@ -315,7 +312,7 @@ class Fetch:
         return moment - now
 
     def _timer(self) -> float | None:
-        """The next moment that does not announce itself."""
+        """Return the next time at which the loop must wake without being notified, or None."""
         times = [time for time in (self._due, self._short_handed) if time is not None]
         if self._options.prefetch is None:
             oldest = self._queue.oldest_held()
@@ -327,20 +324,20 @@ class Fetch:
 
 
 def _see_nothing(task_ids: Sequence[str]) -> list[TaskInfo | None]:
-    """What a store shows that has no records."""
+    """Replace ``get`` for a store that keeps no task records."""
     return [None] * len(task_ids)
 
 
 def _heads(jobs: list[Job]) -> tuple[list[Job], list[Job]]:
-    """What may start, and what came too early, last first: followers, from a store that does not know ``runs``."""
+    """Split jobs into those that may start and, last first, the followers from a store that ignores ``runs``."""
     early: dict[Job, None] = {}
-    flows: set[tuple[str, str]] = set()
+    partitions: set[tuple[str, str]] = set()
     for job in jobs:
         if job.delivery.partition is not None and job.delivery.ordered:
-            flow = job.delivery.queue, job.delivery.partition
-            if flow in flows:
+            partition = job.delivery.queue, job.delivery.partition
+            if partition in partitions:
                 early[job] = None
-            flows.add(flow)
+            partitions.add(partition)
     return [job for job in jobs if job not in early] if early else jobs, list(reversed(early))
 
 

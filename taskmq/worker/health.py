@@ -1,13 +1,14 @@
-"""Whether this container's workers are alive: a probe asks them, and each answers from a thread of its own.
+"""Liveness and readiness probes for the workers in a container.
 
-So neither a store that is away nor a busy handler makes a worker look dead; a process that is frozen or gone does not
-answer.
+Each worker responds from a dedicated thread, so neither an unreachable store nor a busy handler makes it look dead. A
+frozen or exited process does not respond.
 
-They meet at an abstract Unix socket, which Linux has: it needs no folder that can be written, and is gone with the
-process. Containers of a pod share the network and with it these names, but no mount namespace: that is in the name.
+Probes connect to a Linux abstract Unix socket, which needs no writable directory and disappears with the process. The
+containers of a pod share a network namespace, and therefore these socket names, so each name includes the mount
+namespace.
 
 A worker also binds one socket per label (its name, its app) and never listens on it. Probes select workers by these
-socket names, so they also find a worker that is frozen and cannot say who it is.
+socket names, so they also find a worker that is frozen and cannot identify itself.
 """
 
 from __future__ import annotations
@@ -27,20 +28,20 @@ from taskmq._utils.fork_safety import renew_in_forks
 log = logging.getLogger("taskmq.worker")
 
 PATIENCE = 5.0
-"""Seconds that a probe waits for an answer."""
+"""Seconds that a probe waits for a response."""
 ALIVE, READY = "alive", "ready"
-"""What can be asked; the answer is the same word, or what is wrong."""
+"""The probe requests. The response is the same word, or an error message."""
 
 
 class Health:
-    """Answers probes while inside. ``ask_store`` returns when the store has answered, and raises when it has not."""
+    """A context manager that responds to probes. ``ask_store`` must raise if the store is not usable."""
 
     def __init__(self, ask_store: Callable[[], object], labels: Iterable[str] = ()) -> None:
         self._ask_store = ask_store
         self._labels = labels
         self._label_sockets: list[socket.socket] = []
         self._socket: socket.socket | None = None
-        renew_in_forks(self, Health._leave)  # what a handler forks must not stand for a worker that is gone
+        renew_in_forks(self, Health._leave)  # a forked child must not keep a dead worker's sockets open
 
     def __enter__(self) -> None:
         try:
@@ -72,26 +73,26 @@ class Health:
     def _serve(self, listening: socket.socket) -> None:
         while True:
             try:
-                line, _ = listening.accept()
+                connection, _ = listening.accept()
             except OSError:  # closed
                 return
-            threading.Thread(target=self._answer, args=(line,), name="taskmq-health-answer", daemon=True).start()
+            threading.Thread(target=self._answer, args=(connection,), name="taskmq-health-answer", daemon=True).start()
 
-    def _answer(self, line: socket.socket) -> None:
-        with line:
-            line.settimeout(PATIENCE)
+    def _answer(self, connection: socket.socket) -> None:
+        with connection:
+            connection.settimeout(PATIENCE)
             try:
-                _, user, _ = struct.unpack("3i", line.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+                _, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
                 if user in (0, os.getuid()):
-                    line.sendall(self._state(line.recv(16).decode()).encode(errors="replace"))
-            except OSError:  # the probe is gone
+                    connection.sendall(self._state(connection.recv(16).decode()).encode(errors="replace"))
+            except OSError:  # the probe has disconnected
                 pass
 
     def _state(self, asked: str) -> str:
         try:
             if asked == READY:
                 self._ask_store()
-        except Exception as error:  # whatever it is, the worker is not ready
+        except Exception as error:  # any error means that the worker is not ready
             return str(error)
         return asked
 
@@ -110,18 +111,18 @@ def app_label(spec: str) -> str:
 def find_workers(label: str | None = None) -> list[int]:
     """Return the process ids of this container's workers, or of those with ``label``. Raises OSError outside Linux."""
     start = f"@{_names(label)[1:]}"
-    names = {line.rpartition(" ")[2] for line in Path("/proc/net/unix").read_text().splitlines()}
+    names = {connection.rpartition(" ")[2] for connection in Path("/proc/net/unix").read_text().splitlines()}
     return sorted(int(name.removeprefix(start)) for name in names if name.startswith(start))
 
 
 def ask(pid: int, question: str) -> str:
-    """The answer of a worker; empty when it gives none."""
-    with socket.socket(socket.AF_UNIX) as line:
-        line.settimeout(PATIENCE)
+    """Send a probe to a worker and return its response, or an empty string if there is none."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(PATIENCE)
         try:
-            line.connect(f"{_names()}{pid}")
-            line.sendall(question.encode())
-            return line.recv(4096).decode(errors="replace")
+            connection.connect(f"{_names()}{pid}")
+            connection.sendall(question.encode())
+            return connection.recv(4096).decode(errors="replace")
         except OSError:
             return ""
 

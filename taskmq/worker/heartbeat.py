@@ -1,14 +1,14 @@
-"""The heartbeat: keeps leases alive, names started tasks, learns of cancels and lost leases.
+"""The heartbeat renews leases, reports started tasks and progress, and detects cancel requests and lost leases.
 
-It has a thread of its own and needs nothing from handlers, event loops or the fetch loop: whatever those do, leases
-are renewed every third of the shortest one in hand, all in one call. While the store fails it tries again sooner.
-It stays alive during shutdown until nothing runs any more, or leases would end during a long grace.
+It has its own thread and does not depend on handlers, event loops or the fetch loop. All leases are renewed in one
+call, at a third of the shortest lease held, and sooner while the store fails. During a shutdown it runs until the last
+task has finished, or leases would expire during a long grace period.
 
-Progress rides along. What a handler has told lies in the *news*, and the heartbeat, which looks up every half a second
-anyway, sends it at most once a second for each task, with the lease's renewal or ahead of it.
+The thread wakes every half second. It sends each task's latest progress at most once a second, with or ahead of the
+renewal.
 
-What it learns it writes into the job and leaves the rest to others: a job that is lost or cancelled before its start
-gets ``usable_until`` in the past, so whoever takes it will not run it; a running one has its context cancelled.
+Results are recorded in the job. A job that is lost or cancelled before it starts gets a ``usable_until`` in the past,
+so no thread will run it. A running job has its context cancelled.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 PER_LEASE = 3
-"""Heartbeats in one lease."""
+"""The number of heartbeats per lease."""
 LONGEST_PAUSE = 1.0
-"""Seconds until the next try while the store fails."""
+"""Seconds between retries while the store fails."""
 LOOK = 0.5
-"""Seconds between two looks for handlers that have used up their timeout or told their progress."""
+"""Seconds between checks for expired timeouts and new progress."""
 NEWS = 0.9
-"""Seconds between two messages about one task's progress; a little less than two looks."""
+"""The minimum seconds between two progress updates of one task. It is slightly less than two poll intervals."""
 
 
 class Heartbeat:
-    """Extends every lease in ``ledger`` and writes the worker's row (``row`` makes it)."""
+    """The thread that renews every lease in ``ledger`` and stores the worker record that ``row`` returns."""
 
     def __init__(
         self,
@@ -67,13 +67,13 @@ class Heartbeat:
         self._event = AutoResetEvent()
 
     def introduce(self) -> None:
-        """Write the worker's row."""
+        """Store the worker's record."""
         now = monotonic()
         self._store.heartbeat(self._row(), self._row_lease)
         self._row_due = now + self._row_lease / 1e6 / PER_LEASE
 
     def notice(self, lease: int) -> None:
-        """A lease of so many microseconds came in; a shorter one than before makes the heart beat faster."""
+        """Record a new lease duration in microseconds. A shorter lease than before speeds up the heartbeat."""
         if lease < self._shortest:
             self._event.ring()
 
@@ -85,9 +85,9 @@ class Heartbeat:
     # ── its own thread ──
 
     def run(self) -> None:
-        """Beat until stopped."""
+        """Send heartbeats until stopped."""
         while not self._stopped:
-            self._pool.overdue(monotonic())  # first: a pool of processes learns here which tasks have started
+            self._pool.overdue(monotonic())  # first, because the process pool learns here which tasks have started
             try:
                 self._beat()
                 self._outage.over()
@@ -103,7 +103,7 @@ class Heartbeat:
         return self._shortest / 1e6 / PER_LEASE
 
     def _beat(self) -> None:
-        if not self._news.sending.acquire(blocking=False):  # last words are on their way; leases do not wait for them
+        if not self._news.sending.acquire(blocking=False):  # final progress is being sent; renew without waiting for it
             self._look({})
             return
         try:
@@ -112,7 +112,7 @@ class Heartbeat:
             self._news.sending.release()
 
     def _look(self, news: dict[int, Progress]) -> None:
-        """Renew what is due, with these news of progress, which are older than the jobs in hand."""
+        """Renew the leases that are due and send ``news``, which must have been read before the ledger is."""
         now = monotonic()
         jobs = list(self._ledger)
         self._shortest = min([self._row_lease, *(job.delivery.lease for job in jobs)])
@@ -129,7 +129,7 @@ class Heartbeat:
             self.introduce()
 
     def _renew(self, jobs: list[Job], sent: float, news: dict[int, Progress]) -> None:
-        """Also what has ended and could not be settled yet: its outcome must not be lost to a store that was full."""
+        """Renew leases, including those of finished but unsettled jobs, whose outcomes must survive a full store."""
         if not jobs:
             return
         items = [Renewal(job.delivery, job.started > 0, news.get(id(job.delivery))) for job in jobs]
@@ -142,7 +142,7 @@ class Heartbeat:
 
     def _renewed(self, job: Job, answer: Renewed, sent: float) -> None:
         if job.outcome is not None:
-            return  # it ended meanwhile; that its lease is gone may be because it has been settled
+            return  # the job has finished, and its lease may be gone because it was settled
         if answer.lease_until is None:
             self._lost(job)
         elif answer.cancel:

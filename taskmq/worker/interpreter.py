@@ -1,4 +1,4 @@
-"""Settings of an interpreter that is a worker, or the child of one, and nothing else."""
+"""Interpreter settings for a process that is only a worker or a worker's child."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 SWITCH_INTERVAL = 0.001
-"""``sys.setswitchinterval`` of such a process: +19 to +27 % for short CPU tasks with one handler thread, and the fetch
-thread gets the interpreter sooner. Never set when embedded: the process is not ours."""
+"""The ``sys.setswitchinterval`` of such a process. It speeds up short CPU-bound tasks on one handler thread by 19 to
+27%, and the fetch thread gets the GIL sooner. An embedded worker never sets it, because it does not own the process.
+"""
 
 
 @contextmanager
 def switching(interval: float) -> Iterator[None]:
-    """Have threads take turns so often while inside."""
+    """Set the thread switch interval for the duration of the block."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(interval)
     try:
@@ -26,10 +27,10 @@ def switching(interval: float) -> Iterator[None]:
 
 
 def print_by_line() -> None:
-    """Let each printed line out at once. Into a pipe or a file they would go by 8 KiB, or never if the process dies."""
-    reconfigure = getattr(sys.stdout, "reconfigure", None)  # which a replacement of the program's own need not have
+    """Make stdout line-buffered. Output to a pipe or file is otherwise held in 8 KiB blocks, and lost in a crash."""
+    reconfigure = getattr(sys.stdout, "reconfigure", None)  # the program may have replaced stdout
     if reconfigure is not None:
-        with suppress(OSError, ValueError):  # it is closed
+        with suppress(OSError, ValueError):  # stdout is closed
             reconfigure(line_buffering=True)
 
 

@@ -1,4 +1,4 @@
-"""What a worker has in its hands: jobs. Plain values; who may touch which is said in ``local_queue.py``."""
+"""Jobs, the deliveries that a worker holds. ``local_queue.py`` describes which thread may modify them."""
 
 from __future__ import annotations
 
@@ -13,35 +13,36 @@ from taskmq.outcome import Outcome, Yield
 from taskmq.transport.base import Settlement
 
 NEVER = float("-inf")
-"""A ``usable_until`` that has always passed: the job must not be started any more."""
+"""A ``usable_until`` that is always in the past, so the job must not be started."""
 
 
 FOREVER = float("inf")
 
 
 class Wakeable(Protocol):
-    """Whoever waits for a job or for an answer: a lock that a thread blocks on, or a pool's way to be called."""
+    """Something that waits for a job or a store response: a lock that a thread blocks on, or a pool's callback."""
 
     def release(self) -> None:
-        """Let it go on. From any thread, once for each time it waits."""
+        """Wake the waiter. Called from any thread, once for each wait."""
         ...
 
 
 class Job(msgspec.Struct, eq=False, gc=False):
-    """One delivery from its reserve to its settle. All times but ``at`` are ``time.monotonic``.
+    """One delivery, from its claim until it is settled. All times except ``at`` are monotonic.
 
-    ``band``          the priority deque it belongs to; an aging queue's are all of band 0 and keep claim order
-    ``at``            the store's clock at the claim, in microseconds
-    ``claimed``       when the store's answer arrived: the hold clock
-    ``usable_until``  it must not be started from here on: lease over, or the task's ``expires`` passed
-    ``start_by``      the part of ``usable_until`` that no heartbeat can move
-    ``started`` and ``ended``  of the handler; 0.0 while not yet
-    ``cleared``       may be started although it is its last attempt: the store knows
-    ``gate``          who waits until it is cleared
-    ``told``          when its progress was last sent to the store
-    ``lost``          the store said so: somebody else may have the task
-    ``given_up``      it still ran after that, and has been given back: its late result is dropped
-    ``unsure``        its settle was sent once without an answer
+    * ``band``: The priority level whose deque holds it. Jobs of an aging queue all use level 0 and keep their claim
+      order.
+    * ``at``: The store's time at the claim, in microseconds.
+    * ``claimed``: When the store's response arrived. The hold time counts from here.
+    * ``usable_until``: The latest start, after which the lease or the task's ``expires`` has passed.
+    * ``start_by``: The part of ``usable_until`` that a heartbeat cannot extend.
+    * ``started``, ``ended``: When the handler started and finished, or 0.0 until then.
+    * ``cleared``: Whether it may start. A last attempt is cleared only once the store has marked it as started.
+    * ``gate``: The waiter to release when it is cleared.
+    * ``told``: When its progress was last sent to the store.
+    * ``lost``: Whether the store has reported the lease lost, so that another worker may have the task.
+    * ``given_up``: Whether it was returned to the store while still running. Its late result is discarded.
+    * ``unsure``: Whether its settle has been sent once without a response.
     """
 
     delivery: Delivery
@@ -61,19 +62,19 @@ class Job(msgspec.Struct, eq=False, gc=False):
     unsure: bool = False
 
     def startable(self, now: float) -> bool:
-        """Whether its handler may still be started."""
+        """Return whether the handler may still be started."""
         return now < self.usable_until
 
     def refuse(self) -> None:
-        """It must not be started any more; whoever takes it hands it back."""
+        """Prevent the job from starting. The thread that takes it hands it back."""
         self.usable_until = self.start_by = NEVER
 
 
 def jobs_of(deliveries: Iterable[Delivery], sent: float, received: float) -> list[Job]:
-    """Fresh deliveries as jobs; ``sent`` and ``received`` enclose the reserve that brought them.
+    """Create jobs for new deliveries. ``sent`` and ``received`` are the times before and after the claim.
 
-    The lease counts from ``sent``, which is never later than the store's own moment of claiming. The store's clock
-    at the claim is in the lease, as long as nobody has renewed it, so the time left to start needs no clock of ours.
+    The lease counts from ``sent``, which is never later than the claim in the store. A lease that has not been renewed
+    reveals the store's time at the claim, so the time left to start does not depend on the local wall clock.
     """
     jobs = []
     lease = until = None
@@ -91,7 +92,7 @@ def jobs_of(deliveries: Iterable[Delivery], sent: float, received: float) -> lis
 
 
 def settlements(jobs: Iterable[Job], now: float) -> list[Settlement]:
-    """What the store is told of ended jobs. A start is told as an age: the store's clock is not ours."""
+    """Build the settlements for finished jobs. Start times are sent as ages, because the store's clock may differ."""
     return [
         Settlement(job.delivery, job.outcome or Yield(), floor((now - job.started) * 1e6) if job.started else None)
         for job in jobs

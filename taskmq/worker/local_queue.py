@@ -1,27 +1,25 @@
-"""The queue between the thread that talks to the store (*fetch*) and the threads that run handlers.
+"""The queue between the fetch thread, which calls the store, and the threads that run handlers.
 
-Going out, jobs lie in ten deques, one a priority; a handler thread takes the first of the highest that is not empty.
-Coming back, ended jobs lie in one deque of outcomes. There is no lock around any of this: ``append``, ``popleft`` and
-``pop`` of a deque are atomic, so *whoever pops a job owns it*, and that is the whole rule. A handler thread pops
-from the left to run it, the fetch thread pops from the right to hand it back.
+Claimed jobs wait in ten deques, one for each priority level, and a handler thread takes the first job of the highest
+non-empty level. Finished jobs return through one deque of outcomes. No lock is needed, because a deque's ``append``,
+``popleft`` and ``pop`` are atomic: the thread that pops a job owns it. Handler threads pop from the left to run a job,
+and the fetch thread pops from the right to hand it back.
 
-Threads that have nothing to do *park*: each has a lock of its own, which it holds and tries to take once more. To
-wake it, somebody takes that lock out of ``_parked`` and releases it. So each release belongs to exactly one park,
-and no thread is woken for nothing. Why no wake-up is lost:
+An idle thread parks by acquiring, for a second time, a lock that it already holds. Another thread wakes it by removing
+that lock from ``_parked`` and releasing it. Each release thus matches exactly one park, and there are no spurious
+wake-ups. No wake-up is lost either:
 
-* The handler thread looks for a job, *then* enters its lock in ``_parked``, *then looks again*, and only then blocks.
-* The fetch thread appends the job first and looks into ``_parked`` afterwards.
+* The handler thread checks for a job, adds its lock to ``_parked``, checks again, and only then blocks.
+* The fetch thread appends the job first and reads ``_parked`` afterwards.
 
-Whatever the interleaving, either the fetch thread sees the lock or the handler thread sees the job. If the second look
-finds a job and the lock has already been taken out of ``_parked``, its release is on its way; the thread must wait for
-it, or the next park would end at once (a stale release).
+In any interleaving, either the fetch thread sees the lock or the handler thread sees the job. If the second check finds
+a job but the lock has already been removed from ``_parked``, a release is imminent. The thread must wait for it, or
+that stale release would end its next park immediately.
 
-The fetch thread sleeps on one lock used as a binary semaphore, and says in ``_need`` how many outcomes are worth waking
-up for: it writes ``_need``, *then* counts; the handler thread appends, *then* reads ``_need``. Again one of them sees
-the other. The one who wakes it sets ``_need`` out of reach first, so that the others do not release what is released.
-
-Rejected: ``queue.Queue`` and ``SimpleQueue`` (no priorities; the first costs 0.9 µs a task), a Condition (every wake
-goes through two locks, and threads wake for nothing), ``concurrent.futures`` (28 % of the throughput).
+The fetch thread sleeps on a binary semaphore, and sets ``_need`` to the number of outcomes that should wake it. It
+writes ``_need`` and then counts the outcomes, while a handler thread appends an outcome and then reads ``_need``, so
+again one sees the other. The waking thread first sets ``_need`` to ``OUT_OF_REACH``, so that other threads do not
+repeat the release.
 """
 
 from __future__ import annotations
@@ -38,30 +36,30 @@ from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.jobs import Job, Wakeable
 
 OUT_OF_REACH = sys.maxsize
-"""A number of outcomes that never come together: sleep whatever comes."""
+"""An outcome count that is never reached, for sleeping regardless of outcomes."""
 
 
 class LocalQueue:
-    """Jobs out, outcomes back. ``running[i]`` is what handler thread ``i`` runs now, or None."""
+    """The jobs waiting to run and the finished jobs. ``running[i]`` is handler thread ``i``'s job, or None."""
 
     def __init__(self, handlers: int) -> None:
         self.places = handlers
-        """How many jobs could run at once now; a pool whose processes come and go changes it."""
+        """The number of usable worker slots. The process pool changes it as its children start and exit."""
         self.running: list[Job | None] = [None] * handlers
         self.outcomes: deque[Job] = deque()
         self.marks: deque[Job] = deque()
-        """Jobs on their last attempt, about to start: the store must know before they do."""
+        """Jobs on their last attempt, which the store must mark as started before they run."""
         self.cleared: deque[Job] = deque()
-        """Marked jobs that no thread is waiting for; they go before all others."""
+        """Marked jobs that no thread is waiting for. They are taken before all others."""
         self.closed = False
         self._by_priority: tuple[deque[Job], ...] = tuple(deque() for _ in range(MAX_PRIORITY + 1))
         self._bands = self._by_priority[::-1]
         self._used: tuple[deque[Job], ...] = ()
-        """The bands that have ever had a job, highest first: most programs use one or two of the ten."""
+        """The priority levels that have ever had a job, highest first. Most programs use only one or two."""
         self._priorities: set[int] = set()
         self._parked: deque[Wakeable] = deque()
         self.stopped: dict[Flow, Job] = {}
-        """Partitions that a handler has blocked, with the job that did, until the store knows."""
+        """Partitions that a handler has blocked, each with the job that did so, until that job is settled."""
         self._need = OUT_OF_REACH
         self._eager = False
         self._event = AutoResetEvent()
@@ -69,13 +67,13 @@ class LocalQueue:
     # ── the fetch thread puts ──
 
     def put(self, jobs: list[Job], wake: int) -> None:
-        """Offer jobs, in order, and wake ``wake`` threads."""
-        bands, priorities = self._by_priority, self._priorities
+        """Add jobs in order and wake ``wake`` threads."""
+        levels, priorities = self._by_priority, self._priorities
         for job in jobs:
             if job.band not in priorities:
                 priorities.add(job.band)
-                self._used = tuple(bands[priority] for priority in sorted(priorities, reverse=True))
-            bands[job.band].append(job)
+                self._used = tuple(levels[priority] for priority in sorted(priorities, reverse=True))
+            levels[job.band].append(job)
         self._refuse_stopped()
         self._release(wake)
 
@@ -87,14 +85,14 @@ class LocalQueue:
         parked = self._parked
         with suppress(IndexError):
             for _ in range(count):
-                parked.pop().release()  # the one that parked last is the warmest
+                parked.pop().release()  # the most recently parked thread has the warmest caches
 
     # ── handler threads take and return ──
 
     def take(self, own: Lock) -> Job | None:
-        """The next job; blocks until there is one. None when the queue is closed.
+        """Block until a job is available and return it. Return None once the queue is closed.
 
-        ``own`` is the calling thread's lock, which it holds at entry and at exit.
+        ``own`` is the calling thread's lock, which it holds on entry and on exit.
         """
         while not self.closed:
             job = self.look()
@@ -110,15 +108,15 @@ class LocalQueue:
             try:
                 self._parked.remove(own)
             except ValueError:
-                own.acquire()  # already taken out to be released: that release is ours
+                own.acquire()  # already removed by a waker, so consume its release
             if job is not None:
                 return job
         return None
 
     def park(self, sleeper: Wakeable) -> bool:
-        """Have ``sleeper`` released once there is a job, for a pool that must not block.
+        """Arrange for ``sleeper`` to be released when a job is available. This is for pools that must not block.
 
-        False: there is one already, and nobody will be released for it. What is parked in a closed queue stays so.
+        Return False, without parking, if a job is already available. A sleeper parked in a closed queue stays parked.
         """
         self._parked.append(sleeper)
         if not self.waiting():
@@ -132,30 +130,30 @@ class LocalQueue:
         return False
 
     def put_back(self, jobs: list[Job]) -> None:
-        """Offer again, in this order and before all others of their bands, what was taken and has not been started."""
+        """Return unstarted jobs to the front of their priority levels, in the given order."""
         for job in reversed(jobs):
             self._by_priority[job.band].appendleft(job)
         self._refuse_stopped()
         self._release(len(jobs))
 
     def look(self) -> Job | None:
-        """The next job, if there is one."""
+        """Take and return the next job, or return None."""
         if self.cleared:
             return self.cleared.popleft()
-        for band in self._used:
-            if band:
+        for level in self._used:
+            if level:
                 try:
-                    return band.popleft()
+                    return level.popleft()
                 except IndexError:  # another thread was faster
                     continue
         return None
 
     def waiting(self) -> bool:
-        """Whether a job could be taken now."""
+        """Return whether a job is available."""
         return bool(self.cleared) or any(self._bands)
 
     def offered(self) -> int:
-        """How many jobs could be taken now."""
+        """Return the number of available jobs."""
         return len(self.cleared) + sum(map(len, self._bands))
 
     def done(self, job: Job, outcome: Outcome) -> None:
@@ -171,92 +169,92 @@ class LocalQueue:
             self.wake()
 
     def _stop_partition(self, job: Job, outcome: Outcome) -> None:
-        """If the handler asks for it: nothing else of its partition starts here from now on."""
+        """If the outcome blocks the job's partition, prevent its other jobs from starting in this worker."""
         if blocked_by(outcome, job.delivery.partition):
             self.stopped[_flow(job)] = job
             self._refuse_stopped()
 
     def _refuse_stopped(self) -> None:
-        """What waits here of a blocked partition is not started any more.
+        """Prevent the waiting jobs of blocked partitions from starting.
 
-        A job is offered first and looked for here afterwards; a partition is entered in ``stopped`` first and its jobs
-        are looked for afterwards: whatever the interleaving, one of them sees the other.
+        A job is added before this check, and a partition is added to ``stopped`` before this check, so in any
+        interleaving one of the two callers sees both.
         """
         if self.stopped:
-            for band in self._bands:
-                for job in tuple(band):
+            for level in self._bands:
+                for job in tuple(level):
                     if _flow(job) in self.stopped:
                         job.refuse()
 
     def ask_mark(self, job: Job, own: Lock) -> None:
-        """Have a last attempt marked in the store, and wait for it; the job is then cleared, or not startable any more.
+        """Wait until the store has marked a last attempt as started. The job is then cleared or no longer startable.
 
-        The thread waits instead of running something else meanwhile: a job that is marked and not running would be
-        blamed for a crash it had no part in.
+        The thread must not run another job in the meantime: a job that is marked but not running would lose its last
+        attempt to a crash that it did not cause.
         """
         self.send_mark(job, own)
         own.acquire()
 
     def send_mark(self, job: Job, sleeper: Wakeable) -> None:
-        """The same for a pool that must not block: ``sleeper`` is released when the answer is known."""
+        """Request the mark without blocking. ``sleeper`` is released when the store has responded."""
         job.gate = sleeper
         self.marks.append(job)
         self.wake()
 
     def let_go(self, job: Job) -> None:
-        """The answer to ``ask_mark`` is known: start or refuse it now."""
-        gate, job.gate = job.gate, None  # a gate may hold its job, and the collector does not look into jobs
+        """Release the waiter of a job whose mark request has completed."""
+        gate, job.gate = job.gate, None  # a gate may refer to its job, and jobs are not tracked by the GC
         if gate is None:
             self.cleared.append(job)
         else:
             gate.release()
 
     def close(self) -> None:
-        """No job starts any more; parked threads return."""
+        """Stop jobs from starting and wake all parked threads."""
         self.closed = True
         self._release(len(self.running))
 
     # ── the fetch thread takes back ──
 
     def oldest(self) -> list[float | None]:
-        """When the first job of each band was claimed, highest priority first."""
-        return [_claimed(band) for band in self._bands]
+        """Return the claim time of the first job at each priority level, highest level first."""
+        return [_claimed(level) for level in self._bands]
 
     def oldest_held(self) -> float | None:
-        """When the job that is held longest was claimed."""
+        """Return the earliest claim time of any waiting job, or None."""
         return min((time for time in self.oldest() if time is not None), default=None)
 
     def take_back(self, first_band: int = 0) -> list[Job]:
-        """Take back what is held from this band (0: the highest) downwards, last first: so it goes back in order."""
-        return [job for band in reversed(self._bands[first_band:]) for job in _from_the_right(band)]
+        """Remove the jobs of this level (0 is the highest) and all lower ones, last first to preserve their order."""
+        return [job for level in reversed(self._bands[first_band:]) for job in _from_the_right(level)]
 
     def take_back_all(self) -> list[Job]:
-        """Take back everything nobody has started, last first."""
+        """Remove all unstarted jobs, last first."""
         return [*self.take_back(), *_from_the_right(self.cleared)]
 
     def forget_stopped(self, jobs: list[Job]) -> None:
-        """The store has the outcomes of these jobs: from here on it holds back what they have blocked."""
+        """Forget the partitions that these settled jobs blocked, since the store now enforces the blocks."""
         for job in jobs:
             if self.stopped.get(_flow(job)) is job:
                 del self.stopped[_flow(job)]
 
     def take_back_stopped(self) -> list[Job]:
-        """Take back what waits here of partitions that a handler has blocked, last first."""
+        """Remove the waiting jobs of partitions that a handler has blocked, last first."""
         back = []
-        for band in reversed(self._bands):
-            for job in reversed(tuple(band)):
+        for level in reversed(self._bands):
+            for job in reversed(tuple(level)):
                 if _flow(job) in self.stopped:
-                    with suppress(ValueError):  # a thread was faster, and hands it back itself
-                        band.remove(job)
+                    with suppress(ValueError):  # a handler thread took it and will hand it back
+                        level.remove(job)
                         back.append(job)
         return back
 
     # ── the fetch thread sleeps ──
 
     def sleep(self, need: int, timeout: float | None, *, eager: bool = False) -> bool:
-        """Sleep until ``need`` outcomes lie here or somebody calls ``wake``; False when the time (seconds) is over.
+        """Sleep until there are ``need`` outcomes or ``wake`` is called. Return False if the timeout passes first.
 
-        ``eager``: a thread that has nothing to do is a reason to wake up, too, if there is any outcome at all.
+        With ``eager``, also wake when a handler thread is idle and there is at least one outcome.
         """
         self._need = need
         self._eager = eager
@@ -269,30 +267,30 @@ class LocalQueue:
         return woken
 
     def wake(self) -> None:
-        """Wake the fetch thread, or let its next sleep end at once."""
+        """Wake the fetch thread, or make its next sleep return immediately."""
         self._need = OUT_OF_REACH
         self._event.ring()
 
 
 Flow = tuple[str, str | None]
-"""A partition: its queue and its code."""
+"""A partition, as its queue and its code."""
 
 
 def _flow(job: Job) -> Flow:
     return job.delivery.queue, job.delivery.partition
 
 
-def _claimed(line: deque[Job]) -> float | None:
+def _claimed(jobs: deque[Job]) -> float | None:
     try:
-        return line[0].claimed
+        return jobs[0].claimed
     except IndexError:
         return None
 
 
-def _from_the_right(line: deque[Job]) -> Iterator[Job]:
+def _from_the_right(jobs: deque[Job]) -> Iterator[Job]:
     try:
         while True:
-            yield line.pop()
+            yield jobs.pop()
     except IndexError:
         return
 

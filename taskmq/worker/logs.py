@@ -1,6 +1,6 @@
-"""Logging of a process that is a worker, or the child of one, and nothing else. A library must not touch the root.
+"""Logging setup for a process that is only a worker or a worker's child. Library use never touches the root logger.
 
-What the program has set up itself holds. Where it has set up nothing, all goes to stderr.
+The program's own logging configuration takes precedence. Without one, everything is logged to stderr.
 """
 
 from __future__ import annotations
@@ -16,16 +16,17 @@ _format: str | None = None
 
 
 def log_to_stderr(level: int | str | None, form: str | None) -> None:
-    """Log to stderr, in UTC, unless the program has set up logging; to be called when it has been imported.
+    """Log to stderr, in UTC, unless the program has configured logging. Call this after importing the app.
 
-    ``level`` (None: info) then is that of the worker's own lines, if it is given. ``form`` is ``"text"`` or ``"json"``.
+    ``level`` defaults to INFO. If the program has configured logging, a given level applies only to taskmq's loggers.
+    ``form`` is ``"text"`` or ``"json"``.
     """
     global _format
     ours = logging.getLogger("taskmq")
     loggers = [one for one in logging.root.manager.loggerDict.values() if isinstance(one, logging.Logger)]
     for logger in loggers:
         if logger.name.startswith("taskmq"):
-            logger.disabled = False  # dictConfig disables all that it does not name: nobody means ours
+            logger.disabled = False  # dictConfig disables unlisted loggers, which is rarely intended
     if ours.hasHandlers():
         if level is not None:
             ours.setLevel(level)
@@ -34,19 +35,19 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
         return
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else _text())
-    # Where other loggers have handlers of their own, one at the root would write their lines a second time.
+    # If other loggers have their own handlers, a handler on the root would duplicate their output.
     others = any(not isinstance(one, logging.NullHandler) for logger in loggers for one in logger.handlers)
     place = ours if others else logging.root
     place.addHandler(handler)
     place.setLevel("INFO" if level is None else level)
-    requests = logging.getLogger("httpx2")  # a line for each, several a second, where the store is a server
+    requests = logging.getLogger("httpx2")  # logs every request, several a second if the store is a server
     if place is logging.root and requests.level == logging.NOTSET and not place.isEnabledFor(logging.DEBUG):
         requests.setLevel(logging.WARNING)
     _format = form
 
 
 def format_in_use() -> str | None:
-    """What child processes are to be told as ``form``."""
+    """Return the ``form`` to pass to child processes."""
     return _format
 
 

@@ -1,6 +1,6 @@
-"""The event loop that ``async def`` handlers run on: one thread of the worker, started when the first one needs it.
+"""The event loop for ``async def`` handlers. It runs in a worker thread that is started on first use.
 
-It is uvloop's if uvloop is installed, unless gevent or eventlet has replaced threads with greenlets.
+uvloop is used if it is installed, unless gevent or eventlet has replaced threads with greenlets.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 BLOCKED = 1.0
-"""Seconds without an answer after which the loop counts as blocked."""
+"""Seconds without a response after which the loop is considered blocked."""
 
 
 class LoopThread:
-    """Called, it answers the running loop."""
+    """The thread that runs the event loop. Call the object to get the running loop."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -35,16 +35,16 @@ class LoopThread:
         renew_in_forks(self, LoopThread._end_fork)
 
     def _end_fork(self) -> None:
-        """A coroutine may fork. When it returns or waits there, the new process would go on with everybody's."""
+        """Exit a child that a coroutine has forked before it continues running the other tasks on the loop."""
         if self._loop is not None and self._thread is current_thread():
             self._loop.call_soon(os._exit, 0)
 
     def __call__(self) -> AbstractEventLoop:
-        """The loop, running. From any thread."""
+        """Return the running loop, starting it if necessary. Safe to call from any thread."""
         return self._loop or self._start()
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run it to its end, from another thread; where a handler blocks the loop, on another one."""
+        """Run a coroutine to completion from another thread. If a handler blocks the loop, use a temporary loop."""
         import asyncio
 
         loop, free = self(), Event()
@@ -65,18 +65,18 @@ class LoopThread:
             return self._loop
 
     def _run(self, loop: AbstractEventLoop) -> None:
-        """Run until ``stop``, although a handler stops its loop or raises an exit in a task of its own."""
+        """Run the loop until ``stop``, restarting it if a handler stops it or a task raises SystemExit."""
         while not self._stopping:
             try:
                 loop.run_forever()
-            except BaseException as error:  # SystemExit and KeyboardInterrupt get out of any loop
+            except BaseException as error:  # SystemExit and KeyboardInterrupt escape any loop
                 log.error("%s got out of a task on the worker's event loop; it runs on", type(error).__name__)
             else:
                 if not self._stopping:
                     log.error("a handler stopped the worker's event loop; it runs again")
 
     def stop(self, timeout: float) -> None:
-        """Cancel what still is on the loop, stop it, and close it if it stops in time; if it was ever started."""
+        """Cancel the remaining tasks and stop the loop, if it was started. Close it if it stops within the timeout."""
         loop, thread = self._loop, self._thread
         if loop is None or thread is None:
             return
@@ -91,8 +91,8 @@ class LoopThread:
             loop.close()
 
 
-async def _wind_up(loop: AbstractEventLoop, patience: float) -> None:
-    """What ``asyncio.run`` does at its end, but not for ever."""
+async def _wind_up(loop: AbstractEventLoop, max_wait: float) -> None:
+    """Clean up as ``asyncio.run`` does, but with a time limit."""
     import asyncio
 
     rest = asyncio.all_tasks() - {asyncio.current_task()}
@@ -100,7 +100,7 @@ async def _wind_up(loop: AbstractEventLoop, patience: float) -> None:
         task.cancel()
     try:
         if rest:
-            await asyncio.wait(rest, timeout=patience)
+            await asyncio.wait(rest, timeout=max_wait)
         await loop.shutdown_asyncgens()
     finally:
         loop.stop()
@@ -114,7 +114,7 @@ def _threads_are_greenlets() -> bool:
 
 
 def _new_loop() -> AbstractEventLoop:
-    import asyncio  # not at the top: 35 ms that a worker without async handlers need not pay
+    import asyncio  # imported lazily: it takes 35 ms, and many workers never need it
 
     if _threads_are_greenlets():  # uvloop waits in C and would block every other greenlet
         return asyncio.new_event_loop()

@@ -1,8 +1,8 @@
-"""What other threads say to the one thread of a pool that must never block: letters, and one ring for all of them.
+"""Pass messages from any thread to the single thread of a pool that must never block.
 
-Waking that thread costs a system call, so it is rung once, however many letters come before it looks. It says first
-that it has been woken (``opened``) and looks afterwards; who writes puts the letter first and rings afterwards. So a
-letter that it does not see rings again.
+Waking that thread costs a system call, so it is woken only once for all messages that arrive before it reads them. The
+reader calls ``opened`` before reading, and a writer appends its message before waking the reader. A message that the
+reader misses therefore wakes it again.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ Letter = TypeVar("Letter")
 
 
 class Mailbox(Generic[Letter]):
-    """The box of one thread, and its hand at the queue. ``wake`` has that thread look; it must not raise.
+    """The inbox of one thread, which can also park on the job queue. ``wake`` wakes that thread and must not raise.
 
-    ``letters``  in order, taken from the left by that thread alone
-    ``parked``   whether the queue rings when it has jobs
+    * ``letters``: The messages in order. Only the owning thread pops them, from the left.
+    * ``parked``: Whether the job queue will wake the thread when it has jobs.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
@@ -33,34 +33,34 @@ class Mailbox(Generic[Letter]):
     # ── any thread ──
 
     def put(self, letter: Letter) -> None:
-        """Leave a letter."""
+        """Add a message and wake the thread."""
         self.letters.append(letter)
         self.ring()
 
     def ring(self) -> None:
-        """Have the thread look, unless it is about to."""
+        """Wake the thread, unless a wake-up is already pending."""
         if not self._rung:
             self._rung = True
             self._wake()
 
     def release(self) -> None:
-        """The queue has jobs; called as a parked thread's lock would be."""
+        """Wake the thread because the queue has jobs. The queue calls this as it would release a parked lock."""
         self.parked = False
         self.ring()
 
     def gate(self, letter: Letter) -> Wakeable:
-        """A hand that leaves this letter when it is released."""
+        """Return a Wakeable that adds this message when it is released."""
         return _Gate(self, letter)
 
     # ── its own thread ──
 
     def opened(self) -> None:
-        """It looks now: whoever comes from here on rings again."""
+        """Record that the thread is about to read, so that later messages wake it again."""
         self._rung = False
 
     def park(self, queue: LocalQueue) -> bool:
-        """Have the queue ring once it has jobs; False: it has some already, and will not."""
-        self.parked = True  # before it is true: the queue may release at once
+        """Ask the queue to wake the thread when it has jobs. Return False, without parking, if it already has some."""
+        self.parked = True  # set first, because the queue may release immediately
         if queue.park(self):
             return True
         self.parked = False

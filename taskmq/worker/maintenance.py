@@ -1,7 +1,7 @@
-"""Upkeep of the store: promote, reap, delete, look after workflows. Any worker can do it; a named lease makes one at a
-time do it.
+"""Store maintenance: promote due tasks, reap expired leases, delete old records and check workflows.
 
-It has a thread of its own, since a slow round must delay neither heartbeats nor fetching.
+Any worker can do this, and a named lease ensures that only one does at a time. It has its own thread, so that a slow
+round delays neither heartbeats nor claims.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from taskmq.worker.blocked_queues import BlockedQueueLog
 
 LOCK = "maintenance"
 LEASE = 15_000_000
-"""Microseconds that the right to do it is taken for."""
+"""The duration of the maintenance lease, in microseconds."""
 PERIOD = 1.0
 RENEWED_FOR = 5.0
-"""Seconds after which the right is asked for again, whoever has it: a write to the store each time."""
+"""Seconds between attempts to acquire or renew the maintenance lease. Each attempt writes to the store."""
 LOOK = 2.0
 """Seconds between two checks for workflows that need maintenance."""
 MOST_ROUNDS = 100
-"""Full rounds in a row before the right is renewed."""
+"""The maximum number of consecutive full rounds before the lease is renewed."""
 
 
 class Right:
-    """The right to maintenance, which one at a time has. ``mine``: whether it was this owner's when last asked for."""
+    """The maintenance lease. ``mine`` says whether this owner held it at the last attempt to acquire it."""
 
     def __init__(self, store: Store, owner: str) -> None:
         self._store = store
@@ -38,21 +38,21 @@ class Right:
         self.mine = False
 
     def ask(self) -> bool:
-        """Whether it is this owner's; a write to the store every few seconds."""
+        """Return whether this owner holds the lease, trying to acquire or renew it every few seconds."""
         if monotonic() - self._asked > RENEWED_FOR:
             self.mine = self._store.lock(LOCK, self._owner, LEASE)
             self._asked = monotonic()
         return self.mine
 
     def give_up(self) -> None:
-        """Let others have it at once."""
+        """Release the lease, so that another worker can acquire it immediately."""
         self.mine = False
         with suppress(*FAILURES):
             self._store.unlock(LOCK, self._owner)
 
 
 class Maintenance:
-    """Calls ``Transport.maintain`` about once a second while it has the right to."""
+    """The thread that calls ``Transport.maintain`` about once a second while it holds the maintenance lease."""
 
     def __init__(self, store: Store, owner: str, trouble: Trouble) -> None:
         self._store = store
@@ -62,20 +62,20 @@ class Maintenance:
         self._outage = Outage("maintenance: the store", PERIOD, PERIOD, trouble)
 
     def stop(self) -> None:
-        """Let ``run`` return after the round under way."""
+        """Make ``run`` return after the current round."""
         self._stopped.set()
 
     def run(self) -> None:
-        """Serve until stopped."""
-        looked = monotonic()
+        """Run maintenance until stopped."""
+        last_check = monotonic()
         pause = _period()
         while not self._stopped.wait(pause):
             pause = _period()
             try:
                 if self.right.ask():
                     self._rounds()
-                if self.right.mine and monotonic() - looked > LOOK:
-                    looked = monotonic()
+                if self.right.mine and monotonic() - last_check > LOOK:
+                    last_check = monotonic()
                     look_after(self._store)
                     self._blocked.check_if_due(self._store)
                 self._outage.over()

@@ -1,4 +1,4 @@
-"""The options of a worker: checked when it is made, frozen afterwards."""
+"""A worker's options, which are validated when it is created and immutable afterwards."""
 
 from __future__ import annotations
 
@@ -15,27 +15,28 @@ from taskmq.errors import InvalidArgument
 
 POOLS = ("threads", "solo", "asyncio", "processes")
 COROUTINES = 100
-"""Concurrency of the pool asyncio unless told otherwise."""
+"""The default concurrency of the asyncio pool."""
 MAX_CONCURRENCY = 1000
 MAX_PREFETCH = 1000
 MAX_GRACE = 86400.0
 MAX_TASKS = 1_000_000_000
 MIB = 1 << 20
 MAX_MEMORY = 1 << 20
-"""MiB."""
+"""The largest allowed ``max_memory_per_child``, in MiB."""
 MAX_WEIGHT = 1_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What a worker was asked to be.
+    """The validated options of a worker.
 
-    ``queues``    names and patterns (subscription.py)
-    ``prefetch``  how many to hold beyond the running ones; None: about 20 ms of work
-    ``grace``     seconds that running tasks get when the worker stops
-    ``lease``     microseconds, for queues that have no lease of their own
-    ``weights``   of names and patterns that were given one
-    ``max_tasks`` and ``max_memory`` (bytes)  of a child process, before it is replaced; None: no limit
+    * ``queues``: Queue names and patterns (subscription.py).
+    * ``prefetch``: How many tasks to hold in addition to the running ones. None means about 20 ms of work.
+    * ``grace``: Seconds that running tasks may continue during a shutdown.
+    * ``lease``: The lease in microseconds, for queues that do not set their own.
+    * ``weights``: The weights of the names and patterns that were given one.
+    * ``max_tasks``, ``max_memory``: The task count and the bytes of memory after which a child process is replaced.
+      None means no limit.
     """
 
     name: str
@@ -50,9 +51,9 @@ class Options:
     max_memory: int | None
 
     def weight(self, queue: str) -> int | None:
-        """The weight that a queue was given: by its name, else by the first pattern that covers it."""
-        meant = sorted((one for one in self.queues if covers([one], queue)), key=lambda one: "*" in one)
-        return self.weights.get(meant[0]) if meant else None
+        """Return the weight given for a queue's name, or else for the first pattern that matches it."""
+        matching = sorted((one for one in self.queues if covers([one], queue)), key=lambda one: "*" in one)
+        return self.weights.get(matching[0]) if matching else None
 
 
 def check_options(
@@ -68,11 +69,11 @@ def check_options(
     max_tasks_per_child: int | None = None,
     max_memory_per_child: int | None = None,
 ) -> Options:
-    """Options as given by the user; raises InvalidArgument, naming the one that is wrong."""
+    """Validate the user's options. Raise InvalidArgument, naming the option, for an invalid value."""
     if pool not in POOLS:
-        raise InvalidArgument(f"pool {pool!r} is none of {', '.join(POOLS)}")
+        raise InvalidArgument(f"pool {pool!r} is not one of {', '.join(POOLS)}")
     if pool != "processes" and not (max_tasks_per_child is None and max_memory_per_child is None):
-        raise InvalidArgument(f"max_tasks_per_child and max_memory_per_child go with pool processes, not {pool}")
+        raise InvalidArgument(f"max_tasks_per_child and max_memory_per_child require pool processes, not {pool}")
     names, weights = _queues(queues, default_queues)
     return Options(
         name=_default_name() if name is None else check_name("worker name", name),
@@ -89,11 +90,11 @@ def check_options(
 
 
 def _queues(given: str | Iterable[str] | None, default: Iterable[str]) -> tuple[tuple[str, ...], dict[str, int]]:
-    """The queues' names and patterns, and the weights of those written ``name=weight``."""
+    """Return the queue names and patterns, and the weights of those written as ``name=weight``."""
     if given is None:
         names = sorted(set(default))
         if not names:
-            raise InvalidArgument("a worker without queues: no handler is registered, and no queues were named")
+            raise InvalidArgument("the worker has no queues: no handler is registered, and no queues were named")
         return tuple(names), {}
     parts = [part.strip() for part in given.split(",")] if isinstance(given, str) else list(given)
     weights: dict[str, int | None] = {}
@@ -112,10 +113,10 @@ def _weight(queue: str, text: str) -> int:
 
 
 def unenforced_timeouts(handlers: Iterable[tuple[str, bool, bool]], pool: str) -> list[str]:
-    """The handlers whose timeout this pool can only tell them of, not enforce, sorted by name.
+    """Return the sorted names of the handlers whose timeout this pool cannot enforce.
 
-    ``handlers``: of each its name, whether it has a timeout, and whether it is a coroutine. A coroutine is cancelled,
-    a process is killed; but nothing can stop a function that runs in a thread.
+    Each item of ``handlers`` is a name, whether the handler has a timeout, and whether it is a coroutine. A coroutine
+    can be cancelled and a process killed, but a function in a thread cannot be stopped.
     """
     if pool == "processes":
         return []
@@ -133,8 +134,8 @@ def _concurrency(given: int | None, pool: str) -> int:
     return check_int("concurrency", given, 1, MAX_CONCURRENCY)
 
 
-def _at_most(name: str, given: int | None, most: int, unit: int = 1) -> int | None:
-    return None if given is None else unit * check_int(name, given, 1, most)
+def _at_most(name: str, given: int | None, maximum: int, unit: int = 1) -> int | None:
+    return None if given is None else unit * check_int(name, given, 1, maximum)
 
 
 def _prefetch(given: Any) -> int | None:

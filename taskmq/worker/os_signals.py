@@ -1,18 +1,18 @@
-"""SIGTERM, SIGINT and SIGHUP (a closed terminal): the first one drains, the second one ends now.
+"""Handle SIGTERM, SIGINT and SIGHUP. The first signal starts a graceful shutdown, and the second ends it immediately.
 
-Python runs signal handlers in the main thread, between two bytecodes. A main thread that blocks in a lock is
-interrupted to run them – unless the signal comes in the moment between its last look and its falling asleep: then it
-sleeps on, and the signal is lost until something else wakes it. So the main thread sleeps on a pipe, into which the
-interpreter itself writes a byte when a signal arrives (``signal.set_wakeup_fd``): a byte waits, however early it came.
+Python runs signal handlers in the main thread, between bytecodes. A main thread that is blocked on a lock is
+interrupted to run them, unless the signal arrives just before it blocks. In that case the signal goes unnoticed until
+something else wakes the thread. The main thread therefore sleeps on a pipe, to which the interpreter writes a byte for
+each signal (``signal.set_wakeup_fd``). The byte remains there however early it was written.
 
-What the process ignores from its start stays ignored (``nohup``; a script's job in the background, which a Ctrl-C does
-not mean), and a SIGHUP that the program handles itself stays the program's. SIGTERM is always taken.
+A signal that the process ignored at startup stays ignored, as under ``nohup`` or in a script's background job. A SIGHUP
+handler that the program has installed is kept. SIGTERM is always handled.
 
-All this is of one process. What a handler forks (``multiprocessing``, ``os.fork``) would inherit it: SIGTERM would not
-end such a process, and its byte would wake the worker. So SIGTERM does in a fork what it did before. From just before
-the fork until then signals are blocked: one that comes in between waits, and does what its sender expects. SIGINT and
-SIGHUP, which a terminal sends to the worker and to all that it has started, are left to the worker: its first Ctrl-C
-lets running tasks end, and their helpers belong to them.
+A process that a handler forks (``multiprocessing``, ``os.fork``) would inherit this setup: SIGTERM would not end it,
+and its wake-up byte would reach the worker. SIGTERM's previous handler is therefore restored in the child. Signals are
+blocked from just before the fork until then, so one that arrives in between has the effect that its sender expects. The
+child ignores SIGINT and SIGHUP, which a terminal sends to the whole process group, because the first Ctrl-C lets
+running tasks finish and they may need their helper processes.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from typing import Any
 SIGNALS = tuple(getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGHUP") if hasattr(signal, name))
 
 _before: dict[signal.Signals, Any] = {}
-"""What the signals that this process has taken did before."""
+"""The previous handlers of the signals that this process handles."""
 _forking = threading.local()
-"""``mask``: the signals that were blocked in this thread before it began to fork."""
+"""Holds ``mask``, this thread's signal mask from before the fork."""
 
 
 def meant_for_us(signals: Iterable[signal.Signals] = SIGNALS) -> list[signal.Signals]:
-    """Those that are to end this process, by how it was started and what it has set up itself."""
+    """Return the signals that should stop this process, given how it was started and its own handlers."""
     return [number for number in signals if number == signal.SIGTERM or not _is_kept(number, signal.getsignal(number))]
 
 
@@ -44,16 +44,16 @@ def _is_kept(number: signal.Signals, handler: Any) -> bool:
 
 
 def _take(handler: Callable[[int, FrameType | None], object]) -> None:
-    """Have the signals call ``handler`` in this process, and in none that it forks. In the main thread only."""
+    """Install ``handler`` for the signals in this process, but not in its forks. Call this in the main thread."""
     for number in meant_for_us():
         _before[number] = signal.signal(number, handler)
 
 
 @contextmanager
 def signals_of_this_process(*signals: signal.Signals) -> Iterator[list[signal.Signals]]:
-    """Those of these signals that are meant for us. In the main thread.
+    """Yield those of ``signals`` that should stop this process. Call this in the main thread.
 
-    What is done to them inside is not inherited by forks, and is undone at the end.
+    Handlers installed for them inside the block are not inherited by forks, and are restored when the block ends.
     """
     taken = meant_for_us(signals)
     _before.update({number: signal.getsignal(number) for number in taken})
@@ -64,18 +64,18 @@ def signals_of_this_process(*signals: signal.Signals) -> Iterator[list[signal.Si
 
 
 def ignore_signals() -> None:
-    """Have the signals do nothing in this process. In the main thread only."""
+    """Ignore the shutdown signals in this process. Call this in the main thread."""
     _take(_do_nothing)
 
 
 def _give_back() -> None:
-    """Have the signals do what they did before they were taken."""
+    """Restore the previous signal handlers."""
     while _before:
         _restore(*_before.popitem())
 
 
 def _restore(number: signal.Signals, handler: Any) -> None:
-    # None: it was not installed from Python, and cannot be put back from here
+    # None means that the handler was not installed from Python and cannot be restored.
     signal.signal(number, handler if handler is not None else signal.SIG_DFL)
 
 
@@ -98,7 +98,7 @@ def _after_fork_in_child() -> None:
 
 
 def _do_nothing(number: int, frame: FrameType | None) -> None:
-    """Not SIG_IGN, which programs that this process starts would inherit."""
+    """Ignore a signal. SIG_IGN is not used because programs that this process starts would inherit it."""
 
 
 if hasattr(os, "register_at_fork"):
@@ -106,10 +106,10 @@ if hasattr(os, "register_at_fork"):
 
 
 class SignalWaiter:
-    """While inside, calls ``first`` at the first of the signals and ``again`` at every later one.
+    """A context manager that calls ``first`` on the first shutdown signal and ``again`` on each later one.
 
-    ``wait`` sleeps until a signal comes or another thread calls ``ring``. Entered outside the main thread it leaves
-    signals alone, since Python allows nothing else.
+    ``wait`` sleeps until a signal arrives or another thread calls ``ring``. Outside the main thread no handlers are
+    installed, because Python does not allow it.
     """
 
     def __init__(self, first: Callable[[], None], again: Callable[[], None]) -> None:
@@ -124,7 +124,7 @@ class SignalWaiter:
     def __enter__(self) -> SignalWaiter:
         self._pipe = read, write = os.pipe()
         os.set_blocking(read, False)
-        os.set_blocking(write, False)  # as set_wakeup_fd demands; a full pipe wakes as well as a fuller one would
+        os.set_blocking(write, False)  # required by set_wakeup_fd; a full pipe still wakes the reader
         if threading.current_thread() is threading.main_thread():
             self._wakeup_before = signal.set_wakeup_fd(write, warn_on_full_buffer=False)
             _take(self._handle)
@@ -143,7 +143,7 @@ class SignalWaiter:
             os.close(end)
 
     def wait(self, timeout: float | None = None) -> None:
-        """Sleep until a signal, a ring, or the end of the timeout (in seconds)."""
+        """Sleep until a signal arrives, ``ring`` is called, or the timeout (in seconds) passes."""
         assert self._pipe is not None
         read = self._pipe[0]
         poller = select.poll()  # select.select fails for descriptors above 1023
@@ -153,7 +153,7 @@ class SignalWaiter:
             os.read(read, 4096)
 
     def ring(self) -> None:
-        """Wake the one that waits. From any thread, also when nobody waits any more."""
+        """Wake the waiting thread. Safe to call from any thread, even after the block has ended."""
         with self._lock, suppress(BlockingIOError):
             if self._pipe is not None:
                 os.write(self._pipe[1], b"\0")

@@ -1,9 +1,9 @@
-"""How deliveries end: outcomes are collected in order, kept until the store has answered, and counted.
+"""Collect outcomes in order, keep them until the store has confirmed them, and count them.
 
-Only the fetch loop calls this. ``ledger`` holds every job from its reserve until its settle is answered, whatever
-state it is in; the heartbeat reads it from another thread (copying a set is one atomic step).
+Only the fetch loop calls this module. ``ledger`` holds every job from its claim until its settle is confirmed. The
+heartbeat reads it from another thread, which is safe because copying a set is atomic.
 
-When a handler blocks its whole partition, what the worker holds of it goes back in the same settle.
+When a handler blocks its whole partition, the worker's other jobs of that partition are handed back in the same settle.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ YIELD = Yield()
 
 
 class Settling:
-    """Outcomes on their way to the store.
+    """The outcomes that are waiting to be settled.
 
-    ``pending``   jobs with an outcome that the store has not confirmed, in order
-    ``run_time``  average seconds of recent runs, None before the first
-    ``gap``       average seconds between recent outcomes, None before the second
-    ``brisk``     share of recent runs that were too short to have waited for anything
-    ``left``      what is left to other workers
-    ``meter``     how attempts ended, by queue
+    * ``pending``: Jobs whose outcome the store has not confirmed, in order.
+    * ``run_time``: The average duration of recent runs in seconds, or None before the first.
+    * ``gap``: The average seconds between recent outcomes, or None before the second.
+    * ``brisk``: The share of recent runs that were too short to have blocked on anything.
+    * ``left``: The tasks that this worker leaves to others.
+    * ``meter``: The outcome counters.
     """
 
     def __init__(self, queue: LocalQueue, stats: Stats, left: Left) -> None:
@@ -51,11 +51,11 @@ class Settling:
 
     @property
     def in_hand(self) -> int:
-        """Jobs held or running: what is only waiting to be settled does not count."""
+        """The number of jobs that are held or running, excluding those that only wait to be settled."""
         return len(self.ledger) - len(self.pending)
 
     def collect(self) -> int:
-        """Take the outcomes that handler threads have left; answers how many handlers have ended."""
+        """Collect the outcomes from the handler threads and return how many handlers have finished."""
         outcomes = self._queue.outcomes
         count = len(outcomes)
         if not count:
@@ -63,7 +63,7 @@ class Settling:
         jobs = [outcomes.popleft() for _ in range(count)]
         for job in jobs:
             if job.given_up:
-                continue  # given back while it was still running: the late result is nobody's any more
+                continue  # handed back while still running, so discard the late result
             if job.lost and not job.started:
                 self.ledger.discard(job)
                 self._stats.lost += 1
@@ -77,7 +77,7 @@ class Settling:
         return self._learn(jobs)
 
     def _learn(self, jobs: list[Job]) -> int:
-        """Note run times and how close together outcomes come."""
+        """Update the averages of run time and of the gap between outcomes. Return the number of jobs that ran."""
         ran = [job.ended - job.started for job in jobs if job.started]
         if not ran:
             return 0
@@ -92,25 +92,25 @@ class Settling:
         return count
 
     def give_back(self, jobs: list[Job]) -> None:
-        """Hand back jobs nobody has started, in this order."""
+        """Hand back unstarted jobs, in the given order."""
         for job in jobs:
             job.outcome = YIELD
         self.pending += jobs
 
     def give_up(self, jobs: list[Job]) -> None:
-        """Give back jobs that still run; what their handlers answer later is dropped."""
+        """Hand back jobs that are still running. Their handlers' later results are discarded."""
         for job in jobs:
             job.given_up = True
             job.outcome = after_shutdown(job.delivery)
         self.pending += jobs
 
     def unanswered(self) -> None:
-        """The settle of everything pending was sent, and no answer came."""
+        """Record that the settle of all pending jobs was sent but got no response."""
         for job in self.pending:
             job.unsure = True
 
     def answered(self, jobs: list[Job], answers: list[bool]) -> None:
-        """The store has settled these, the first ones pending."""
+        """Process the store's response for these jobs, which are the first in ``pending``."""
         del self.pending[: len(jobs)]
         self.ledger.difference_update(jobs)
         if self._queue.stopped:
@@ -119,35 +119,36 @@ class Settling:
             self._count(jobs)
             return
         for job, settled in zip(jobs, answers, strict=True):
-            if settled or isinstance(job.outcome, Yield):  # a refused yield is back in its line already
+            # a rejected yield means that the task is already back in its queue
+            if settled or isinstance(job.outcome, Yield):
                 self._count([job])
             else:
                 self._refused(job)
 
     def _count(self, jobs: list[Job]) -> None:
         stats, ended = self._stats, self.meter.ended
-        for kind, neighbours in groupby(jobs, attrgetter("outcome.__class__")):
-            alike = list(neighbours)
+        for kind, group in groupby(jobs, attrgetter("outcome.__class__")):
+            batch = list(group)
             if kind is Ack:
-                stats.succeeded += len(alike)
-                ended(alike, SUCCEEDED)
+                stats.succeeded += len(batch)
+                ended(batch, SUCCEEDED)
             elif kind is Yield or kind is Leave:
-                stats.handed_back += len(alike)
-                ended(alike, HANDED_BACK)
+                stats.handed_back += len(batch)
+                ended(batch, HANDED_BACK)
             elif kind is Defer or kind is Await:
-                stats.deferred += len(alike)
-                ended(alike, DEFERRED)
+                stats.deferred += len(batch)
+                ended(batch, DEFERRED)
             elif kind is Retry:
-                stats.retried += len(alike)
-                stats.failed += len(alike)
-                ended(alike, FAILED)
+                stats.retried += len(batch)
+                stats.failed += len(batch)
+                ended(batch, FAILED)
             elif kind is Dead:
-                stats.dead += len(alike)
-                stats.failed += len(alike)
-                ended(alike, DEAD)
+                stats.dead += len(batch)
+                stats.failed += len(batch)
+                ended(batch, DEAD)
 
     def _refused(self, job: Job) -> None:
-        """The store knew this delivery no more. Never sent again."""
+        """Record an outcome that the store rejected because the delivery is stale. It is never sent again."""
         if job.unsure:
             log.info("task %s: settled before, or its lease was lost (the first answer was lost)", job.delivery.id)
             return

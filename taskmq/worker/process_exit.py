@@ -1,8 +1,8 @@
-"""The end of a worker's process, after the worker's own.
+"""Ensure that a worker's process exits after the worker has stopped.
 
-An interpreter that ends waits for what handlers have left behind: threads of an executor (``asyncio.to_thread`` has
-one) and processes of ``multiprocessing``. For a handler that was given up this may take for ever, and the process would
-not end when it is told to. So all this has as long as running tasks have, and then the process goes without it.
+At exit, the interpreter waits for whatever handlers have left behind: executor threads (``asyncio.to_thread`` uses
+them) and ``multiprocessing`` processes. For an abandoned handler this may never end. These leftovers get the same
+deadline as running tasks, after which the process exits without them.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from threading import Thread
 log = logging.getLogger("taskmq.worker")
 
 LAST_WORD = 0.5
-"""Seconds from SIGTERM for helper processes to the end of this one."""
+"""Seconds between sending SIGTERM to helper processes and exiting."""
 
 
 def leave_by(deadline: float, code: int) -> None:
-    """See to it that this process has ended at ``deadline`` (monotonic), with this exit code if it comes to that."""
-    # A daemon, which runs until the interpreter has done its waiting, and does not add to it.
+    """Force this process to exit with ``code`` if it is still running at the monotonic time ``deadline``."""
+    # A daemon thread keeps running while the interpreter waits at exit, without prolonging that wait.
     Thread(target=_leave, args=(deadline, code), name="taskmq-leave", daemon=True).start()
 
 

@@ -1,9 +1,8 @@
-"""What running tasks have said of their progress and the store does not know yet.
+"""Buffer the progress reports that have not been sent to the store yet.
 
-A handler may report ten thousand times a second; only the latest word counts, and the heartbeat takes it along about
-once a second. So a report costs a dictionary entry and nothing else. A last word that the heartbeat has not taken goes
-to the store ahead of the outcome. Who sends holds ``sending`` from the look to the answer, so that no older word comes
-after a newer one.
+A handler may report ten thousand times a second, so a report only replaces a dictionary entry. The heartbeat sends the
+latest one about once a second, and a final report is sent before the outcome. A sender holds ``sending`` from reading
+the reports until the store responds, so that an older report never overwrites a newer one.
 """
 
 from __future__ import annotations
@@ -18,31 +17,31 @@ from taskmq.worker.jobs import Job
 
 
 class News:
-    """The latest progress of each delivery, by identity: a task's next attempt is another delivery."""
+    """The latest progress of each delivery, keyed by identity because a task's next attempt is a new delivery."""
 
     def __init__(self) -> None:
-        self._latest: dict[int, tuple[Delivery, Progress]] = {}  # with the delivery, so that no id is used twice
+        self._latest: dict[int, tuple[Delivery, Progress]] = {}  # keeps each delivery alive, so its id is not reused
         self.sending = Lock()
 
     def __bool__(self) -> bool:
         return bool(self._latest)
 
     def tell(self, delivery: Delivery, progress: Progress) -> None:
-        """Note a report. From any thread."""
+        """Record a report. Safe to call from any thread."""
         self._latest[id(delivery)] = (delivery, progress)
 
     def pending(self) -> dict[int, Progress]:
-        """What there is to send, by the id() of its delivery."""
+        """Return the unsent reports, keyed by the ``id()`` of their deliveries."""
         return {key: progress for key, (_, progress) in self._latest.copy().items()}
 
     def drop(self, key: int, progress: Progress) -> None:
-        """Forget what has been sent or has nobody any more; a newer report stays."""
+        """Remove a report that has been sent or whose job is gone, unless a newer one has replaced it."""
         latest = self._latest.get(key)
         if latest is not None and latest[1] is progress:
             del self._latest[key]
 
     def send_last(self, store: Transport, jobs: Iterable[Job]) -> None:
-        """Send the last words of jobs that have ended, before the store learns of their ends."""
+        """Send the final reports of finished jobs. Call this before settling them."""
         with self.sending:
             last = [self._latest[id(job.delivery)] for job in jobs if id(job.delivery) in self._latest]
             if last:

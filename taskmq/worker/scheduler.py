@@ -1,8 +1,8 @@
-"""The worker's part in schedules: it declares those of its app, and decides ticks that are due.
+"""Store the schedules that a worker's app declares, and process their due ticks.
 
-Every worker and server may decide every tick, for a tick is decided by whoever writes it first. So that they do not all
-try, the one that has the right to maintenance sleeps until the next tick; the others look now and then for ticks that
-are late, because it has died.
+Any worker or server may process any tick, and the first write wins. To avoid contention, only the holder of the
+maintenance lease sleeps until the next tick. The others poll occasionally for overdue ticks, in case the holder has
+died.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
     from taskmq.policy.schedule import Definition
 
 LOOK = 1.0
-"""Seconds between two looks of who has the right: somebody may have made a schedule that is due sooner."""
+"""Seconds between the lease holder's polls, which find new schedules that are due sooner."""
 OTHERS_LOOK = 5.0
 LATE = 2_000_000
-"""Microseconds after which a tick is everybody's."""
+"""Microseconds after which any worker may process an overdue tick."""
 MIGRATED = 60.0
-"""Seconds between two looks at a database that has no table for schedules yet, where nobody has declared any."""
+"""Seconds between polls of a database that has no schedule table yet, if the app declares no schedules."""
 
 
 class Looks:
-    """When one of those who decide ticks looks for them. ``mine`` says whether it has the right to maintenance.
+    """A poller for due ticks. ``mine`` returns whether this process holds the maintenance lease.
 
-    ``some``: whether its last look found that there will be ticks.
+    ``some`` says whether the last poll found that there will be more ticks.
     """
 
     def __init__(self, store: Store, mine: Callable[[], bool]) -> None:
@@ -43,7 +43,7 @@ class Looks:
         self._looked = float("-inf")
 
     def look(self) -> Looked:
-        """Decide a batch of what is due, if it is time to look."""
+        """Process a batch of due ticks, if it is time to poll."""
         mine = self._mine()
         if not mine and monotonic() - self._looked < OTHERS_LOOK:
             return Looked(more=False, fired=0, pause=None)
@@ -55,7 +55,7 @@ class Looks:
 
 
 class Ticks:
-    """Decides ticks in a thread of its own."""
+    """The thread that processes a worker's schedule ticks."""
 
     def __init__(
         self,
@@ -77,11 +77,11 @@ class Ticks:
         self._missing = Outage("the table of schedules", OTHERS_LOOK, OTHERS_LOOK)
 
     def stop(self) -> None:
-        """Let ``run`` return after the look under way."""
+        """Make ``run`` return after the current poll."""
         self._stopped.set()
 
     def run(self) -> None:
-        """Serve until stopped."""
+        """Process ticks until stopped."""
         pause = 0.0
         while not self._stopped.wait(pause):
             try:
@@ -97,7 +97,7 @@ class Ticks:
                 pause = self._pause_after(error)
 
     def _pause_after(self, error: Exception) -> float:
-        """The store fails as a whole, or it lacks the table of schedules, which only matters to those who have some."""
+        """Return the delay after an error. A missing schedule table is reported only if the app declares schedules."""
         if isinstance(error, ConfigError):
             with suppress(*FAILURES):
                 self._store.heartbeat(self._row(), self._lease)

@@ -1,4 +1,4 @@
-"""The end of a worker, as the fetch loop sees it: withdraw, wait, give up. The whole order is told in ``worker.py``."""
+"""The fetch loop's part of a shutdown: hand back, wait, cancel, abandon. ``worker.py`` describes the sequence."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 LAST_MOMENT = 0.2
-"""Seconds between telling a handler to stop and giving it up or killing its process: it may still end by itself."""
+"""Seconds between asking a handler to stop and abandoning it or killing its process."""
 PATIENCE = 2.0
-"""Seconds that a store which does not answer may hold up the exit once everything has been given up."""
+"""Seconds that an unresponsive store may delay the exit after all jobs have been abandoned."""
 
 
 class Shutdown:
-    """From ``ask`` on, each ``step`` does what is due and ``over`` tells when nothing is left to do."""
+    """The state of a shutdown. After ``ask``, each ``step`` does what is due, until ``over`` returns True."""
 
     def __init__(self, queue: LocalQueue, settling: Settling, pool: Pool, grace: float) -> None:
         self.asked = False
@@ -38,19 +38,19 @@ class Shutdown:
         self._begun = False
 
     def ask(self, grace: float | None = None) -> None:
-        """Begin, or hurry: an earlier end of grace wins. From any thread, also in a signal handler."""
+        """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
         self._grace_end = min(self._grace_end, monotonic() + (self._grace if grace is None else grace))
-        self._queue.closed = True  # from this moment nothing starts, even what a reserve under way still brings
+        self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
         self.asked = True
         self._queue.wake()
 
     @property
     def latest_end(self) -> float:
-        """When everything must be over, if the store answers at all."""
+        """The monotonic time by which the shutdown ends, unless a store call hangs."""
         return self._grace_end + LAST_MOMENT + PATIENCE
 
     def step(self, now: float) -> None:
-        """Withdraw what has not been started; once grace is over, cancel what runs, and a moment later give it back."""
+        """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
         if not self._begun:
             self._begun = True
             log.info("stopping: %d running, %d held go back", self._running(), self._queue.offered())
@@ -64,22 +64,22 @@ class Shutdown:
             self._give_up()
 
     def over(self, now: float, hopeless: bool) -> bool:
-        """Whether the loop may end: all settled, or nothing runs and the store will not take the rest.
+        """Return whether the loop may end: all jobs are settled, or none is running and the store rejects the rest.
 
-        ``hopeless``: the store refuses for good (it is closed), so waiting for it is in vain.
+        ``hopeless`` means that the store has failed permanently, for example because it is closed.
         """
         if not self._settling.ledger:
             return True
         if self._settling.in_hand or not (hopeless or now >= self.latest_end):
             return False
         log.warning(
-            "%d outcomes could not be settled: the store does not take them. Their leases end by themselves",
+            "%d outcomes could not be settled because the store is failing. Their leases will expire",
             len(self._settling.ledger),
         )
         return True
 
     def next_time(self, now: float) -> float:
-        """When ``step`` or ``over`` will have something new to say, if nothing else happens."""
+        """Return the next time at which ``step`` or ``over`` may act without any other event."""
         times = (self._grace_end, self._grace_end + LAST_MOMENT, self.latest_end)
         return min((time for time in times if time > now), default=now + PATIENCE)
 
@@ -87,7 +87,7 @@ class Shutdown:
         return sum(job is not None for job in self._queue.running)
 
     def _refuse_marks(self) -> None:
-        """Last attempts that wait to be marked are not started any more; their threads hand them back."""
+        """Prevent last attempts that wait for their mark from starting. Their threads hand them back."""
         while self._queue.marks:
             job = self._queue.marks.popleft()
             job.usable_until = NEVER

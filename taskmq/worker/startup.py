@@ -1,8 +1,8 @@
-"""A worker, or a server, that starts before its store is ready for it: a machine boots, a deployment restarts both, or
-somebody has still to make the tables, the user or its rights.
+"""Wait for the store when a worker or server starts before it is ready.
 
-It waits, and says so. The store is asked in a thread, because it may take long not to answer, and a signal is to end
-the wait at once. What no operator can mend while it waits ends the start: a wrong URL, a newer schema.
+This happens at boot, when a deployment restarts both, or before the tables, user or privileges exist. The store is
+called in a thread, because the call may hang and a signal must end the wait immediately. Errors that an operator cannot
+fix in the meantime, such as an invalid URL or a newer schema, abort the start.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
-"""Seconds between two tries, as of a worker that runs."""
+"""The minimum and maximum seconds between retries, the same as for a running worker."""
 
 
 def wait_for(ask: Callable[[], T], signals: SignalWaiter, stopping: Callable[[], bool]) -> T | None:
-    """What the store answers, as soon as it can be reached; None when the process is to stop before.
+    """Retry ``ask`` until the store is ready and return its result. Return None if the process must stop first.
 
-    Raises what no operator can mend meanwhile.
+    Errors that an operator cannot fix in the meantime are raised.
     """
-    answer: Future[T] = Future()
-    answer.add_done_callback(lambda _: signals.ring())
+    future: Future[T] = Future()
+    future.add_done_callback(lambda _: signals.ring())
     over = Event()
-    Thread(target=_ask, args=(ask, answer, over), name="taskmq-open", daemon=True).start()
-    while not (answer.done() or stopping()):
+    Thread(target=_ask, args=(ask, future, over), name="taskmq-open", daemon=True).start()
+    while not (future.done() or stopping()):
         signals.wait()
     over.set()
-    return answer.result() if answer.done() else None
+    return future.result() if future.done() else None
 
 
-def _ask(ask: Callable[[], T], answer: Future[T], over: Event) -> None:
-    """Ask until there is an answer, or nobody waits for it any more."""
+def _ask(ask: Callable[[], T], future: Future[T], over: Event) -> None:
+    """Retry ``ask`` until it succeeds, fails permanently, or ``over`` is set."""
     failures, trouble = 0, Trouble()
     while not over.is_set():
         try:
@@ -53,12 +53,12 @@ def _ask(ask: Callable[[], T], answer: Future[T], over: Event) -> None:
                 log.warning("the store is not ready; the start waits for it: %s", error)
             over.wait(pause(failures, FIRST_PAUSE, LONGEST_PAUSE))
         except BaseException as error:
-            answer.set_exception(error)
+            future.set_exception(error)
             return
         else:
             if failures:
                 log.info("the store answers after %d tries", failures + 1)
-            answer.set_result(found)
+            future.set_result(found)
             return
 
 

@@ -1,4 +1,4 @@
-"""What a worker has done, as numbers."""
+"""A worker's summary counters."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Stats:
-    """Counters since the worker started. Only its fetch loop writes them.
+    """Counters since the worker started. Only the fetch loop writes them.
 
-    ``started``      handlers begun
-    ``succeeded``    settled with success
-    ``failed``       attempts settled without success: ``retried`` and ``dead`` together
-    ``retried``      to be tried again
-    ``deferred``     put off by their handler, no attempt consumed
-    ``dead``         moved to the dead letters
-    ``handed_back``  given back without having been started
-    ``lost``         leases lost: the task had moved on before it was settled
+    * ``started``: Handlers that were started.
+    * ``succeeded``: Attempts that were settled as successful.
+    * ``failed``: Attempts that failed, which is the sum of ``retried`` and ``dead``.
+    * ``retried``: Failed attempts that will be retried.
+    * ``deferred``: Tasks that were postponed without consuming an attempt.
+    * ``dead``: Tasks that were moved to the dead letters.
+    * ``handed_back``: Tasks that were returned to their queue without being started.
+    * ``lost``: Tasks whose lease was lost before they were settled.
     """
 
     started: int = 0

@@ -1,8 +1,7 @@
-"""The queues that a worker claims from: those that were named, and those of the store that a pattern covers.
+"""The queues that a worker claims from: the named queues, plus the store's queues that match a pattern.
 
-Queues come and go while a worker works, so it looks again every second, ahead of a claim. A look reads names only.
-While somebody waits until all is done, it looks ahead of every claim: the last task may have published into a new
-queue.
+Queues can appear and disappear, so the worker reads their names about once a second, before a claim. During ``drain``
+it reads them before every claim, because the last task may have enqueued into a new queue.
 """
 
 from __future__ import annotations
@@ -19,17 +18,17 @@ from taskmq.transport.queue_config import queue_names
 log = logging.getLogger("taskmq.worker")
 
 LOOK = 0.9
-"""Seconds between two looks; a little less than an idle worker sleeps."""
+"""Seconds between reads of the queue names. It is slightly less than an idle worker's sleep."""
 MANY = 2000
-"""More queues than this are too many for one worker: each claim asks which of them have work."""
+"""The number of queues above which the worker warns, because each claim checks all of them for work."""
 NAMED = 5
-"""Most names in one line of the log."""
+"""The maximum number of names in one log message."""
 
 
 class Subscription:
-    """What one worker subscribes to. ``queues``: the names that it claims from now.
+    """A worker's subscription. ``queues`` has the names that it currently claims from.
 
-    ``found`` is called with the names that a look has brought, before they are claimed from.
+    ``found`` is called with the names of newly discovered queues before any task is claimed from them.
     """
 
     def __init__(self, store: Store, asked: Sequence[str], found: Callable[[Sequence[str]], None]) -> None:
@@ -43,7 +42,7 @@ class Subscription:
         self._warn_of_many()
 
     def look(self, *, at_once: bool = False) -> None:
-        """Take in queues that are new and drop those that are gone, if it is time to look."""
+        """Add new queues and remove deleted ones, if the poll interval has passed."""
         if not self._patterns or (monotonic() < self._look_at and not at_once):
             return
         names = queue_names(self._store)

@@ -1,4 +1,4 @@
-"""The worker's threads, supervised: none may die in silence and leave a worker that is half alive."""
+"""Supervise the worker's threads, so that a crashed thread cannot leave the worker partly running."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ log = logging.getLogger("taskmq.worker")
 
 
 class Services:
-    """Starts daemon threads.
+    """A supervisor for daemon threads.
 
-    The first unexpected exception in one of them is kept as ``failure``, logged with its traceback, and reported by
-    ``on_failure`` (called on the thread that failed).
+    An unexpected exception in a thread is logged with its traceback and reported through ``on_failure``, which is
+    called on the failed thread. The first one is kept as ``failure``.
     """
 
     def __init__(self, worker: str, on_failure: Callable[[], None]) -> None:
@@ -24,8 +24,8 @@ class Services:
         self._on_failure = on_failure
 
     def start(self, name: str, target: Callable[[], None]) -> Thread:
-        """Run ``target`` in a thread of its own."""
-        # A daemon, always: neither a handler that never returns nor a store that hangs may keep a process alive.
+        """Run ``target`` in a new thread."""
+        # Always use a daemon thread, so that a stuck handler or store cannot keep the process alive.
         thread = Thread(target=self._guard, args=(name, target), name=f"taskmq-{name}", daemon=True)
         thread.start()
         return thread
@@ -33,14 +33,14 @@ class Services:
     def _guard(self, name: str, target: Callable[[], None]) -> None:
         try:
             target()
-        except BaseException as error:  # whatever it is, the thread is gone
+        except BaseException as error:  # any exception ends the thread
             self.failed(name, error)
 
     def failed(self, name: str, error: BaseException) -> None:
-        """Note that a thread has died of this error."""
+        """Record that a thread has died from this error."""
         if self.failure is None:
             self.failure = error
-        self._on_failure()  # before the log: describing the error may fail, too
+        self._on_failure()  # before logging, because formatting the error may also fail
         log.critical("worker %s: its thread %r died; the worker stops\n%s", self._worker, name, trace(error))
 
 

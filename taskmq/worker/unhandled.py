@@ -1,13 +1,15 @@
-"""What a worker has met and cannot run: it leaves that to others, and claims it no more.
+"""Track the tasks that a worker cannot run, so that it leaves them to other workers and stops claiming them.
 
-As long as a worker can run all that comes, it claims whatever comes: nothing is quicker, and nobody pays for handlers
-that everybody knows. What it cannot run goes back to its place, unblamed, and from the next claim on, which travels in
-the same exchange, the worker leaves out its handler. Arguments that do not fit are a matter of that task, not of its
-handler: such a task becomes one of another *version* of its handler, named after the signatures that it did not fit,
-and that version is left out. So whoever has another signature finds it at once, where it stood.
+A worker claims without any filter until it receives a task that it cannot run, which keeps the common case fast. That
+task returns to its position without consuming an attempt. The next claim, which is sent in the same store call,
+excludes its handler.
 
-And back. Once a minute the worker looks whether the last task that it has left still waits; if not, it claims what
-comes, as before. And a misfit whose time is over is claimed once more, by anybody, to be declared dead.
+A signature mismatch concerns one task and not its whole handler. The task is therefore assigned a new handler version,
+named after the signatures that it did not match, and only that version is excluded. A worker with a different signature
+finds it immediately, in its original position.
+
+Once a minute the worker checks whether the last task that it left is still waiting, and drops the exclusion if not. A
+mismatched task whose wait has expired is claimed once more, by any worker, and fails.
 """
 
 from __future__ import annotations
@@ -26,16 +28,17 @@ from taskmq.worker.jobs import FOREVER, Job
 log = logging.getLogger("taskmq.worker")
 
 REVIEW = 60.0
-"""Seconds between two looks at whether what was left still waits."""
+"""Seconds between checks of whether the excluded tasks are still waiting."""
 MARKS = 9
-"""Signatures that the name of a version has room for (64 characters)."""
+"""The number of signature marks that fit in a version name of 64 characters."""
 
 
 class _Met(NamedTuple):
-    """The last task of a pair that was left.
+    """The most recent task that was left for one (handler, version) pair.
 
-    ``since``  when the first one was (monotonic) · ``until`` when the first misfit among them has waited long enough
-    ``known``  whether the worker had the handler then: one may be registered while it works
+    * ``since``: The monotonic time at which the first task of the pair was left.
+    * ``until``: When the earliest mismatch of the pair expires.
+    * ``known``: Whether the handler was registered at the time. It may be registered later, while the worker runs.
     """
 
     task_id: str
@@ -46,10 +49,10 @@ class _Met(NamedTuple):
 
 
 class Left:
-    """What one worker leaves to others.
+    """The handlers and versions that one worker leaves to others.
 
-    ``pairs``    (handler, version), for its claims
-    ``misfits``  of handlers that it knows: why it could not call them; for its row
+    * ``pairs``: The (handler, version) pairs to exclude from claims.
+    * ``misfits``: The mismatch error for each affected handler, for the worker's record in the store.
     """
 
     def __init__(self, worker: str, handlers: Collection[str]) -> None:
@@ -61,7 +64,7 @@ class Left:
         self._review_at = 0.0
 
     def add(self, job: Job) -> None:
-        """A job has ended with ``Leave``."""
+        """Record a job whose outcome is ``Leave``."""
         delivery, leave = job.delivery, job.outcome
         assert isinstance(leave, Leave)
         pair, misfit, until = (delivery.handler, leave.version), leave.misfit, FOREVER
@@ -70,7 +73,7 @@ class Left:
         else:
             until = job.claimed + (misfit.until - job.at) / 1e6
         given = self._met.get((delivery.handler, delivery.version))
-        if given is not None and job.claimed > given.since:  # left out, and here again: a damaged record, say
+        if given is not None and job.claimed > given.since:  # claimed despite the exclusion, as with a damaged record
             job.outcome = Defer(round(REVIEW * SECOND))
         before = self._met.get(pair)
         if before is None:
@@ -80,7 +83,7 @@ class Left:
         self._changed()
 
     def _tell(self, job: Job, misfit: Misfit | None) -> None:
-        """Say it once, not for each of perhaps thousands of tasks."""
+        """Log the first task of a pair. There may be thousands more."""
         delivery = job.delivery
         if misfit is None:
             known = ", ".join(sorted(self._handlers)) or "none"
@@ -103,7 +106,7 @@ class Left:
         self._review_at = min([monotonic() + REVIEW, *(met.until for met in self._met.values())])
 
     def review(self, look: Callable[[Sequence[str]], list[TaskInfo | None]]) -> None:
-        """Claim again, from now on, what waits no more or has waited long enough."""
+        """Drop the exclusions whose tasks are no longer waiting or whose wait has expired."""
         now = monotonic()
         if now < self._review_at:
             return
@@ -117,9 +120,9 @@ class Left:
 
 
 def version_for_others(version: str, mark: str) -> str | None:
-    """The version that a task gets whose arguments do not fit the signature with this mark either.
+    """Return the version for a task whose arguments also fail to match the signature with this mark.
 
-    None: its version is one of a user's, who has workers for it.
+    Return None if the task has a user-defined version, for which the user runs dedicated workers.
     """
     if version and not version.startswith("!"):
         return None

@@ -1,8 +1,8 @@
-"""The waiter: a thread that blocks in the store's ``wait``, so that the fetch loop never has to.
+"""The waiter, a thread that blocks in the store's ``wait`` so that the fetch loop does not have to.
 
-The fetch loop arms it after a reserve that has emptied the queues, and looks again whenever it returns, for whatever
-reason. Idle, that is one look a second. A store whose ``wait`` returns at once although nothing can be claimed (a queue
-at its rate, say) must not make the two spin: after a few such false alarms there is a pause before the next wait.
+The fetch loop arms it after a claim has emptied the queues, and claims again whenever it returns. An idle worker
+therefore polls once a second. A store's ``wait`` may return immediately although nothing can be claimed, for example
+when a queue is at its rate limit. To prevent a busy loop, the waiter backs off after a few such false alarms.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from taskmq.worker.backoff import FAILURES, Outage, Trouble
 
 LONGEST_WAIT = 1.0
 SOON = 0.002
-"""Seconds: a wait that ends sooner, with nothing to claim afterwards, was a false alarm."""
+"""A wait that ends within this many seconds and is followed by an empty claim counts as a false alarm."""
 FALSE_ALARMS = 3
 FIRST_PAUSE = 0.001
 LONGEST_PAUSE = 0.25
@@ -26,7 +26,7 @@ LONGEST_BACKOFF = 2.0
 
 
 class Waiter:
-    """Blocks in ``Transport.wait`` when armed, then calls ``wake``."""
+    """The thread that blocks in ``Transport.wait`` when armed, and then calls ``wake``."""
 
     def __init__(
         self, store: Transport, queues: Callable[[], Sequence[str]], wake: Callable[[], None], trouble: Trouble
@@ -47,9 +47,10 @@ class Waiter:
     # ── the fetch loop calls ──
 
     def arm(self, fruitless: bool, without: Sequence[tuple[str, str]] = ()) -> None:
-        """Wait for work, unless it does already. ``fruitless``: there was nothing to claim after the last alarm.
+        """Start waiting for work, unless a wait is in progress.
 
-        ``without``: what the claims leave to others.
+        ``fruitless`` says that the claim after the last wait was empty. ``without`` lists the handlers that claims
+        exclude.
         """
         if self._armed or self._stopped:
             return
@@ -58,12 +59,12 @@ class Waiter:
         self._go.ring()
 
     def heard(self) -> bool:
-        """Whether a wait has ended since the last call."""
+        """Return whether a wait has ended since the last call."""
         heard, self._heard = self._heard, False
         return heard
 
     def stop(self) -> None:
-        """Let ``run`` return; a wait under way is cut short."""
+        """Make ``run`` return, interrupting any wait in progress."""
         self._stopped = True
         self._go.ring()
         self._store.wake()
@@ -71,7 +72,7 @@ class Waiter:
     # ── its own thread ──
 
     def run(self) -> None:
-        """Serve until stopped."""
+        """Wait whenever armed, until stopped."""
         while True:
             self._go.wait()
             if self._stopped:
@@ -89,21 +90,21 @@ class Waiter:
         try:
             work = self._store.wait(Wait(queues=self._queues(), timeout=LONGEST_WAIT, without=self._without))
         except FAILURES as error:
-            if not self._stopped:  # or it is the end of the store that has ended the wait
+            if not self._stopped:  # otherwise closing the store caused the error
                 self._backoff = self._outage.failed(error)
             return
         self._outage.over()
         self._soon = work and monotonic() - began < SOON
 
     def _pause(self) -> None:
-        """After failures or false alarms."""
+        """Back off after failures or false alarms."""
         pause = self._backoff or pause_before(self._false_alarms) * random.uniform(0.5, 1.0)
         if pause and not self._stopped and self._go.wait(pause):
             self._go.ring()  # stopped meanwhile
 
 
 def pause_before(false_alarms: int) -> float:
-    """Seconds to pause before the next wait, after so many false alarms in a row."""
+    """Return the seconds to pause before the next wait, given the number of consecutive false alarms."""
     if false_alarms >= FALSE_ALARMS:
         return min(LONGEST_PAUSE, FIRST_PAUSE * 2.0 ** min(false_alarms - FALSE_ALARMS, 10))
     return 0.0

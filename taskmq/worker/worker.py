@@ -1,39 +1,38 @@
-"""A worker: start, stop, drain. State and wiring only; the work is done by the threads it starts.
+"""The Worker class. It holds the state and connects the components; the threads that it starts do the work.
 
 ::
 
             store                          store                      store
               ▲ settle + reserve             ▲ wait                     ▲ extend, heartbeat
-              │ in one exchange              │                          │
-    main    FETCH ◄──── there may be work ─ WAITER                    HEARTBEAT     UPKEEP
+              │ in one call                  │                          │
+    main    FETCH ◄──── there may be work ─ WAITER                    HEARTBEAT     MAINTENANCE
    signals    │   ▲                                                     │ reads
               ▼   │ outcomes                                            ▼
-            the queue: ten priority deques,parked locks             the ledger: all jobs in hand
+            the queue: ten priority deques, parked locks            the ledger: all unsettled jobs
               ▼   │
             POOL: N handler threads, or solo: the fetch thread itself
 
-How it stops, and why in this order
------------------------------------
+Shutdown sequence
+-----------------
 
-1. *Stop reserving.* No new work may come in, or there is no end. The waiter is told and not joined: it may be blocked
-   for a second, and it cannot do harm.
-2. *Hand back what is held*, from the tail, in one settle, at once: other workers start it immediately instead of after
-   a lease. From the tail, so that at no moment a later task stands in line while an earlier one is still here.
-3. *Let running tasks go on* for ``grace`` seconds. The heartbeat stays alive all the while, otherwise leases end
-   during a long grace and the tasks run twice.
-4. *Settle what ends*, until nothing runs. Each settle is acknowledged before anything is closed.
-5. *Grace over:* running tasks are told to stop (``current().cancelled``; coroutines are cancelled), and have a last
-   moment to. What still runs then is given back: another worker runs it next, and the attempt is not counted
-   (``failure.after_shutdown`` has the exceptions). Waiting for its lease could block an ordered partition for half a
-   minute. A late result is discarded.
-6. *Stop the handlers, then the heartbeat, then forget the worker's row*; exit code 0. Only now is nothing left that
-   would need a lease, and only now is the worker gone for operators, too.
+1. Stop claiming. The waiter is signalled but not waited for, since it may block for a second and is harmless.
+2. Hand back all unstarted jobs in one settle, so that other workers can start them without waiting for the lease. They
+   are returned last first, which keeps the tasks in order.
+3. Let running tasks continue for ``grace`` seconds. The heartbeat keeps running, or leases would expire during a long
+   grace period and the tasks would run twice.
+4. Settle tasks as they finish. Every settle is confirmed before anything is closed.
+5. When the grace period ends, ask running tasks to stop (``current().cancelled``; coroutines are cancelled). Shortly
+   afterwards, hand back those that still run, without counting the attempt (``failure.after_shutdown`` lists the
+   exceptions). Waiting for their leases could block an ordered partition for half a minute. Late results are discarded.
+6. Stop the handlers and the heartbeat, delete the worker's record, and exit with code 0. Only at this point is no lease
+   needed any more, and only now does the worker disappear from operators' listings.
 
-A second signal makes grace end now, so it goes to 5. Handler threads are daemons: a stuck one cannot block the exit.
+A second signal ends the grace period immediately and skips to step 5. Handler threads are daemon threads, so a stuck
+handler cannot block the exit.
 
-When one of the worker's own threads dies of an unexpected exception, a worker that went on would be half alive: without
-a heartbeat tasks run twice, without fetching nothing runs and nobody notices. So it stops in the same order, says why,
-and ``run`` returns 1 (``join`` raises).
+If one of the worker's own threads dies, continuing would be unsafe: without a heartbeat tasks run twice, and without
+the fetch loop nothing runs. The worker logs the error and shuts down in the same order. ``run`` then returns 1, and
+``join`` raises the exception.
 """
 
 from __future__ import annotations
@@ -99,30 +98,45 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 JOIN = 1.0
-"""Seconds to wait for each service thread at the end; a store that hangs must not hold up the exit."""
+"""Seconds to wait for the service threads at shutdown, so that a hung store cannot block the exit."""
 HANGING = 10.0
-"""Seconds beyond the end of grace after which ``run`` returns although the store has not."""
+"""Seconds after the shutdown's deadline at which ``run`` returns even though a store call is hanging."""
 
 
 class Worker:
-    """Runs tasks of ``app``. What is not given comes from ``TASKMQ_POOL``… or ``[tool.taskmq]``, as for ``Config``.
+    """A worker that runs an app's tasks.
 
-    ``queues``       names, or text like ``"a,b"``; None: the queues of all handlers. In ``"api.*"`` the star stands for
-                     any text, and queues that appear later are found within a second. ``"b=3"`` also gives b its weight
-                     in the store, as a seed of ``Config.queues`` would
-    ``concurrency``  how many tasks at once, 1 to 1000; None: a few more than CPUs, 1 for solo, 100 for asyncio, CPUs
-                     for processes
-    ``pool``         ``"threads"``, ``"solo"``, ``"asyncio"`` or ``"processes"``
-    ``prefetch``     ``"auto"``: about 20 ms of work; or how many to hold beyond the running ones, 0 to 1000
-    ``grace``        how long running tasks may go on when it stops; None: the app's
-    ``name``         its id among the workers; None: made of host, process and chance
-    ``apply_config`` set the queues in the store as the app and ``queues`` have them, instead of reporting what differs
-    ``max_tasks_per_child`` and ``max_memory_per_child`` (MiB) of pool processes: a child is replaced after so many
-                     tasks, or when it has so much in memory
-    ``import_as``    ``"module:attribute"`` under which the children of pool processes import the app; None: looked for
+    ``run`` blocks until a signal arrives. To embed a worker in another program, use it as a context manager, or call
+    ``start`` and ``stop``::
 
-    ``run`` blocks until a signal comes. Embedded, use it as a context manager or call ``start`` and ``stop``.
-    Raises InvalidArgument for an option outside its range.
+        with app.worker(queues=["mail"], concurrency=4) as worker:
+            worker.drain()
+
+    An option that is not passed is read from the environment (``TASKMQ_POOL`` and so on) or ``[tool.taskmq]``, as for
+    ``Config``.
+
+    Args:
+        app: The app whose handlers are run.
+        queues: Queue names, as an iterable or a string such as ``"a,b"``. Defaults to the queues of all handlers. ``*``
+            is a wildcard, as in ``"api.*"``, and new matching queues are found within a second. ``"b=3"`` also sets b's
+            initial weight, as ``Config.queues`` would.
+        concurrency: The number of tasks to run at once, from 1 to 1,000. Defaults to a few more than the number of CPUs
+            for threads, 1 for solo, 100 for asyncio, and the number of CPUs for processes.
+        pool: ``"threads"`` (the default), ``"solo"``, ``"asyncio"`` or ``"processes"``.
+        prefetch: The number of tasks to hold in addition to the running ones, from 0 to 1,000. The default, ``"auto"``,
+            holds up to about 20 ms of work.
+        grace: How long running tasks may continue during a shutdown. Defaults to the app's setting.
+        name: The worker's id. Defaults to the host name, the process id and a random suffix.
+        apply_config: Whether to overwrite queue settings that operators have changed with those of the app and
+            ``queues``. By default the differences are only logged.
+        max_tasks_per_child: For the ``processes`` pool, the number of tasks after which a child is replaced.
+        max_memory_per_child: For the ``processes`` pool, the memory use in MiB at which a child is replaced.
+        import_as: For the ``processes`` pool, the ``"module:attribute"`` from which children import the app. Detected
+            automatically by default.
+
+    Raises:
+        InvalidArgument: An option is out of range.
+
     """
 
     def __init__(
@@ -181,38 +195,41 @@ class Worker:
 
     @property
     def meter(self) -> Meter:
-        """How its attempts ended, how long they ran and had waited."""
+        """Counters of the worker's outcomes, run times and wait times."""
         return self._settling.meter
 
     @property
     def running(self) -> int:
-        """How many tasks run."""
+        """The number of running tasks."""
         return sum(job is not None for job in self._queue.running)
 
     @property
     def store_errors(self) -> int:
-        """How many exchanges with the store have failed."""
+        """The number of store calls that have failed."""
         return self._trouble.failures
 
     @property
     def stats(self) -> Stats:
-        """What it has done so far."""
+        """Summary counters since the worker started."""
         return self._stats
 
     # ── embedded ──
 
     def start(self) -> None:
-        """Start working, in threads; returns at once. A worker can be started once.
+        """Start the worker in background threads and return. A worker can be started only once.
 
-        Raises ConfigError or TransportError when the app's store cannot be opened or refuses this worker, and
-        ConfigError when the children of pool processes could not import the app.
+        Raises:
+            ConfigError: The store rejects this worker or its URL, or the children of the ``processes`` pool cannot
+                import the app.
+            TransportError: The store cannot be opened.
+
         """
         self._start(lambda: self.app.store)
 
     def _start(self, open_store: Callable[[], Store | None]) -> None:
         with self._starting:
             if self._started_at or self._finished.is_set():
-                raise TaskMQError(f"worker {self.name} has been started or stopped before: make another one")
+                raise TaskMQError(f"worker {self.name} has been started or stopped before: create a new worker")
             refuse_inside()
             if self.options.pool == "processes":
                 self._home = find_home(self.app, self._import_as)
@@ -224,7 +241,7 @@ class Worker:
                 self._finished.set()
                 return
             if self.app.declared:
-                scheduling(store)  # or say that it keeps none
+                scheduling(store)  # raises if the store does not support schedules
             self._schedules = {name: define() for name, define in self.app.declared.items()}
             self._started_at = time_ns() // 1000
         self._configure(store, [*self.app.config.queues, *(name for name in self.options.weights if "*" not in name)])
@@ -234,30 +251,41 @@ class Worker:
         self.app.hooks.fire("worker_start", self, run=self._loop.run)
         try:
             self._launch()
-        except BaseException:  # there are no more threads to be had: end those that did start
+        except BaseException:  # a thread could not be created, so stop those that did start
             self._shutdown.ask(0.0)
             self._end()
             raise
 
     def stop(self, grace: Duration | None = None) -> None:
-        """Stop in the order told above and wait for the end; ``grace`` overrides the worker's own.
+        """Shut down gracefully and wait until the worker has stopped.
 
-        Raises what one of its threads has died of, if one has.
+        If one of the worker's own threads has died, its exception is raised.
+
+        Args:
+            grace: How long running tasks may continue. Defaults to the worker's ``grace``.
+
         """
         self.ask_to_stop(grace)
         self.join()
 
     def ask_to_stop(self, grace: Duration | None = None) -> None:
-        """Begin to stop and return at once. Asking again can only shorten the grace."""
+        """Start a graceful shutdown and return immediately. Calling this again can only shorten the grace period."""
         self._shutdown.ask(None if grace is None else seconds("grace", grace, 0.0, MAX_GRACE))
         self._signals.ring()
         if not self._started_at:
             self._finished.set()
 
     def join(self, timeout: float | None = None) -> bool:
-        """Wait until it has stopped; False when the timeout (in seconds) is over before.
+        """Wait until the worker has stopped.
 
-        Raises what one of its threads has died of, if one has.
+        If one of the worker's own threads has died, its exception is raised.
+
+        Args:
+            timeout: The maximum seconds to wait. None waits indefinitely.
+
+        Returns:
+            False if the timeout passed first.
+
         """
         if not self._finished.is_set():
             about_to_block("waiting for a worker", "worker.ask_to_stop() returns at once")
@@ -267,9 +295,20 @@ class Worker:
         return ended
 
     def drain(self, timeout: float | None = None) -> bool:
-        """Work until the queues have nothing ready and nothing is in hand; True then, False when time is over.
+        """Wait until the worker's queues have no ready tasks and the worker has settled all its tasks.
 
-        Tasks due later do not count. Raises what one of the worker's threads has died of, if one has.
+        Tasks that are due later are not waited for. If one of the worker's own threads has died, its exception is
+        raised.
+
+        Args:
+            timeout: The maximum seconds to wait. None waits indefinitely.
+
+        Returns:
+            True once the queues are drained, or False if the timeout passed or the worker stopped first.
+
+        Raises:
+            TaskMQError: The worker has not been started.
+
         """
         if not self._started_at:
             raise TaskMQError(f"worker {self.name} has not been started: use it in a with statement, or call start()")
@@ -302,14 +341,19 @@ class Worker:
     # ── as a process ──
 
     def run(self) -> int:
-        """Work until SIGTERM or SIGINT, then stop; the second signal ends now. Returns the exit code: 0, or 1 when one
-        of the worker's threads has died.
+        """Run until SIGTERM or SIGINT, then shut down gracefully. A second signal ends the grace period.
 
-        While the store cannot be reached or refuses it, it waits. Raises ConfigError for what no operator can mend
-        meanwhile.
+        If the store is unreachable or rejects the worker at startup, the worker waits for it.
+
+        Returns:
+            The exit code: 0, or 1 if one of the worker's own threads has died or the store hangs during shutdown.
+
+        Raises:
+            ConfigError: The configuration has a problem that cannot be fixed while the worker waits.
+
         """
         print_by_line()
-        # Probes are answered before the first handler runs: what that forks would keep a half-made socket open.
+        # Set up probes before the first handler runs, or a fork could inherit a half-initialized socket.
         with self._signals as signals, switching(SWITCH_INTERVAL), Health(self._ask_store, self._labels()):
             self._start(lambda: wait_for(self._reach_store, signals, lambda: self._shutdown.asked))
             while not self._finished.is_set():
@@ -321,7 +365,7 @@ class Worker:
 
     @property
     def latest_end(self) -> float:
-        """When it must have ended (monotonic), once it was told to stop; infinite before."""
+        """The monotonic time by which the shutdown must end, or infinity if none has been requested."""
         return self._shutdown.latest_end
 
     def _labels(self) -> list[str]:
@@ -332,25 +376,25 @@ class Worker:
         return labels
 
     def _patience(self) -> float | None:
-        """How long to sleep before looking whether the store hangs; for ever until a stop is asked for."""
+        """Return how long to sleep before checking for a hung store. Sleep indefinitely until a shutdown begins."""
         return 0.5 if self._shutdown.asked else None
 
-    # ── inside ──
+    # ── internals ──
 
     def _reach_store(self) -> Store:
-        """The store, once this worker may write into it."""
+        """Return the store after checking that this worker can write to it."""
         store = self.app.store
         check_writable(store)
         return store
 
     def _ask_store(self) -> None:
-        """Raise what keeps this worker from work."""
+        """Raise an error if the worker is not ready."""
         if not self._threads:
             raise TaskMQError("the worker starts, or waits for its store to do so")
         self._store.workers()
 
     def _make_pool(self) -> Pool:
-        """Each pool is imported by those who use it: asyncio alone costs 35 ms."""
+        """Create the pool. Each pool is imported only when used, since asyncio alone takes 35 ms."""
         if self.options.pool == "asyncio":
             from taskmq.worker.pools.asyncio import AsyncioPool
 
@@ -410,9 +454,7 @@ class Worker:
         start("fetch", self._work)
 
     def _introduce(self) -> None:
-        """Raise the ConfigError of a store that refuses this worker, before it starts anything; all else is for the
-        heartbeat.
-        """
+        """Register the worker. Raise ConfigError if the store rejects it, and leave other errors to the heartbeat."""
         try:
             self._heartbeat.introduce()
         except ConfigError:
@@ -422,15 +464,15 @@ class Worker:
             log.debug("worker %s: the store does not take its row yet", self.name, exc_info=True)
 
     def _work(self) -> None:
-        """The life of the fetch thread."""
+        """Run the fetch thread."""
         try:
             self._pool.serve(self._fetch)
-        except BaseException as error:  # the guard would come too late: the end is prepared here
+        except BaseException as error:  # record it here, because _end() runs before the supervisor would
             self._services.failed("fetch", error)
         self._end()
 
     def _end(self) -> None:
-        """What comes after the fetch loop, once. On a thread of the worker, so that one nobody waits for ends, too."""
+        """Finish the shutdown, once. This runs on a worker thread, so it completes even if no caller is waiting."""
         if not self._ending.acquire(blocking=False):
             return
         try:
@@ -440,11 +482,11 @@ class Worker:
             self._signals.ring()
 
     def _ask_after_failure(self) -> None:
-        """Stop while leases still hold, even if it was the heartbeat that died."""
+        """Shut down before the leases expire, in case it was the heartbeat thread that died."""
         self._shutdown.ask(min(self.options.grace, self.options.lease / 2e6))
 
     def _finish(self) -> None:
-        """Step 6: nothing runs that would need a lease any more."""
+        """Perform step 6 of the shutdown, when no task needs a lease any more."""
         self._queue.close()
         with suppress(*FAILURES):
             self._waiter.stop()
@@ -463,7 +505,7 @@ class Worker:
         log.info("worker %s has stopped: %s", self.name, self._stats)
 
     def _hello(self) -> Hello:
-        """What a child process is told first."""
+        """Return the first message for a child process."""
         from taskmq.worker.logs import format_in_use
         from taskmq.worker.pools.processes.protocol import Hello
 
@@ -473,9 +515,9 @@ class Worker:
         return Hello(path, list(sys.argv), self._home, level, self.name, queues, format_in_use(), max_memory)
 
     def _configure(self, store: Store, names: Collection[str]) -> None:
-        """Set these queues as the app has them, and with the weights that the worker was given.
+        """Apply the app's settings and the worker's weights to these queues.
 
-        What an operator has set since is reported: it survives a deployment.
+        Settings that an operator has changed are only logged, so that they survive a deployment.
         """
         queues = {name: config for name, config in self.app.config.queues.items() if name in names}
         try:
@@ -485,7 +527,7 @@ class Worker:
                     queues[name] = replace(queues.get(name) or _config_in(store, name), weight=weight)
             differences = set_queues(store, queues, force=self._apply_config)
         except TransportError as error:
-            log.warning("the store fails (%s): whether the queues' settings are the app's is not known", error)
+            log.warning("cannot compare the queues' settings with the app's, because the store fails (%s)", error)
             return
         for queue, setting, stored, wanted, held in differences:
             if held and setting in ORDER_SETTINGS:
@@ -497,7 +539,7 @@ class Worker:
                 log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, wanted)
 
     def _say_who(self) -> None:
-        """The first line of its log."""
+        """Log the worker's configuration and handlers."""
         options = self.options
         log.info(
             "worker %s: store %s, namespace %s, queues %s, pool %s, concurrency %d, prefetch %s, taskmq %s",
@@ -513,12 +555,14 @@ class Worker:
         log.info("handlers: %s", ", ".join(sorted(self.app.handlers)) or "none")
 
     def _warn(self, store: Store) -> None:
-        """What the queues leave out, what this pool cannot do for these handlers, and this store not for this pool."""
+        """Warn about queues, handlers, the pool and the store that do not work together."""
         pool = self.options.pool
         tasks = dict.fromkeys(self.app.handlers.values())
         queues = sorted({task.queue for task in tasks})
         if queues and not any(covers(self.options.queues, queue) for queue in queues):
-            text = "no handler has a queue that this worker serves, %s: theirs are %s; only using(queue=…) sends it any"
+            text = (
+                "no handler has a queue that this worker serves (%s); they use %s. Tasks arrive only by using(queue=…)"
+            )
             log.warning(text, ",".join(self.options.queues), ",".join(queues))
         for task in tasks:
             if task.pool is not None and task.pool != pool:
@@ -527,14 +571,14 @@ class Worker:
         unenforced = unenforced_timeouts(handlers, pool)
         if unenforced:
             log.warning(
-                "pool %s cannot end a function that outlasts its timeout, only tell it (current().cancelled): %s. Pool "
-                "processes can; an async def can be ended in any pool",
+                "pool %s cannot stop a function that exceeds its timeout, and only sets current().cancelled: %s. Use "
+                "pool processes, or an async def, which any pool can stop",
                 pool,
                 ", ".join(unenforced),
             )
         if pool == "processes" and not store.capabilities.shared:
             log.warning(
-                "the store %s is of this process alone: what a handler publishes in a child process goes nowhere",
+                "the store %s exists only in this process: tasks that a handler enqueues in a child process are lost",
                 self.app.config.safe_url,
             )
 
@@ -560,7 +604,7 @@ class Worker:
 
 
 def _config_in(store: Store, queue: str) -> QueueConfig:
-    """The queue's settings as they stand: a weight given by name must not change the others."""
+    """Return the queue's stored settings, so that setting a weight leaves the others unchanged."""
     found = store.stats([queue])
     return found[0].config if found else QueueConfig()
 

@@ -1,9 +1,9 @@
-"""What a worker does for workflows: arguments that are results of other steps, handlers that return steps, and roots.
+"""The worker's part of workflows: fill in step results, store the steps that handlers return, and finish roots.
 
-All of it asks the store, so it is done in a thread beside the worker's event loop.
+All of this calls the store, so it runs in a thread and not on the worker's event loop.
 
-A handler's task that has returned steps, and a root, end alike. The store opens them when nothing of their workflow can
-run any more, and what is left to do is here: have all steps of the value succeeded?
+A root and a task whose handler returned steps finish in the same way. The store makes them due when no step of their
+workflow can run any more, and this module checks whether all steps of their value have succeeded.
 """
 
 from __future__ import annotations
@@ -55,27 +55,27 @@ T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
 
 MAX_ARGUMENTS = 64 * 1024 * 1024
-"""Bytes of a step's arguments with all results in them."""
+"""The size limit of a step's arguments, in bytes, after the results have been filled in."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
-"""Seconds between tries to store steps that a handler has returned."""
+"""The minimum and maximum seconds between attempts to store the steps that a handler returned."""
 MAX_GUARDS = 8
 """Deadlines of enclosing tasks that a step checks: the outermost and the innermost. Maintenance enforces the rest."""
 
 
 class Arguments(NamedTuple):
-    """What a handler is to be called with, as JSON."""
+    """A handler's arguments, as JSON."""
 
     args: msgspec.Raw
     kwargs: msgspec.Raw
 
 
 def root() -> None:
-    """The handler of a root: nothing of a user's."""
+    """The handler of a workflow root. It runs no user code."""
 
 
 def in_thread(work: Callable[..., T], app: RunnableApp, *args: Any) -> Coroutine[Any, Any, T]:
-    """Do this with the app's store, beside the event loop that awaits it."""
-    import asyncio  # not at the top: 35 ms for those who need it
+    """Return a coroutine that calls ``work`` with the app's store in a thread."""
+    import asyncio  # imported lazily: it takes 35 ms
 
     return asyncio.to_thread(lambda: work(app.store, *args))
 
@@ -98,7 +98,7 @@ def _has_expired(store: Store, task_ids: Sequence[str]) -> bool:
 
 
 def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments:
-    """A step's arguments with the results of others in them; raises InvalidArgument if they cannot be had."""
+    """Return a step's arguments with other steps' results filled in. Raise InvalidArgument if that is impossible."""
     if not envelope.places:
         return Arguments(envelope.args, envelope.kwargs)
     places, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
@@ -120,7 +120,7 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
 
 
 async def keep_publishing(app: RunnableApp, delivery: Delivery, envelope: Envelope, value: Any) -> Await:
-    """``publish``, tried again for as long as a lease while the store fails: else the handler would run again."""
+    """Retry ``publish`` for up to one lease while the store fails, to avoid running the handler again."""
     import asyncio
 
     workflow, until = new_workflow(), monotonic() + delivery.lease / SECOND
@@ -136,9 +136,9 @@ async def keep_publishing(app: RunnableApp, delivery: Delivery, envelope: Envelo
 
 
 def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, workflow: str) -> Await:
-    """Store the steps that a handler has returned, as this workflow; how its task goes on.
+    """Store the steps that a handler returned as ``workflow``, and return the outcome of its task.
 
-    Raises what ``app.start`` raises. The same call may be sent again.
+    This raises the same errors as ``app.start``, and is safe to repeat.
     """
     plan = Plan(value)
     _refuse_own_partition(plan, delivery)
@@ -235,7 +235,7 @@ def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead |
 
 
 def _failure(view: WorkflowView, returned: Returned) -> str | None:
-    """Name the step to blame if a required step of the value has not succeeded."""
+    """Describe the step that caused the failure, if a required step of the value has not succeeded."""
     for number, task in view.read(returned.required()):
         if task is not None and task.state is TaskState.SUCCEEDED:
             continue
@@ -246,8 +246,8 @@ def _failure(view: WorkflowView, returned: Returned) -> str | None:
             return f"step {number} of its value was skipped, because {cause.task.handler} succeeded: use optional()"
         if cause.task.reason == STEPS and cause.task.returned is not None and cause.task.error:
             return cause.task.error  # the same at every depth of returned steps
-        words = ": ".join(text for text in (cause.task.reason, cause.task.error) if text)
-        return f"{cause.task.handler} ended {cause.task.state}" + (f": {words}" if words else "")
+        detail = ": ".join(text for text in (cause.task.reason, cause.task.error) if text)
+        return f"{cause.task.handler} ended {cause.task.state}" + (f": {detail}" if detail else "")
     return None
 
 

@@ -608,7 +608,7 @@ def test_recycling_is_for_processes(option: str) -> None:
     """The options are refused where nothing can be recycled, and outside their range."""
     app = App("memory://")
     with app:
-        with pytest.raises(InvalidArgument, match="go with pool processes"):
+        with pytest.raises(InvalidArgument, match="require pool processes"):
             app.worker(queues="a", **{option: 5})
         with pytest.raises(InvalidArgument, match=option):
             app.worker(queues="a", pool="processes", **{option: 0})
@@ -689,8 +689,8 @@ def test_a_store_of_one_process_is_warned_about(crew: MakeCrew, caplog: pytest.L
         assert one.tasks.where.enqueue().result(timeout=LONG) != os.getpid()
         with pytest.raises(TaskFailed):
             one.tasks.hang.enqueue().result(timeout=LONG)
-    assert "goes nowhere" in caplog.text
-    assert "cannot end a function" not in caplog.text
+    assert "in a child process are lost" in caplog.text
+    assert "cannot stop a function" not in caplog.text
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])

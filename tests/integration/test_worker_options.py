@@ -66,7 +66,7 @@ def test_a_worker_whose_queues_no_handler_has_says_so(site: MakeSite, caplog: py
         with caplog.at_level(logging.WARNING), app.worker(queues=queues):
             pass
     (message,) = [text for text in caplog.messages if "no handler has a queue" in text]
-    assert "serves, b: theirs are a;" in message
+    assert "serves (b); they use a." in message
 
 
 @pytest.mark.parametrize("queues", ["a=", "a=x", "a=0", "a=-1", "a=1.5", "a=1000001", "=3", "a=²"])
@@ -100,6 +100,6 @@ def test_a_worker_says_once_which_timeouts_it_cannot_enforce(site: MakeSite, cap
 
     with caplog.at_level(logging.WARNING), app.worker(pool="threads"):
         pass
-    (record,) = [one for one in caplog.records if "cannot end a function" in one.getMessage()]
+    (record,) = [one for one in caplog.records if "cannot stop a function" in one.getMessage()]
     assert "slow, slower" in record.getMessage()
     assert "fine" not in record.getMessage()
