@@ -241,4 +241,4 @@ def test_all_output_goes_through_the_sanitizing_functions() -> None:
     loggers = {name for source in sources.values() for name in re.findall(r'getLogger\("(taskmq[\w.]*)"', source)}
     assert loggers == set(LOGGERS)
     direct = {path.name for path, source in sources.items() if path.parent.name == "cli" and "click.echo(" in source}
-    assert direct == {"terminal.py", "exits.py"}
+    assert direct == {"terminal.py", "errors.py"}

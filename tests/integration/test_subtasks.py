@@ -79,7 +79,7 @@ def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.Log
         assert worker.drain(PATIENCE)
     said = [record.getMessage() for record in caplog.records if "waits for the result" in record.getMessage()]
     assert len(said) == 1
-    assert "waits for the result of a task in queue default, which this worker serves" in said[0]
+    assert "waits for the result of a task in queue default, which this worker also serves" in said[0]
 
 
 def test_doctor_finds_places_that_all_wait(site: MakeSite) -> None:
