@@ -1,11 +1,11 @@
--- Arrive: queue a dead letter again that has departed from another queue of the cluster (depart.lua). In each of its
--- lives it arrives only once, even if it has ended here since and its record is gone.
+-- Requeue a dead letter that has departed from another queue of the cluster (depart.lua). It arrives only once for each
+-- replay, even if it has finished here since and its record is deleted.
 --
--- ARGV   3 queue, 4 id, 5 record, 6 log, 7 its replays when it departed, 8 when its record there is deleted
--- reply  1; 0 if it had arrived before
--- moved:<id>  the last life that has arrived here. It stays as long as the record may be found where it came from, and
---             has no lifetime of its own, so that no server evicts it
--- moved       ZSET of these ids by when they can be forgotten (tidy.lua, delete_queue.lua)
+-- ARGV   3 queue, 4 id, 5 record, 6 log, 7 its replay count at departure, 8 the deletion time of the source record
+-- reply  1, or 0 if it had already arrived
+-- moved:<id>  the replay count of the last arrival. It is kept as long as the source record may exist, and has no
+--             TTL so that the server never evicts it
+-- moved       ZSET of these ids by the time when they can be deleted (tidy.lua, delete_queue.lua)
 
 local life = tonumber(ARGV[7]) + 1
 local here, moved = task(ARGV[4]), redis.call('GET', H .. 'moved:' .. ARGV[4])
@@ -13,7 +13,7 @@ if moved and tonumber(moved) >= life then return 0 end
 if here and ((here.numbers.replays or 0) >= life or here.state ~= 'F') then return 0 end
 local q = queue(ARGV[3])
 promote(q)
-if here then -- it departed from here in an earlier life, and may still hold its partition
+if here then -- it departed from here in an earlier replay, and may still hold its partition
   local f = flow(q, code(here))
   if f.exists and f.held_by == here.id then
     f.held_by = nil

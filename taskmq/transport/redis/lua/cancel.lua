@@ -1,9 +1,9 @@
--- Cancel: end tasks that wait, ask those that run to stop.
+-- Cancel waiting tasks and ask running ones to stop.
 --
--- ARGV   3 "", then ids
---        or how the tasks end that wait (line 5 of their records): then those that run go on
--- reply  for each the letter of its state afterwards (format.lua), "" if there is no such task
---        or 1 for those that it has ended, 0 for the others
+-- ARGV   3 "" or an outcome (line 5 of a record) for the waiting tasks, then the ids. With an outcome, running
+--        tasks are unaffected
+-- reply  for each id, its new state letter (format.lua), or "" if there is no such task. With an outcome, 1 if
+--        the task was cancelled and 0 otherwise.
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
 local ids, outcome = load_batch(ARGV, 4), ARGV[3] ~= '' and ARGV[3]

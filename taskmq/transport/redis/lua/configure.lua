@@ -1,11 +1,12 @@
--- Settings of queues.
+-- Change the settings of queues.
 --
--- ARGV   3 "seed" sets those that were never configured, "overwrite" all; "pause", "resume"; "change" sets those of one
---        queue if they are still as the caller has read them then for each queue its name and conf (format.lua; "" for
---        "pause" and "resume"); for "change" also the conf that the caller has read
--- reply  for each the conf that was there, "" when there was none; of "change" {"1"}, or {"0"} when nothing was changed
+-- ARGV   3 the mode: "seed" sets only queues that were never configured, "overwrite" sets all, "pause", "resume",
+--        or "change", which sets one queue if its settings are still as the caller read them.
+--        Then each queue's name and conf (format.lua; "" for "pause" and "resume"), and for "change" also the
+--        conf that the caller read
+-- reply  each queue's previous conf, or "" if it had none. For "change", {"1"}, or {"0"} if nothing was changed
 
--- Give the members of a line the scores of the queue's order. Of a record only its time is kept.
+-- Recompute the scores of a ready list for the queue's order. Only the timestamps of each record are kept.
 local function rescore(q, z)
   local members = redis.call('ZRANGE', z.key, 0, -1)
   for from = 1, #members, 1000 do
@@ -20,7 +21,7 @@ local function rescore(q, z)
       zadd(z, m, score(q, {priority = tonumber(priority_in(m)), seq = seq_in(m), numbers = numbers}))
     end
   end
-  z.read_all = true -- all of it is among this call's changes
+  z.read_all = true -- all members are now among this call's changes
 end
 
 -- Read all partitions of a queue into its `flow_of`.
@@ -59,11 +60,11 @@ local function reorder_flow(q, f)
   local j = q.j
   f.tag = 0
   update_eligibility(q, f)
-  q.j, f.tag = j, 0 -- nobody joins behind another
+  q.j, f.tag = j, 0 -- all partitions restart with the same tag
 end
 
--- Sort all tasks by the new order, and reset the turns of partitions. Twin of memory/records.py. It is one call
--- however long the queue is, because no script could read a queue that has scores and turns of both orders.
+-- Sort all tasks by the new order, and reset the turns of partitions. Port of memory/records.py. This is one call for a
+-- queue of any length, because no script could read a queue with scores from both orders.
 local function reorder(q, aging)
   load_all_flows(q)
   q.aging, q.plain.tag, q.dirty = aging, 0, true
@@ -96,7 +97,7 @@ for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
     if new.aging ~= q.aging then reorder(q, new.aging) end
   end
   if conf then write('SET', K('conf', q.name), conf) end
-  wake(q.name, math.huge) -- everybody who waits
+  wake(q.name, math.huge) -- wake all waiters
   out[#out + 1] = set_before and old or ''
 end
 commit()

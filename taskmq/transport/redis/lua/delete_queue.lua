@@ -1,8 +1,8 @@
--- Delete a queue that has no unfinished tasks. Each call deletes up to 1000 ended tasks or keys; the last one deletes
--- the rest.
+-- Delete a queue that has no unfinished tasks. Each call deletes up to 1000 finished tasks or keys, and the last call
+-- deletes the rest.
 --
 -- ARGV   3 queue
--- reply  0: it has unfinished tasks, nothing was done; 1: call again; 2: it is deleted
+-- reply  0: it has unfinished tasks and nothing was done; 1: call again; 2: it is deleted
 
 local name = ARGV[3]
 local counts = redis.call('HGETALL', K('counts', name))
@@ -29,7 +29,7 @@ if #held > 0 then
   commit()
   return 1
 end
-if home then -- nobody tidies here any more, so what must outlive the queue gets a lifetime
+if home then -- maintenance will no longer run here, so keys that must outlive the queue get a TTL
   local n = 0
   for index, mark in pairs({moved = 'moved:', booked = 'rated:'}) do
     local marks = redis.call('ZRANGE', H .. index, '0', '999', 'WITHSCORES')
@@ -53,7 +53,7 @@ for spec = 1, #q.specs do write('DEL', K('turns:' .. spec, name), K('line:' .. s
 if not home then
   write('ZREM', P .. 'queues', name)
   write('SREM', P .. 'live', name)
-  write('DEL', P .. 'changed') -- so all rankings are made anew
+  write('DEL', P .. 'changed') -- forces all rankings to be rebuilt
 end
 send()
 return 2

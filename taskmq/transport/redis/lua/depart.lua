@@ -1,13 +1,11 @@
--- Depart: move a dead letter to another queue of a cluster, whose keys are in another slot. A first call marks it with
--- the queue that it goes to; from then on it can be replayed nowhere else. When it has arrived there (arrive.lua), a
--- second call deletes it here.
+-- Move a dead letter to a queue in another slot of a cluster. The first call marks it with its destination, after which
+-- it cannot be replayed anywhere else. Once it has arrived (arrive.lua), a second call deletes it here.
 --
--- Each replay begins a new life of the task: one that departs after y replays arrives with y + 1. So every step can be
--- repeated, by any process and at any time, without touching another life.
+-- The replay count identifies each move: a task that departs after y replays arrives with y + 1. Any process can
+-- therefore repeat any step at any time without affecting another replay.
 --
--- ARGV   3 queue, 4 id, 5 the queue it goes to, or "" to delete it here, 6 its replays when it departed
--- reply  {} if there is nothing to do, else {the queue it goes to, its record, its log, its replays, when the record is
---        deleted}
+-- ARGV   3 queue, 4 id, 5 the destination queue, or "" to delete the task here, 6 its replay count at departure
+-- reply  {} if there is nothing to do, else {destination, record, log, replay count, deletion time}
 
 local t = task(ARGV[4])
 if not t or t.state ~= 'F' then return {} end

@@ -1,8 +1,8 @@
--- Cancel the first tasks in the lines of a queue; not steps of workflows, which must end from the last to the first.
--- Plain ones end as text, in a third of the time.
+-- Cancel the first tasks in a queue's ready lists. Workflow steps are skipped, because they must be cancelled from last
+-- to first. Plain tasks are cancelled by string operations, in a third of the time.
 --
--- ARGV   3 queue, 4 the seq of the last task that is meant, 5 how many to look at
--- reply  how many were cancelled
+-- ARGV   3 queue, 4 the highest seq to cancel, 5 how many tasks to examine
+-- reply  the number cancelled
 
 if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return 0 end
 local q, last, most = queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])

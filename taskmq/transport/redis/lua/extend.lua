@@ -1,7 +1,7 @@
--- Extend: renew leases, and mark tasks that have been started.
+-- Renew leases and mark started tasks.
 --
 -- ARGV   for each delivery: id, "epoch,lease,started", progress (JSON or "")
--- reply  for each "" if the lease is lost, else "end of the lease,1 if a cancel was requested, else 0"
+-- reply  for each delivery, "" if the lease is lost, else "expiry time,1 if a cancel was requested or else 0"
 
 local ids = {}
 for i = 3, #ARGV, 3 do ids[#ids + 1] = ARGV[i] end

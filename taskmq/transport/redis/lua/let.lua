@@ -1,5 +1,4 @@
--- Let: in a cluster, open tasks of a queue that wait for steps of a workflow. Nothing happens to tasks that do not
--- wait.
+-- In a cluster, open a queue's tasks that wait for workflow steps. Other tasks are unaffected.
 --
 -- ARGV   ids
 -- reply  1 for each

@@ -1,8 +1,8 @@
--- Take, renew or give back a named lease.
+-- Acquire, renew or release a named lease.
 --
--- ARGV   3 "lock" or "unlock", 4 name, 5 owner, 6 for how long
--- reply  1 if the owner has it, 0 if somebody else does
--- lock:<name>  "end\nowner"
+-- ARGV   3 "lock" or "unlock", 4 name, 5 owner, 6 duration
+-- reply  0 if another owner holds the lease to be locked, else 1
+-- lock:<name>  "expiry time\nowner"
 
 local key = H .. 'lock:' .. ARGV[4]
 local held = redis.call('GET', key)

@@ -1,4 +1,4 @@
--- Open: open steps that may run and do not yet, because they were too many for one call.
+-- Open the runnable steps that an earlier call left because there were too many.
 --
 -- ARGV   3 workflow
 -- reply  1 if there may be more

@@ -1,7 +1,7 @@
--- What operators do to a partition: pause, resume, release it from a dead letter that holds it, skip its first task.
+-- Operator actions on a partition: pause, resume, release it from the dead letter that holds it, or skip its head.
 --
--- ARGV   3 verb, 4 queue, 5 code
--- reply  1; 0 if there was nothing to do
+-- ARGV   3 action, 4 queue, 5 code
+-- reply  1, or 0 if there was nothing to do
 
 local q = queue(ARGV[4])
 local done = 1

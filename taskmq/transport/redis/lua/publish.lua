@@ -1,21 +1,21 @@
--- Publish: store messages in order, all or none. All writes come at the end, so a refusal writes nothing.
+-- Store messages atomically and in order. All writes come at the end, so a rejected batch writes nothing.
 --
--- ARGV   3 number of queues, then their names
---        number of specs, then for each the index of its queue, and "handler\0version\0limited"
---        then for each message
---          "spec,priority" (spec: its index), or with five more arguments "spec,priority,x"
+-- ARGV   3 the number of queues, then their names
+--        the number of specs, then for each the index of its queue and "handler\0version\0limited"
+--        then for each message:
+--          "spec,priority" (spec is an index), or "spec,priority,x" if the five x arguments follow
 --          id
---          what of its record is known (format.lua): line 2 behind created_at, and the rest
---          x  "run_after;expires;deadline", each nothing, or r and microseconds from now, or a and an absolute time;
---             then for a task that comes from another store ";created_at,epoch,attempts"
---          x  code of its partition, or ""
---          x  idempotency key, or ""
---          x  "digests;how long the key is taken, or nothing". The first digest is kept, any of them is the same content
---          x  key of its limit, or ""
--- reply  nothing if all were stored; else for each message "", or if it is a duplicate the id of the task that exists;
---        or why nothing was stored:
---          {"!key", id, holder, id, holder …}           tasks with other content have the keys of these messages
---          {"!full", queue, max_queued, queued, more}   there is no room for so many more
+--          the producer's part of its record (format.lua): line 2 after created_at, and the rest
+--          x  "run_after;expires;deadline", each empty, r and microseconds from now, or a and an absolute time;
+--             a task moved from another store adds ";created_at,epoch,attempts"
+--          x  its partition code, or ""
+--          x  its idempotency key, or ""
+--          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content
+--          x  its limit key, or ""
+-- reply  for each message, "" if it was stored or the existing task's id if it is a duplicate (the fast path
+--        replies {} if all were stored); or the reason why nothing was stored:
+--          {"!key", id, holder, id, holder …}          tasks with other content hold the keys of these messages
+--          {"!full", queue, max_queued, queued, more}  the queue has no room for `more` tasks
 
 local function moment(text)
   local kind, us = match(text, '^(.)(%d+)$')
@@ -23,7 +23,7 @@ local function moment(text)
   return kind == 'r' and now + us or tonumber(us)
 end
 
--- Which of these are stored already, as keys of a table.
+-- Return the set of those ids that are already stored.
 local function stored(ids, n)
   local known = {}
   for from = 1, n, 4000 do
@@ -38,7 +38,7 @@ local function stored(ids, n)
   return known
 end
 
--- The refusal if a queue has no room for so many more.
+-- Return the error reply if a queue has no room for `more` tasks.
 local function refusal_of_full(q, more)
   local queued, counts = -running(q), redis.call('HGETALL', K('counts', q.name))
   for i = 1, #counts, 2 do
@@ -47,8 +47,8 @@ local function refusal_of_full(q, more)
   if queued + more > q.max_queued then return {'!full', q.name, I(q.max_queued), I(queued), I(more)} end
 end
 
--- The id of the task that has this key, and whether its content is another one. If there is none, the message takes the
--- key. in_batch: keys of this call's messages by name, each with id and digests.
+-- Return the id of the task that holds this key, and whether its content differs. If the key is free, the message takes
+-- it. in_batch has the keys of this call's messages by name, each with id and digests.
 local function holder_of(key, q, id, digests_and_life, in_batch)
   local name = task_key.name(q.name, key)
   local digests = match(digests_and_life, '^[^;]*')
@@ -58,8 +58,8 @@ local function holder_of(key, q, id, digests_and_life, in_batch)
   in_batch[name] = {id, digests}
 end
 
--- A message with nothing but a handler and arguments: straight into its line. Where this call does not look at the line
--- any more, its member goes right into the command (that saves a seventh of the Lua).
+-- Store a plain message directly in its ready list. If this call does not read the list again, the member goes straight
+-- into the command, which saves a seventh of the Lua time.
 local function store_plain(kind, id, text, as_new)
   local q, place = kind.q, kind.priority .. next_seq() .. kind.spec_letters
   local s = q.aging > 0 and now - kind.priority * q.aging or kind.base + seq
@@ -79,7 +79,7 @@ local function store_plain(kind, id, text, as_new)
   end
 end
 
--- A message with a partition, key, limit, times or origin. at: where its "run_after;expires;deadline" is.
+-- Store a message with a partition, key, limit, times or origin. ARGV[at] is its "run_after;expires;deadline".
 local function store_special(kind, id, text, as_new, ARGV, at)
   local q = kind.q
   local t = new_task(id, 'W' .. kind.priority .. next_seq() .. kind.spec_letters .. as_new .. text)
@@ -118,8 +118,8 @@ at = at + 1 + 2 * #specs
 
 -- ── which messages are new ──
 
--- Message i has the kind kind_of[i] and the id ids[i], and its text is ARGV[ats[i]].
--- kinds: by the first argument of messages, of which there are few: queue, spec, priority, and whether they are special
+-- Message i has the kind kind_of[i], the id ids[i] and the record ARGV[ats[i]]. `kinds` is keyed by a message's first
+-- argument, which has few distinct values, and holds its queue, spec, priority and whether it is special.
 local kinds, kind_of, ids, ats, n, any_special = {}, {}, {}, {}, 0, false
 while ARGV[at] do
   local first = ARGV[at]
@@ -135,7 +135,7 @@ while ARGV[at] do
   at = at + (kind.special and 8 or 3)
 end
 
--- out: the reply   more: how many new tasks each queue gets   order: the queues in the order of their first new task
+-- `out` is the reply, `more` counts each queue's new tasks, and `order` lists the queues by their first new task.
 local known = stored(ids, n)
 local out, more, order, in_batch, conflicts = {}, {}, {}, {}, {'!key'}
 for i = 1, n do

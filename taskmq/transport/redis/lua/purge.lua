@@ -1,4 +1,4 @@
--- Purge: delete the records of ended tasks. A partition that one of them held goes on.
+-- Delete the records of finished tasks, and release any partitions that they hold.
 --
 -- ARGV   ids, each once
 -- reply  for each id 1 if the record was deleted, else 0

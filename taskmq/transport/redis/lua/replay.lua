@@ -1,7 +1,7 @@
--- Replay: queue dead letters again, at the end of a line.
+-- Requeue dead letters at the end of a ready list.
 --
--- ARGV   3 queue, or "" for the queue of each, then ids
--- reply  a string with "1" for each, "0" if it is no dead letter, "2" if it is moving to another queue (depart.lua)
+-- ARGV   3 the queue, or "" for each task's own queue, then the ids
+-- reply  a character for each id: "1" replayed, "0" not a dead letter, "2" moving to another queue (depart.lua)
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
 local ids = load_batch(ARGV, 4)

@@ -1,17 +1,18 @@
--- Reserve: do what is due in these queues – tasks enter their lines, leases end, late tasks expire –, then claim the
--- next tasks. One script does both, so no other claim comes in between.
+-- Process the due timers of these queues (promote tasks, reap leases, expire tasks), and then claim the next tasks. One
+-- script does both, so that no other claim can intervene.
 --
 -- ARGV   3 limit   4 lease   5 worker (JSON)   6 batch (12 hex digits)
---        7 "1" if tasks with a limit may be taken
---        8 how many handlers follow that the worker runs; "-1": all; "-2": all but one that follows, and so on
---        9 "0"; "1" if there are many queues, and their digest stands for them (subscribe.lua)
---        10 plan: ""; "heads" for no runs; in a cluster "peek", or what was chosen (claim.lua)
+--        7 "1" if tasks with a limit may be claimed
+--        8 the number of handlers that the worker runs; "-1" for all, "-2" for all but the one that follows, etc.
+--        9 "0", or "1" if a digest replaces the names of many queues (subscribe.lua)
+--        10 the plan: "", or "heads" for no runs; in a cluster also "peek", or the choice made (claim.lua)
 --        then the handlers, each "handler\0version", then the queues
--- reply  "1" if the claim stopped early; next due time or ""; for each queue that gave tasks its name, its lease, and
---        "1" if it is an aging one; ""; for each task its record and its id. {"?", ""} if the digest is not known.
---        Of "peek": "1" if there is more to do; next due time or ""; served; weight; the
---        priorities of the heads in one word; for each follower the position of its head and a comma; "1" if heads wait
---        to be parked; how many lines the queue has, or 0 if it knows partitions or limits (cluster/peek.py)
+-- reply  "1" if the claim stopped early; the next due time or ""; for each queue that supplied tasks, its name,
+--        its lease and "1" if it is an aging queue; ""; each task's record and id.
+--        {"?", ""} if the digest is unknown.
+--        For "peek": "1" if there is more to do; the next due time or ""; served; weight; the heads' priorities
+--        as one string; each follower's head position and a comma; "1" if heads need parking; the number of
+--        ready lists, or 0 if the queue has partitions or limits (cluster/peek.py)
 
 local function without_repeats(words, from)
   local list, seen = {}, {}
@@ -24,8 +25,8 @@ local function without_repeats(words, from)
   return list
 end
 
--- Do what is due in these queues. Together they do one batch of each kind, so that a long list in one leaves room for
--- the others. Returns whether there is more to do, and whether so much expired that there is no time left for a claim.
+-- Process the due timers of these queues. They share one batch of each kind, so that a backlog in one queue leaves room
+-- for the others. Returns whether there is more to do, and whether so many tasks expired that the claim is skipped.
 local function do_what_is_due(names)
   local more, crowded, due, left = false, false, {}, BATCH
   for i = 1, #names do
@@ -48,7 +49,7 @@ local function do_what_is_due(names)
   end
   for i = 1, #names do look_for_missed(Q[names[i]]) end
   if crowded then return true, true end
-  left = max(3, floor(left / 4)) -- some return even while very much falls due
+  left = max(3, floor(left / 4)) -- unpark a few even under a large backlog of timers
   for i = 1, #names do left = left - return_parked(Q[names[i]], left) end
   return more or left == 0, false
 end
@@ -61,10 +62,10 @@ local function when_next(names, next_at)
   return next_at and I(next_at) or ''
 end
 
--- Say what a claim of n would take here, without taking it. What was due is written at last: lines are read in pages by
--- rank, and ranks must not move meanwhile.
+-- Report what a claim of n would take, without taking it. The timer changes are written last, because ready lists are
+-- read in pages by rank and the ranks must not move in between.
 local function peek(names, candidates, n, more)
-  if steps.ended[1] then steps.count_ends() end -- steps that expired, or whose last lease ended
+  if steps.ended[1] then steps.count_ends() end -- steps that expired or lost their last lease
   collect()
   local picks, heads = choose(candidates, n, true)
   local bands, followers, position = {}, {}, {}
@@ -101,9 +102,9 @@ elseif many.is_known(ARGV[from]) then
 else
   return {'?', ''}
 end
-table.sort(names, before) -- a slot that one queue frees decides whether a due task of the next one is parked
+table.sort(names, before) -- a slot that one queue frees decides whether a due task of the next is parked
 load_queues(names, true)
-for i = 1, #names do -- a claim makes no queue
+for i = 1, #names do -- a claim does not create queues
   local q = Q[names[i]]
   if q.number then q.number, q.dirty = nil, nil end
 end

@@ -1,9 +1,9 @@
--- Schedule: write a schedule if it is still as the caller has read it, and publish its tasks with it. Or neither.
+-- Atomically write a schedule, if its revision is still the one that the caller read, and enqueue its tasks.
 --
--- ARGV   3 name, 4 revision that the caller has read, "" for none, 5 next revision, "" to delete the schedule,
---        6 when it is due, "" for never, 7 queue, 8 state and 9 versions, each "" to leave it as it is
+-- ARGV   3 name, 4 the revision read ("" for none), 5 the new revision ("" to delete the schedule),
+--        6 the due time ("" for never), 7 queue, 8 state and 9 versions (each "" to leave it unchanged)
 --        then, if there are tasks, the arguments of publish.lua from its 3rd on
--- reply  0 if the schedule has another revision, else the reply of publish
+-- reply  0 if the schedule has another revision, else the reply of publish.lua
 --
 -- schedules  HASH name → "revision,due,queue\n<state>"
 -- versions   HASH name → JSON
@@ -33,4 +33,4 @@ if not ARGV[10] then
 end
 local tasks = {ARGV[1], ARGV[2]}
 for i = 10, #ARGV do tasks[i - 7] = ARGV[i] end
-return run.publish(tasks) -- its end writes all, and a refusal nothing
+return run.publish(tasks) -- sends all writes at its end, or none if it rejects the batch

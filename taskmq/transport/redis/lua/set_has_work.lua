@@ -1,7 +1,7 @@
--- has_work.lua for many queues. It writes what it learns of them into their ranking (many_queues.lua).
+-- has_work.lua for a large set of queues. It also updates their ranking (many_queues.lua).
 --
--- ARGV   as there, with the digest in the place of the queues
--- reply  as there; {"?", ""} if the digest is not known
+-- ARGV   as for has_work.lua, with the digest instead of the queues
+-- reply  as for has_work.lua, or {"?", ""} if the digest is unknown
 
 if not many.is_known(ARGV[#ARGV]) then return {'?', ''} end
 local names, rival, later = many.open(ARGV[#ARGV], 0, ARGV[3] == '-1')

@@ -1,22 +1,23 @@
--- Settle: end deliveries, one after another.
+-- Settle deliveries in order.
 --
--- ARGV   3 number of queues, then their names
---        then for neighbours that end alike "kind,index of their queue,epoch", one word with "id started_ago " of each,
---        and by their kind (texts: JSON or ""):
+-- ARGV   3 the number of queues, then their names
+--        then, for each group of consecutive deliveries with the same outcome: "kind,queue index,epoch", one
+--        argument with "id started_ago " for each delivery, and the kind's arguments (strings are JSON or ""):
 --          A  ack without a result
---          a  ack            result
---          r  retry          "delay,whole", error, traceback     whole: the whole partition waits
---          d  defer          "delay,whole"
+--          a  ack              result
+--          r  retry            "delay,whole", error, traceback     whole: block the whole partition
+--          d  defer            "delay,whole"
 --          y  yield
---          l  leave          version, new body
---          x  dead           reason, error, traceback
---          w  it waits for the steps that it has returned: workflow, new body
--- reply  a string with "1" for each, or "0" where the lease was lost, then "+" if steps are left to be opened
+--          l  leave            version, new body
+--          x  dead             reason, error, traceback
+--          w  wait for steps   workflow, new body
+-- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
 local ARGUMENTS = {A = 0, a = 1, r = 3, d = 1, y = 0, x = 3, w = 2, l = 2}
 
--- Retry or defer. An ordered partition waits with its task; any other task waits aside.
+-- Retry or defer a task. It blocks an ordered partition, or any partition if `whole` is set. Otherwise it waits outside
+-- its ready list.
 local function put_off(q, t, f, delay, whole)
   local due = now + delay
   set(t, 'retry_at', delay > 0 and due or nil)
@@ -33,7 +34,7 @@ local function put_off(q, t, f, delay, whole)
   end
 end
 
--- Everything behind this task in its run goes back into line.
+-- Hand back the tasks behind this one in its run.
 local function hand_back_rest(q, t, f)
   local m, rest = line_member(t), {}
   for i = #f.run, 1, -1 do
@@ -43,7 +44,7 @@ local function hand_back_rest(q, t, f)
   for i = 1, #rest do hand_back(q, rest[i], f) end
 end
 
--- From now on it is a task of this version of its handler.
+-- Move a task to another version of its handler.
 local function relabel(q, t, version)
   count(q, 'h' .. t.spec, -1)
   set_text(t, 'version', version ~= '' and version or nil)
@@ -52,12 +53,12 @@ local function relabel(q, t, version)
   count(q, 'h' .. t.spec, 1)
 end
 
--- End one delivery. at: where the arguments of its kind begin. Twin of policy/transitions.py.
+-- Settle one delivery. The arguments of its kind begin at ARGV[at]. Port of policy/transitions.py.
 local function settle(t, kind, ago, ARGV, at)
   local q = queue(t.texts.queue)
   local f = flow(q, code(t))
   local back = kind == 'y' or kind == 'l'
-  if f.ordered and f.run[1][2] ~= line_member(t) and not back then return '0' end -- only the first of a run can end
+  if f.ordered and f.run[1][2] ~= line_member(t) and not back then return '0' end -- a run is settled in order
   if ago ~= '' then t.started_at = now - ago end
   local acked = kind == 'A' or kind == 'a'
   if kind ~= 'd' and not back and kind ~= 'w' then t.attempts = t.attempts + 1 end
@@ -95,7 +96,7 @@ local function settle(t, kind, ago, ARGV, at)
   return '1'
 end
 
--- Read the flows of these tasks together. Records without a partition need not be taken apart for that.
+-- Read the flows of these tasks together. Records without a partition need not be parsed for that.
 local function load_flows_of(ids)
   local codes = {}
   for i = 1, #ids do

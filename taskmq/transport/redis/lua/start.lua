@@ -1,9 +1,9 @@
--- Start: store steps of a workflow and those of its stages that are new, all or none.
+-- Atomically store a workflow's steps and its new stages.
 --
--- ARGV   3 workflow, 4 when to look at it, 5 queue and 6 key of its root, or "", 7 digests of the root's content
---        8 number of stages, then for each first, last, size, waits, opens (include/steps.lua), and root or ""
+-- ARGV   3 workflow, 4 the time of its next check, 5 queue and 6 key of its root or "", 7 the root's content digests
+--        8 the number of stages, then for each: first, last, size, waits, opens (include/steps.lua), and root or ""
 --        then the arguments of publish.lua from its 3rd on
--- reply  that of publish.lua. If the key is taken, the id of the task that has it, and nothing was stored
+-- reply  that of publish.lua. If the key is taken, the id of its holder, and nothing is stored
 
 local at, words = 9 + 6 * ARGV[8], {ARGV[1], ARGV[2]}
 for i = at, #ARGV do words[#words + 1] = ARGV[i] end
@@ -14,7 +14,7 @@ if ARGV[6] ~= '' then
     return {holder}
   end
 end
--- These writes are sent with those of publish, and not at all if it refuses.
+-- These writes are sent with those of publish.lua, and not at all if it rejects the batch.
 local waits = H .. 'waits:' .. ARGV[3]
 for i = 9, at - 1, 6 do
   local first = ARGV[i]

@@ -1,9 +1,14 @@
--- Numbers about a queue. Reads only.
+-- Return a queue's statistics. Read-only.
 --
 -- ARGV   3 queue
--- reply  {} if the queue does not exist; else its conf, "served,partitions,when the rate lets the next task start or
---        nothing", how many are scheduled, running, retrying and dead, for each priority since when the oldest of the next tasks has been
---        ready, or "", for each priority how many more are ready than counts:<q> says, counts:<q>, specs:<q>, and 1 if that is more than was counted
+-- reply  {} if the queue does not exist. Otherwise:
+--          its conf
+--          "served,partitions,the time when the rate next allows a start, or nothing"
+--          the numbers of scheduled, running, retrying and dead tasks
+--          for each priority, since when the oldest task at the front has been ready, or ""
+--          for each priority, the correction to the ready count in counts:<q>
+--          counts:<q> and specs:<q>
+--          1 if there were too many tasks to count that correction completely
 
 local name = ARGV[3]
 if redis.call('EXISTS', K('state', name)) == 0 then return {} end
@@ -12,7 +17,7 @@ local q = Q[name]
 local after, upto = '(' .. I(now), I(now)
 local function counted(what, from, to) return redis.call('ZCOUNT', K(what, name), from, to) end
 
--- ── the tasks that are next ──
+-- ── the tasks at the front ──
 
 local oldest = {} -- by priority
 local function look(m)
@@ -75,7 +80,7 @@ if blocked_head then waits_since(tonumber(priority_in(blocked_head)), block[2]) 
 local expired = overdue('leases', 10000)
 for i = 1, #expired, 2 do waits_since(priority_of_due(lease_member.due_member(expired[i])), expired[i + 1]) end
 
--- ── what is due but not in its line yet, and what is in line but must wait for its retry ──
+-- ── due tasks that are not promoted yet, and ready tasks that still await their retry ──
 
 local by_priority, lagging = {}, 0
 for p = 0, 9 do by_priority[p] = 0 end

@@ -1,4 +1,4 @@
--- Keep the names of many queues, so that claims and waits send only their digest (many_queues.lua).
+-- Store the names of a large set of queues, so that claims and waits send only their digest (many_queues.lua).
 --
 -- ARGV   3 digest, then the queues
 

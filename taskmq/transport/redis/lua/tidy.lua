@@ -1,11 +1,12 @@
--- Housekeeping of one queue: tasks that are due enter their lines, leases end, late tasks expire, and records are
--- deleted whose retention is over. One batch of each.
+-- Maintain one queue: promote due tasks, reap expired leases, expire tasks and delete records past their retention, one
+-- batch of each.
 --
--- ARGV   3 queue, 4 how many of each at most
+-- ARGV   3 queue, 4 the batch size
 -- reply  {promoted, reaped, expired, deleted, 1 if there may be more}
 
--- Virtual time grows by one turn a round, and must stay below one priority in a turn's score. Long before that, all
--- tags are reduced together. Not to zero: there the tags of flows that wait behind virtual time would become equal.
+-- Virtual time grows by one turn in each round, and must stay below the score increment of one priority. Long before it
+-- gets there, all tags are reduced by the same amount. They are not reduced to zero, which would make the tags of flows
+-- behind virtual time equal.
 local function turn_back(q)
   local by = q.v - 2 ^ 47
   q.v, q.j, q.plain.tag, q.dirty = 2 ^ 47, max(0, q.j - by), max(0, q.plain.tag - by), true
@@ -31,7 +32,7 @@ end
 
 -- @body
 
-if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- only listed, never used
+if redis.call('EXISTS', K('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
 local q, most = queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
 local promoted, more = promote(q, most)
 local reaped, more_ended = reap(q, most)

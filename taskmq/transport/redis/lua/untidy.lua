@@ -1,7 +1,7 @@
--- In which queues of a single server tidy.lua may find something to do. Reads only.
+-- Find the queues of a single server in which tidy.lua may have work. Read-only.
 --
--- ARGV   3, 4 the first and the last place in the list of queues
--- reply  how many queues there are in these places, then the names of those to tidy
+-- ARGV   3, 4 the first and last position in the queue index
+-- reply  the number of queues in that range, then the names of those that need maintenance
 
 local names, keys, moment = redis.call('ZRANGE', P .. 'queues', ARGV[3], ARGV[4]), {}, I(now)
 local function has_ended(key) return redis.call('ZCOUNT', key, '-inf', moment) > 0 end

@@ -1,8 +1,8 @@
--- The list of workers.
+-- The worker registry.
 --
--- ARGV   3 "heartbeat", 4 id, 5 row (JSON), 6 for how long; or "forget", id; or "list"
--- reply  of "list" for each live worker seen_at and its row
--- workers  HASH id → "end,seen_at\n<JSON>"
+-- ARGV   3 "heartbeat", 4 id, 5 row (JSON), 6 TTL; or "forget" and an id; or "list"
+-- reply  for "list", each live worker's seen_at and row
+-- workers  HASH id → "expiry time,seen_at\n<JSON>"
 
 local key = H .. 'workers'
 if ARGV[3] == 'heartbeat' then

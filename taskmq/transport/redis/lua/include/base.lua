@@ -1,65 +1,65 @@
--- What every script stands on: the prefix, the clock, and sorted sets with this call's own changes.
+-- The foundation of every script: the key prefix, the clock, and sorted sets that reflect this call's changes.
 --
--- All scripts and includes are one library, which the server loads once (client/scripts.py). This is the order of the
--- includes; each uses only what is above it:
+-- All scripts and includes form one library, which the server loads once (client/scripts.py). The includes are listed
+-- in order, and each uses only those above it:
 --
 -- @include base             this file
--- @include format           the texts of tasks, partitions and queues, and the patterns that read them
+-- @include format           the string formats of tasks, partitions and queues, and their patterns
 -- @include window           a sliding window of starts
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
 -- @include limits           concurrency limits by key
--- @include flow             partitions: who may run, and whose turn it is
--- @include line             where a task waits, and its moves from there
--- @include ending           how tasks and deliveries end
--- @include steps            steps of workflows that wait for others
--- @include commit           all changes become commands
--- @include revive           dead letters are queued again
+-- @include flow             partitions: eligibility and serving order
+-- @include line             ready lists and timers
+-- @include ending           finishing tasks and reaping leases
+-- @include steps            workflow steps and their dependencies
+-- @include commit           turning all changes into commands
+-- @include revive           requeueing dead letters
 -- @include choose           the claim rule
 -- @include claim            the general path of a claim
--- @include idle_queue       the fast path: what it reads and writes of a queue
--- @include fast_records     the fast path: records after a claim, and after a success
+-- @include idle_queue       the fast path: reading and writing a queue
+-- @include fast_records     the fast path: records after a claim and after a success
 -- @include fast_partitions  the fast path: partitions
 -- @include fast_path        the fast path: publish, reserve, settle
--- @include many_queues      which of very many queues a claim opens
+-- @include many_queues      choosing which of many queues a claim opens
 --
--- An include first names what it gives to the others, because Lua allows a function 200 locals, and keeps the rest
--- between `do` and `end`. What lives for one call only is made again by the functions in `resets`; a table that nobody
--- has used stays.
+-- Lua allows a function only 200 locals, so an include first declares what it exports and keeps the rest between `do`
+-- and `end`. The functions in `resets` recreate per-call state, and keep tables that were not used.
 --
--- A script's body only reads. What it wants to change it changes in Lua tables, and `commit` turns them into commands
--- at the very end, none of whose replies is used. (The fast path has writes of its own, also at its end.) So a script
--- that fails half-way has changed nothing, and the same file can run outside the server: its reads under WATCH, its
--- writes as one MULTI/EXEC (?lua=off).
+-- A script's body only reads from the server. It makes its changes in Lua tables, and `commit` turns them into commands
+-- at the very end, without using their replies. (The fast path does its own writes, also at its end.) A script that
+-- fails halfway has therefore changed nothing, and the same file can run outside the server, with its reads under WATCH
+-- and its writes in one MULTI/EXEC (?lua=off).
 --
--- ARGV[1] prefix of all keys   ARGV[2] the time in microseconds, 0: the server's clock
--- KEYS    in a cluster {p}{name}:state, and a key that never exists. There a call is about one queue (or another name),
---         and all its keys are in that name's slot. The second key makes the server reply TRYAGAIN while the slot
---         moves.
+-- ARGV[1]  the prefix of all keys
+-- ARGV[2]  the time in microseconds, or 0 to use the server's clock
+-- KEYS     in a cluster, {p}{name}:state and a key that never exists. A call then concerns one queue (or other
+--          name), and all its keys are in that name's slot. The second key makes the server reply TRYAGAIN while
+--          the slot is migrating.
 --
--- Short names that everybody uses:
---   P      prefix of all keys
---   H      prefix of the keys that belong to no queue, such as t:<id>: P, in a cluster with the slot
---   K, K2  the key of a queue and of something that it has by name: K('state', 'emails'), K2('part', 'emails', '!c7')
---   I      an integer as text
---   W      commands to be sent at the end
+-- Short names used in all files:
+--   P      the prefix of all keys
+--   H      the prefix of keys that belong to no queue, such as t:<id>: P, plus the hash tag in a cluster
+--   K, K2  a queue's key, and that of one of its named objects: K('state', 'emails'), K2('part', 'emails', '!c7')
+--   I      formats an integer
+--   W      the commands to send at the end
 --   Z      sorted sets by key (zset)
 --   Q, QN  queues by name, and in the order in which they were read (queue.lua)
 --   T      tasks by id (task.lua)
 --   L      limits by key (limits.lua)
---   U, PB  in scores, one turn and one priority (queue.lua)
--- and as locals: q a queue, f a flow, t a task, m and s a member of a sorted set and its score, c a candidate, v a view
--- (claim.lua)
+--   U, PB  the score increments of one turn and one priority (queue.lua)
+-- Common locals: q is a queue, f a flow (a partition, see flow.lua), t a task, m and s a sorted-set member and its
+-- score, c a candidate and v a view (claim.lua). In identifiers, "line" means a ready list.
 
 local run = {} -- the scripts by name
-local fast_path = {} -- the same for plain calls (fast_path.lua); one that returns nil leaves the call to the general path
+local fast_path = {} -- fast-path variants (fast_path.lua); returning nil falls back to the general path
 local P, now, H
-local home -- in a cluster the name that decides the slot, else nil
+local home -- in a cluster, the name that selects the slot; otherwise nil
 local W
 local resets, clean = {}, false
-local woken, begun -- in a cluster these go with every reply: how many waiters there is work for, whether the queue is new
+local woken, begun -- added to every reply in a cluster: the number of waiters to wake, and whether the queue is new
 
--- While it loads a library a server keeps Lua's own libraries from it; they are there at the first call.
+-- Lua's standard libraries are unavailable while the server loads a function library, so bind them on the first call.
 local format, sub, byte, match, gmatch, concat, floor, max, min
 local function prepare()
   format, sub, byte, match, gmatch = string.format, string.sub, string.byte, string.match, string.gmatch
@@ -72,7 +72,7 @@ end
 
 local function enter_script(name, KEYS, ARGV)
   if not format then prepare() end
-  if not clean then -- the last one failed
+  if not clean then -- the previous call failed
     reset()
     clean = true
   end
@@ -103,7 +103,7 @@ local function enter_script(name, KEYS, ARGV)
   return reply
 end
 
--- The keys of a queue, and of what it has by name. Twin of keys.py.
+-- Return the key of a queue's structure, or of one of its named objects. Mirrors keys.py.
 local function K(what, name)
   if not home then return P .. what .. ':' .. name end
   if name ~= home then error('queue ' .. name .. ' is not in the slot of ' .. home) end
@@ -114,24 +114,22 @@ local function K2(what, name, part)
   return K(what .. ':', name) .. part
 end
 
--- Most tasks that one call promotes or deletes, over all its queues; of what is dearer – in partitions, ended leases,
--- late starts – half as many, and of parked ones that return a quarter, less the more fell due (reserve.lua). Each
--- takes 15 to 80 µs, during which the server answers nobody; and a call is cheap, so more at once would gain nothing.
--- (Without such a bound, leases that ended together held the server for 600 ms.)
+-- Maximum number of tasks that one call promotes or deletes, over all its queues. Costlier work (partitions, expired
+-- leases, expired tasks) is limited to half as many, and unparking to at most a quarter (reserve.lua). Each task blocks
+-- the server for 15 to 80 µs, and calls are cheap, so larger batches would gain nothing. Without a limit, leases that
+-- expire together can block the server for 600 ms.
 --
--- The longest calls still take 6 to 10 ms, up to half of it Lua's collector, which then sweeps what large publishes have
--- left. Rejected: a slower pace of it in all other scripts. The longest calls get a fifth shorter, but those about
--- ordered tasks a tenth dearer, and the heap grows.
+-- The longest calls still take 6 to 10 ms. Up to half of that is Lua's garbage collector sweeping after large enqueues.
 local BATCH, HALF = 48, 24
 
--- An integer in a command. Lua's own way keeps 14 digits, and writes -0 and 1e+15 differently on Redis and Valkey; and
--- %d takes a third of the time of %.0f.
+-- Format an integer for a command. Lua's default keeps only 14 digits, and formats -0 and 1e+15 differently on Redis
+-- and Valkey. %d takes a third of the time of %.0f.
 local function I(x) return format('%d', x) end
 
--- Any number in a command; whole ones, which most are, in a tenth of the time.
+-- Format any number for a command. Integers, the common case, take a tenth of the time.
 local function real(x) return x == floor(x) and x < 2 ^ 53 and I(x) or format('%.17g', x) end
 
--- Whether text a sorts before b by its bytes. Lua's < asks the server's locale.
+-- Return whether string a sorts before b by bytes. Lua's < depends on the server's locale.
 local function before(a, b)
   if a == b then return false end
   local from, n = 1, min(#a, #b)
@@ -143,8 +141,8 @@ local function before(a, b)
   return #a < #b
 end
 
--- A cache for many calls, of what a text means: only what follows from the text alone, and nobody may change it. When
--- it is full it is emptied. Returns two functions: look up, and remember.
+-- Create a cache of parsed strings that persists across calls. Values must depend only on the string and must not be
+-- modified. The cache is cleared when it is full. Returns two functions: get and put.
 local function new_cache(most)
   local known, n = {}, 0
   return function(text) return known[text] end, function(text, meaning)
@@ -160,18 +158,19 @@ local function send()
   for i = 1, #W do redis.call(unpack(W[i])) end
 end
 
-local NONE = {} -- stays empty
+local NONE = {} -- a shared table that must stay empty
 
 -- ── sorted sets ──
 
 local zset, zadd, zrem, zfirst, zlast, zscore, walk, Z
 do
 
--- members, scores  what was read so far, in order; n: how much that is; read_all: there is no more
--- at               position of the first that may still be there
--- added, removed   this call's changes, which hide what the server has: member → score, member → true
--- first, first_score  the first of `added`; but when `stale` it must be looked for again, and otherwise one of `ties`,
---                  which have its score, may be before it
+-- The fields of a sorted set:
+--   members, scores     the entries read so far, in order; n is their number, and read_all means that none remain
+--   at                  the position of the first entry that may not have been removed
+--   added, removed      this call's changes, which override the server's data: member → score, member → true
+--   first, first_score  the smallest entry of `added`. It must be recomputed if `stale` is set. Otherwise, a member
+--                       in `ties`, which has the same score, may still precede it
 
 resets[#resets + 1] = function() W, Z, woken, begun = {}, {}, 0, 0 end
 function zset(key)
@@ -186,7 +185,7 @@ function zset(key)
   return z
 end
 
--- Read k more of its members.
+-- Read k more members.
 local function zload(z, k)
   local read = redis.call('ZRANGE', z.key, z.n, z.n + k - 1, 'WITHSCORES')
   if #read > 0 and z.n == 0 then z.members, z.scores = {}, {} end
@@ -204,15 +203,15 @@ local function begin_changes(z) z.added, z.removed, z.dirty = {}, {}, true end
 function zadd(z, member, score)
   if not z.dirty then begin_changes(z) end
   z.added[member] = score
-  if z.removed[member] then z.removed[member] = nil end -- to set nil where nothing is makes a table grow
+  if z.removed[member] then z.removed[member] = nil end -- assigning nil to a missing key can make a table grow
   if z.stale then return end
   if z.first == member then
     z.stale = true
   elseif z.first == nil or score < z.first_score then
     z.first, z.first_score, z.ties = member, score, nil
   elseif score == z.first_score then
-    -- Many leases and ended tasks have one score, are alike for 30 letters, and nobody asks for the first of them: to
-    -- compare each one here took a quarter of a claim of 100.
+    -- Defer the comparison. Leases and finished tasks often share a score and a 30-byte prefix, and their minimum is
+    -- rarely needed. Comparing each one here would take a quarter of the time of a claim of 100.
     local ties = z.ties
     if ties then ties[#ties + 1] = member else z.ties = {member} end
   end
@@ -225,7 +224,7 @@ function zrem(z, member)
   z.removed[member] = true
 end
 
--- The first member that this call has added, and its score.
+-- Return the smallest member that this call has added, and its score.
 local function first_added(z)
   if z.stale then
     z.first, z.stale, z.ties = nil, nil, nil
@@ -244,7 +243,7 @@ local function first_added(z)
   return z.first, z.first_score
 end
 
--- The first member and its score; nil when there is none. Reads k at a time.
+-- Return the first member and its score, or nil if the set is empty. Reads k members at a time.
 function zfirst(z, k)
   local m, s
   while true do
@@ -264,7 +263,7 @@ function zfirst(z, k)
   return m, s
 end
 
--- The greatest score; nil when the set is empty.
+-- Return the largest score, or nil if the set is empty.
 function zlast(z)
   local greatest
   for _, score in pairs(z.added) do
@@ -281,7 +280,7 @@ function zlast(z)
   end
 end
 
--- The score of a member; nil when it is not there.
+-- Return a member's score, or nil if it is not in the set.
 function zscore(z, member)
   if z.removed[member] then return nil end
   if z.members[z.at] == member and not z.added[member] then return z.scores[z.at] end
@@ -289,8 +288,8 @@ function zscore(z, member)
   return score and tonumber(score)
 end
 
--- A cursor over a set as it is now. `step` moves it to the next member m with score s; at the end m is nil. It reads
--- `first` members, then `page` at a time.
+-- Return a cursor over a set's current contents. `step` advances it to the next member m with score s, and m is nil at
+-- the end. It reads `first` members and then `page` at a time.
 local function cursor(z, first, page)
   local added = NONE
   if z.dirty and next(z.added) then
@@ -325,7 +324,7 @@ local function step(c)
   end
 end
 
--- A function that returns the next member, score and set of several sets read as one; nil at the end.
+-- Return an iterator that merges several sets. It yields member, score and set, and nil at the end.
 function walk(sets, first, page)
   local cursors = {}
   for i = 1, #sets do cursors[i] = cursor(sets[i], first, page) end

@@ -1,29 +1,28 @@
--- The claim rule: whose tasks come next. Twin of `choose` in policy/claim.py, where the essay is.
+-- The claim rule, which chooses the next tasks. Port of `choose` in policy/claim.py, which explains it.
 --
--- A candidate is one queue in one claim. There are three kinds: of the general path (claim.lua), and of the fast path a
--- plain line (fast_path.lua) and a queue with simple partitions (fast_partitions.lua). `choose` uses only what all of
--- them offer:
+-- A candidate is one queue in one claim. There are three kinds: the general one (claim.lua), and the fast path's plain
+-- queue (fast_path.lua) and queue with simple partitions (fast_partitions.lua). `choose` uses only their common
+-- interface:
 --
---   name, weight, served  for the turns between queues
---   room                  how many more of its tasks may start; nil or false: any number
---   taken                 how many it has given
---   best(c)               whether it has a next head; `band` is then the priority of it (in an aging queue 0)
---   take(c)               takes this head; returns its line member, and its view
---   follow(c, v)          takes the next task of an ordered partition whose head was taken; returns its line member or
---                         nil
---   is_line, take_line(c, n)  a queue whose first n tasks in line are the answer if it is the only one; returns picks
+--   name, weight, served      the state for fairness between queues
+--   room                      how many more of its tasks may start; nil or false for no limit
+--   taken                     how many of its tasks were picked
+--   best(c)                   returns whether there is a next head, and sets `band` to its priority (0 if aging)
+--   take(c)                   picks that head, and returns its ready member and its view
+--   follow(c, v)              picks the next task of an ordered partition whose head was picked; returns it or nil
+--   is_line, take_line(c, n)  if the queue is alone, its first n ready tasks are the result; returns the picks
 --
--- A view is one flow in one claim; `choose` reads its `c`, the candidate, and `ordered`. If the list of candidates is
--- `gated`, any task that is taken may change all heads, because the queues may share a limit.
+-- A view is one partition in one claim. `choose` reads its candidate `c` and its `ordered` flag. If the list of
+-- candidates is `gated`, the queues may share a limit, so any pick may change all heads.
 
 local choose
-local halted = false -- a candidate ends the claim: `choose` returns what it has so far
+local halted = false -- set by a candidate to end the claim; `choose` then returns the picks so far
 do
 
 local CATCH_UP = 10 -- policy/claim.py
 
--- Whether the rival, or a closed queue for which it stands, comes before a queue of this key and name. With another
--- floor than that of their order, and somebody below it, it may be any of them.
+-- Return whether the best unopened queue (`rival`), or another unopened one, may precede a queue with this key and
+-- name. If the floor differs from the one used for ranking and a queue is below it, any of them may.
 local function is_before(rival, least, key, name)
   local known = rival.top - CATCH_UP
   if least ~= known and rival.service < max(least, known) then return true end
@@ -31,8 +30,8 @@ local function is_before(rival, least, key, name)
   return own < key or (own == key and before(rival.name, name))
 end
 
--- Whose turn it is between queues, with its service counted: among those with the most urgent head the one that has
--- been served least for its weight. rival: the first of the queues that are closed; nil: it is the turn of one of them.
+-- Return the queue with the next turn, and count its service: among the queues with the most urgent head, the one
+-- served least for its weight. `rival` is the best unopened queue. Returns nil if an unopened queue has the turn.
 local function next_queue(candidates, rival)
   local top_band, top = -1, -1
   for i = 1, #candidates do
@@ -64,7 +63,7 @@ local function next_queue(candidates, rival)
   return winner
 end
 
--- The candidates that have a head which may start.
+-- Return the candidates that have a head that may start.
 local function with_head(candidates)
   local found = {}
   for i = 1, #candidates do
@@ -80,8 +79,8 @@ local function count_pick(c)
   if c.room then c.room = c.room - 1 end
 end
 
--- Head by head, until there are n or nobody has one. Returns the views of ordered partitions among them.
--- look_again: after the last one, too, so that what must be parked is parked
+-- Pick heads until there are n or none remain. Returns the views of the ordered partitions among them. With look_again,
+-- also examine the heads after the last pick, so that those with a full limit are parked.
 local function take_heads(picks, candidates, n, look_again)
   local claimed, gated, rival = NONE, candidates.gated, candidates.rival
   candidates = with_head(candidates)
@@ -118,7 +117,7 @@ local function take_heads(picks, candidates, n, look_again)
   return claimed
 end
 
--- Fill up to n with runs: one more task of each ordered partition that gave its head, round after round.
+-- Fill up to n with runs: in each round, one more task from each ordered partition whose head was picked.
 local function take_followers(picks, claimed, n)
   while claimed[1] and #picks < 2 * n do
     local left = {}
@@ -137,8 +136,8 @@ local function take_followers(picks, claimed, n)
   end
 end
 
--- The next n tasks of these candidates, in order: a list of line member, view, line member, view, …; and how many of
--- them are heads. The others, followers, fill up if `runs`. plan: what was chosen among the queues of a cluster
+-- Return the next n tasks as a flat list of ready member, view, ready member, view, …, and the number of heads among
+-- them. If `runs` is set, followers fill the remaining slots. `plan` is the choice made among a cluster's queues
 -- (claim.lua).
 function choose(candidates, n, runs, plan)
   if plan then n = plan.heads end

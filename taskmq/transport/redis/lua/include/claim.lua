@@ -1,24 +1,24 @@
--- The general path of a claim: its candidates for `choose`, and what a claim writes. Twin of policy/claim.py (Queue)
--- and memory/eligibility.py.
+-- The general path of a claim: its candidates for `choose`, and its writes. Port of Queue in policy/claim.py and of
+-- memory/eligibility.py.
 --
--- A candidate c has
---   q           its queue
---   runs        the specs that the claim can run; nil: all
---   page        how many members of a line to read at a time
---   heap        the flows that compete for the next turn: a sorted list from `first` on. A flow that takes a turn goes
---               back near its end, so little moves
---   turns       reads more flows in the order of their turns; nil when all are read
---   parked      {view, position} of the tasks that the claim parks
---   again       the flow that gave the last head, until it competes again
--- A view v is one flow in it, with
---   members, scores  what was read of its line
---   read        reads on; nil at the end
---   at          how many of them were taken or parked
+-- A candidate c has these fields:
+--   q       its queue
+--   runs    the specs that the claim can run, or nil for all
+--   page    how many members of a ready list to read at a time
+--   heap    the partitions that compete for the next turn, as a sorted list starting at `first`. A partition that
+--           takes a turn is reinserted near the end, so few entries move
+--   turns   reads more partitions in serving order; nil once all are read
+--   parked  {view, position} of the tasks that the claim parks
+--   again   the partition that supplied the last head, until it competes again
+-- A view v is one partition of a candidate:
+--   members, scores  the entries read from its ready list
+--   read             reads the next entry; nil at the end
+--   at               how many entries were picked or parked
 
 local queue_candidate, deliver, write_back, PARK, parked_now
 do
 
-PARK = 100 -- most tasks that one claim parks
+PARK = 100 -- maximum number of tasks that one claim parks
 resets[#resets + 1] = function() parked_now, halted = 0, false end
 
 local function view_head(v)
@@ -35,17 +35,17 @@ local function view_head(v)
   return m
 end
 
--- What orders the flows in the heap: a score, and a text where scores are equal.
+-- Return a partition's sort key in the heap: a score, and a string that breaks ties.
 local function heap_key(c, v)
   local m, s = v.members[v.at + 1], v.scores[v.at + 1]
   if c.aging then return s, m end
   return priority_score(m) + v.tag, v.code
 end
 
--- Whether this claim cannot run the task; then it hides its partition, too.
+-- Return whether this claim cannot run the task. Such a head hides its whole partition.
 local function hides(c, m) return c.runs and not c.runs[spec_in(m)] end
 
--- Whether the task has a limit without a free slot.
+-- Return whether the task has a limit without a free slot.
 local function full(c, m)
   if not has_limit(c.q, spec_in(m)) then return false end
   local numbers, texts = numbers_and_texts(id_in(m))
@@ -55,10 +55,10 @@ end
 local function take_slot(c, m)
   if not has_limit(c.q, spec_in(m)) then return end
   local numbers, texts = numbers_and_texts(id_in(m))
-  if texts then limits.start(texts.limit, texts.terms or numbers.slots) end -- else somebody has deleted its record
+  if texts then limits.start(texts.limit, texts.terms or numbers.slots) end -- otherwise its record was deleted
 end
 
--- The flow competes with its next task, if it has one that this claim may take.
+-- Add a partition to the heap if this claim may take its next task.
 local function compete(c, v)
   local m = view_head(v)
   if m == nil or v.room == 0 or (c.gated and hides(c, m)) then return end
@@ -77,7 +77,7 @@ local function pop(c)
   return v
 end
 
--- Reads what of a partition may start, in order: of an ordered one nothing behind a parked task.
+-- Return an iterator over a partition's startable tasks. In an ordered partition, it stops at a parked task.
 local function line_reader(f, page)
   local entries = walk({f.line}, 1, page)
   if not f.parked then return entries end
@@ -94,7 +94,7 @@ local function new_view(c, f, read)
   }
 end
 
--- Read up to k more flows in the order of their turns; false at the end.
+-- Read up to k more partitions in serving order. Returns false at the end.
 local function read_flows(c, k)
   local codes, scores = {}, {}
   while #codes < k do
@@ -120,7 +120,7 @@ local function read_flows(c, k)
   return true
 end
 
--- The flow whose turn it is. More flows are read until none of them can come before it.
+-- Return the partition with the next turn, reading more partitions until no unread one can precede it.
 local function first_view(c)
   while c.turns do
     local v = c.heap[c.first]
@@ -130,7 +130,7 @@ local function first_view(c)
   return c.heap[c.first]
 end
 
--- Where one task is parked, those behind it are likely looked at next: read them together.
+-- After a task is parked, the following ones will probably be examined too, so read them together.
 local function read_ahead(v)
   if v.members[v.at + 1] then return end
   local ids = {}
@@ -142,12 +142,12 @@ local function read_ahead(v)
   load_tasks(ids)
 end
 
--- ── what `choose` asks for ──
+-- ── the interface for `choose` ──
 
 local Candidate = {}
 Candidate.__index = Candidate
 
--- Parks heads whose limits are full, until one can start. Too many of them end the claim.
+-- Park heads whose limits are full until one can start. Parking too many ends the claim.
 function Candidate.best(c)
   if c.again then
     local v = c.again
@@ -224,15 +224,15 @@ function queue_candidate(q, runs, page)
   return c
 end
 
--- ── what the claim leaves ──
+-- ── storing the result ──
 
-local groups -- runs in this claim
+local groups -- the number of runs in this claim
 
--- A task is running from now on. position: its place in the claim
+-- Mark a task as running. `position` is its position in the claim.
 local function start(v, t, m, position, worker, batch, default_lease)
   local q, f, group = v.c.q, v.f, 0
   leave(q, t, f)
-  if v.ordered and v.taken > 1 then -- a run: blame looks at it for itself
+  if v.ordered and v.taken > 1 then -- a run is its own group when leases are reaped
     if not v.group then
       groups = groups + 1
       v.group = groups
@@ -257,18 +257,18 @@ function deliver(picks, worker, batch, default_lease)
   groups = 0
   for i = 1, #ids do
     local m, v, t = picks[2 * i - 1], picks[2 * i], task(ids[i])
-    v.given = v.given + 1 -- for `run_add`: an ordered partition gives its first members, without a gap
+    v.given = v.given + 1 -- for `run_add`: an ordered partition supplies consecutive members
     if t then
       start(v, t, m, i, worker, batch, default_lease)
       tasks[#tasks + 1] = t
-    else -- somebody has deleted its record
+    else -- its record was deleted
       zrem(v.f.plain and line_of_spec(v.c.q, spec_in(m)) or v.f.line, m)
     end
   end
   return tasks
 end
 
--- Park a task that stood in line. Only its state changes, so its record need not be taken apart.
+-- Park a ready task. Only its state changes, so its record need not be parsed.
 local function park_standing(q, f, m, s)
   local id = id_in(m)
   local numbers, texts = numbers_and_texts(id)
@@ -284,7 +284,7 @@ local function park_standing(q, f, m, s)
   sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. id, raw[id]
 end
 
--- Store what the claim leaves of a queue: service, virtual time, parked tasks, and the flows that gave or parked some.
+-- Store a claim's effects on a queue: service count, virtual time, parked tasks and the affected partitions.
 function write_back(c)
   local q = c.q
   if c.served ~= q.served then q.served, q.service_changed = c.served, true end
@@ -307,11 +307,11 @@ end
 
 end
 
--- What was chosen among the queues of a cluster, told to each of them (cluster/selection.py):
--- "heads,followers,look,seen,served"
+-- A plan tells one queue of a cluster what was chosen from it (cluster/selection.py). Its format is
+-- "heads,followers,look,seen,served":
 --   heads, followers  how many tasks to claim
---   look              whether to look at the next head after that, so that it is parked if it must be
---   seen, served      the queue's service when it was looked at, and after this claim
+--   look              whether to examine the next head afterwards, and park it if necessary
+--   seen, served      the queue's service count at the time of the peek, and after this claim
 local plans = {}
 function plans.of(text)
   local heads, followers, look, seen, served = match(text, '^(%d+),(%d+),(%d),([^,]*),([^,]*)$')
@@ -321,7 +321,7 @@ function plans.of(text)
   }
 end
 
--- A queue's service after a claim by a plan, whose maker may not have seen what others claimed meanwhile.
+-- Return a queue's service count after a planned claim, allowing for claims made since the peek.
 function plans.served(plan, served, taken)
   local asked = plan.heads + plan.followers
   if served == plan.seen and taken == asked then return plan.served end

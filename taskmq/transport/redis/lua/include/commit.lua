@@ -1,16 +1,15 @@
--- The end of every script that changes something: the changes in all tables become commands, and no reply is used.
+-- The last step of every writing script: turn the changes in all tables into commands, whose replies are not used.
 --
--- wake:<q>  LIST of at most WAKES tokens, each of which wakes a worker that waits for work of the queue (BLPOP)
--- waiting   exists while somebody waits for work of this queue: in a cluster, where those lists have a slot of their
---           own
+-- wake:<q>  LIST of at most WAKES tokens. Each wakes one worker that waits for the queue (BLPOP)
+-- waiting   in a cluster, where the wake lists have their own slot: exists while a worker waits for this queue
 
 local commit, collect, in_pieces, to_wake, sets
 do
 
 local WAKES = 32
 
--- How many tokens to push for n new tasks: as many as the queue's list has room for. In a cluster none: the caller
--- pushes them (`woken`).
+-- Return how many tokens to push for n new tasks, limited by the room in the queue's list. In a cluster, return 0 and
+-- set `woken`, because the caller pushes them.
 function to_wake(name, n)
   if n == 0 then return 0 end
   if not home then return min(n, WAKES - redis.call('LLEN', K('wake', name))) end
@@ -29,8 +28,7 @@ local function wake_waiters()
   end
 end
 
--- Send these words at the end, as several commands if they are too many for one. fixed: how many words begin each
--- command.
+-- Buffer a command, split into several if it has too many arguments. The first `fixed` words begin each command.
 function in_pieces(words, fixed)
   local n = #words
   if n == fixed then return end
@@ -99,7 +97,7 @@ local function commit_limits()
   end
 end
 
--- sets: one command with key, value, … of all strings; records that were made without a table are in it already
+-- sets: one MSET for all string keys. Records that were built without a table are added to it directly.
 resets[#resets + 1] = function() sets = {'MSET'} end
 
 local function commit_tasks()
@@ -118,7 +116,7 @@ local function commit_tasks()
   in_pieces(gone, 1)
 end
 
--- Make commands of all that has changed so far.
+-- Turn all changes so far into commands.
 function collect()
   wake_waiters()
   for i = 1, #QN do commit_queue(QN[i]) end

@@ -1,14 +1,14 @@
--- How tasks end, and how deliveries end: by a settle, or with their lease. Twin of transport/memory/settle.py and
--- core.py; the essay on leases and blame is in policy/lease.py.
+-- Finishing tasks, and ending deliveries by a settle or an expired lease. Port of transport/memory/settle.py and
+-- core.py. policy/lease.py explains which expiries consume an attempt.
 --
--- done:<q>    ZSET of the ids of ended tasks by the end of their retention
--- dead:<q>    ZSET of the ids of dead letters by the time they died
--- leases:<q>  ZSET of lease members (format.lua) by the end of the lease
--- key:<len>:<q>:<key>  an idempotency key: "id of its task\ndigest of the content\nend of its own time, or nothing"
--- keys:<q>    ZSET of the keys that have a time of their own, by its end
+-- done:<q>             ZSET of the ids of finished tasks, by the end of their retention
+-- dead:<q>             ZSET of the ids of dead letters, by the time of failure
+-- leases:<q>           ZSET of lease members (format.lua), by expiry time
+-- key:<len>:<q>:<key>  an idempotency key: "task id\ncontent digest\nexpiry time, or nothing"
+-- keys:<q>             ZSET of the keys that have a TTL, by expiry time
 
-local DAY = 86400000000 -- how long a success is kept by default
-local steps = {ended = {}} -- steps.lua; ended: steps of workflows that this call has ended
+local DAY = 86400000000 -- the default retention of a success
+local steps = {ended = {}} -- see steps.lua; `ended` has the workflow steps that this call finished
 resets[#resets + 1] = function()
   if steps.ended[1] then steps.ended = {} end
 end
@@ -19,20 +19,20 @@ do
 
 local MAX_BLAMED, MAX_EXPIRIES = 10, 100
 local DIED = '"the worker died or froze: its lease ended"'
-local FIRST, LAST = 5, 20 -- how many failed attempts stay of a long history
-local LEASES = 500 -- how many leases beyond those that have ended are read to find the first of each group
+local FIRST, LAST = 5, 20 -- how many of the first and last failed attempts a history keeps
+local LEASES = 500 -- how many unexpired leases are read to find the first task of each group
 
--- ── ends ──
+-- ── idempotency keys and finishing ──
 
 function task_key.name(name, key) return K2('key', name, key) end
 
-local held_keys = {} -- what this call has written to keys; false: freed
+local held_keys = {} -- the keys that this call has written; false if released
 resets[#resets + 1] = function()
   if next(held_keys) then held_keys = {} end
 end
 
--- The id of the task that holds a key, the digest of its content, and the end of the key's own time; after that the id
--- is nil.
+-- Return the id of the task that holds a key, its content digest, and the key's expiry time. The id is nil if the key
+-- has expired.
 function task_key.holder(name)
   local held = held_keys[name]
   if held == nil then held = redis.call('GET', name) end
@@ -43,7 +43,7 @@ function task_key.holder(name)
   return id, digest, till
 end
 
--- Whether two lists of digests have one in common.
+-- Return whether two lists of digests have one in common.
 function task_key.alike(digests, others)
   for digest in gmatch(others, '%x+') do
     if string.find(digests, digest, 1, true) then return true end
@@ -63,8 +63,8 @@ function task_key.hold(q, key, id, digest, till)
   end
 end
 
--- Free a task's key. The digest moves to the task, which may be replayed. gone: the record is deleted; a key with a
--- time of its own outlives that.
+-- Release a task's key, and save its digest in the task for a replay. `gone` means that the record is being deleted,
+-- which a key with a TTL outlives.
 function task_key.free(t, gone)
   local key = t.texts.key
   if not key or (gone and t.numbers.key_life == 2) then return end
@@ -77,7 +77,7 @@ function task_key.free(t, gone)
   end
 end
 
--- One key, one task: a revived one has its key again, unless another task has taken it meanwhile.
+-- Give a replayed task its key back, unless another task has taken the key since.
 function task_key.take(q, t)
   local digest = t.texts.digest
   if digest and t.numbers.key_life ~= 2 and not task_key.holder(task_key.name(q.name, t.texts.key)) then
@@ -111,7 +111,7 @@ function finish(q, t, state, outcome)
   if t.numbers.delete_at <= now then delete(q, t) end
 end
 
--- How a task ends that comes back without success, if it was cancelled or its deadline is over.
+-- Return the state that a cancel request or a passed deadline forces on an unsuccessful task, if any.
 function forced_state(t)
   if t.cancel then return 'C' end
   if t.numbers.deadline_at and t.numbers.deadline_at <= now then return 'E' end
@@ -148,7 +148,7 @@ function set_lease(q, t, till)
   change(t)
 end
 
--- A worker does not have this task any more.
+-- Release a running task's lease and slots.
 function release(q, t, f)
   zrem(queue_set(q, 'leases'), lease_member.of_task(t))
   t.lease_until = nil
@@ -163,7 +163,7 @@ function release(q, t, f)
   change(t)
 end
 
--- A task that was claimed and not started goes back into its line, without an attempt less.
+-- Return a claimed task that never started to its ready list, without consuming an attempt.
 function hand_back(q, t, f)
   release(q, t, f)
   local end_state = forced_state(t)
@@ -174,9 +174,10 @@ function hand_back(q, t, f)
   end
 end
 
--- ── ended leases ──
+-- ── expired leases ──
 
--- One ended lease. guessed: the task was probably started. A last attempt is never guessed (policy/lease.py).
+-- Count one expired lease. `guessed` means that the task is assumed to have started, which never applies to a last
+-- attempt (policy/lease.py).
 local function count_expiry(q, t, f, guessed)
   release(q, t, f)
   set(t, 'expiries', (t.numbers.expiries or 0) + 1)
@@ -203,9 +204,9 @@ local function count_expiry(q, t, f, guessed)
   end
 end
 
--- The lease of a task has ended. In an ordered partition everything behind it in its run comes back with it: ended
--- leases are counted, the other tasks just go back. Of a long run only the last tasks come back in this call, and the
--- partition waits until all are. Returns whether this task was among them.
+-- Reap a task whose lease has expired. In an ordered partition, the rest of its run returns too: expired leases are
+-- counted, and the other tasks are handed back. Of a long run, one call returns only the last tasks, and the partition
+-- waits until all are back. Returns whether this task was among them.
 local function lose(q, t, guessed)
   local f, ids, among = flow(q, code(t)), {t.id}, true
   if f.ordered then
@@ -230,12 +231,12 @@ local function lose(q, t, guessed)
   return among
 end
 
--- The first leases that have ended, as {member, end}, and whether there may be more. There are `most` of them, and
--- those that end at the same time as the last.
+-- Return the first `most` expired leases as {member, expiry}, plus those that expire with the last one, and whether
+-- there may be more.
 --
--- The first task of a group is blamed, so a group whose leases end at one time must be judged in one call: one that
--- does not fit into this call waits for the next. If it does not fit into any call, all but its first task come first,
--- and go back without blame.
+-- The first task of a group is assumed to have started, so a group whose leases expire together must be handled in one
+-- call. A group that does not fit waits for the next call. If it fits in no call, all its tasks except the first are
+-- returned first, without consuming an attempt.
 local function ended_leases(q, most)
   local page, n = {}, 0
   local entries, last = walk({queue_set(q, 'leases')}, 1, HALF + 1), nil
@@ -261,7 +262,7 @@ local function ended_leases(q, most)
   return page, true
 end
 
--- The first unsettled task of each group was probably started: their ids, as keys of a table.
+-- Return the set of ids assumed to have started: the first unsettled task of each group.
 local function first_ones(q, page)
   local firsts, guessed = {}, {}
   for i = 1, #page do firsts[lease_member.group(page[i][1])] = 100000 end
@@ -280,20 +281,20 @@ local function first_ones(q, page)
   return guessed
 end
 
--- Take back tasks whose leases have ended. Returns how many ended, and whether there may be more.
+-- Take back tasks whose leases have expired. Returns the count, and whether there may be more.
 function reap(q, most)
   if not q.due or q.due > now then return 0, false end
   local page, more = ended_leases(q, most)
   if #page == 0 then return 0, more end
   local guessed, ids = first_ones(q, page), {}
-  table.sort(page, function(a, b) -- by end, then seq
+  table.sort(page, function(a, b) -- by expiry time, then seq
     return stands_before(a[2], lease_member.due_member(a[1]), b[2], lease_member.due_member(b[1]))
   end)
   for i = 1, #page do ids[i] = lease_member.id(page[i][1]) end
   load_with_flows(q, ids)
   for i = 1, #ids do
     local t = task(ids[i])
-    if not t then -- somebody has deleted its record
+    if not t then -- its record was deleted
       zrem(queue_set(q, 'leases'), page[i][1])
     elseif t.state == 'R' and not lose(q, t, guessed) then
       more = true
@@ -302,7 +303,7 @@ function reap(q, most)
   return #ids, more
 end
 
--- End waiting tasks that were not started in time. They take no turn. Returns how many, and whether there may be more.
+-- Expire waiting tasks that did not start in time. They use no turn. Returns the count, and whether there may be more.
 function expire(q, most)
   if not q.due or q.due > now then return 0, false end
   most = min(most, HALF)
@@ -322,14 +323,14 @@ function expire(q, most)
       drop(q, t, f)
       finish(q, t, 'E')
       if in_flow then update_eligibility(q, f) end
-    else -- somebody has deleted its record
+    else -- its record was deleted
       zrem(set, late[i])
     end
   end
   return #ids, #late == most or #ids < #late
 end
 
--- What every script does last to a queue that it has changed.
+-- Finish an operation on a queue. Every script calls this last for each queue that it changed.
 function finish_verb(q)
   look_for_missed(q)
   if q.due and q.due <= now then look_again(q) end

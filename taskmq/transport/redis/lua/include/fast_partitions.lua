@@ -1,13 +1,13 @@
--- The fast path for simple partitions: not stopped, no task aside or parked, no max_running. They are read and written
--- as text (format.lua, SIMPLE_PARTITION); flow.lua and claim.lua do the same in general. Where a function finds a
--- partition that is not simple, the call leaves the fast path (fast_path.lua has the list).
+-- The fast path for simple partitions, which are not stopped and have no delayed retries, parked tasks or max_running.
+-- Their state is read and written as a string (SIMPLE_PARTITION in format.lua). flow.lua and claim.lua handle the
+-- general case. A call that finds any other partition leaves the fast path (fast_path.lua lists the reasons).
 
 local fast_partitions = {}
 do
 
 local key_of_spec, read_entries, next_in_line = idle.key_of_spec, idle.read_entries, idle.next_in_line
 
--- Whether a partition has a text beside its line and turn (flow.lua, sync).
+-- Return whether a partition needs a state string (see `sync` in flow.lua).
 local function has_text(live, running, weight) return not live or running > 0 or weight ~= 1 end
 
 local function is_ordered(code) return byte(code) == 33 end -- '!'
@@ -15,11 +15,10 @@ local function turns_of(keys, name, head) return key_of_spec(keys, name, 'turns'
 
 -- ── publish ──
 
--- What a call publishes into partitions: by code the command that fills its line, and the codes in the order of their
--- first messages.
+-- Create the state of an enqueue into partitions: the ZADD for each code, and the codes in order of first use.
 function fast_partitions.new_lines(name) return {name = name, codes = {}, commands = {}} end
 
--- The command for the message at this argument (publish.lua); nil: it has more to it than a simple partition.
+-- Return the ZADD for the message at this argument (publish.lua), or nil if the message needs the general path.
 function fast_partitions.command_for(lines, ARGV, at)
   local code = ARGV[at + 4]
   if code == '' or ARGV[at + 3] ~= ';;' or ARGV[at + 5] ~= '' or ARGV[at + 7] ~= '' then return nil end
@@ -32,7 +31,7 @@ function fast_partitions.command_for(lines, ARGV, at)
   return command
 end
 
--- The first of the new tasks in a partition's line: the most urgent, and of these the first.
+-- Return the first of a partition's new tasks: the earliest of the most urgent ones.
 local function first_of(command)
   local first = command[4]
   for i = 6, #command, 2 do
@@ -41,9 +40,11 @@ local function first_of(command)
   return first
 end
 
--- Find out what else changes, without writing. Returns nil if this is not for the fast path, else true.
---   j, flows  of the queue, afterwards      joined  ZADDs for partitions that join the turns
---   texts     HSET of partitions' texts     wakes   how many waiters there is work for
+-- Compute the remaining changes without writing. Returns true, or nil if the general path is needed. Sets:
+--   j, flows  the queue's new values
+--   joined    the ZADDs for partitions that join the serving order
+--   texts     the HSET of partition states
+--   wakes     the number of waiters to wake
 function fast_partitions.plan_publish(keys, state, lines)
   local known = redis.call('HMGET', keys.flows, unpack(lines.codes))
   lines.j, lines.flows, lines.wakes, lines.joined = state.j, state.flows, 0, {}
@@ -62,9 +63,9 @@ function fast_partitions.plan_publish(keys, state, lines)
     end
     if not ordered then lines.wakes = lines.wakes + (#command - 2) / 2 end
     if live then
-      if not head or byte(first) > byte(head) then return nil end -- its turn changes
+      if not head or byte(first) > byte(head) then return nil end -- its position in the serving order would change
     elseif running == 0 or not ordered then
-      if head or (known[i] and running == 0) then return nil end -- no call leaves it like this
+      if head or (known[i] and running == 0) then return nil end -- no script produces this state
       lines.j, tag = join(lines.j, state.v, tag)
       lines.wakes = lines.wakes + 1
       lines.joined[#lines.joined + 1] = {turns_of(keys, lines.name, first), I(priority_score(first) + tag), code}
@@ -85,15 +86,13 @@ end
 
 -- ── reserve ──
 
--- A queue with partitions as a candidate for `choose`. Beside what any candidate of the fast path has (fast_path.lua):
---   plain_view      the flow of tasks without a partition: its head and tag, and whether it gave a task; false: it has
---                   none
---   codes, scores, texts  the partitions in the order of their turns, as far as they were read; turn: the position of
---                         the last
---                   one that was looked at, turns_read: how many were read before these
---   view            whose head is next
---   views           the partitions that gave a task
---   again, again_code  where the first of the parallel partitions that gave a task will have its next turn
+-- A queue with partitions as a candidate for `choose`. In addition to the fields in fast_path.lua, it has:
+--   plain_view            the unpartitioned tasks: head, tag, and whether one was picked; false if there are none
+--   codes, scores, texts  the current page of partitions in serving order
+--   turn, turns_read      the position of the last partition examined, and the number of partitions read
+--   view                  the view whose head is next
+--   views                 the partitions from which a task was picked
+--   again, again_code     the earliest next turn of a parallel partition from which a task was picked
 local Candidate = {ordered = false}
 Candidate.__index = Candidate
 
@@ -108,15 +107,16 @@ local function next_turn(c)
   c.turn = c.turn + 1
   if c.turn > #c.codes and not c.all_turns_read then
     local specs, more = #c.state.specs, max(c.page, c.turns_read)
-    if specs > 1 and c.turns_read == 0 then more = min(c.page, floor(c.page / specs) + 2) end -- so many of each are read
+    -- this many are read for each spec
+    if specs > 1 and c.turns_read == 0 then more = min(c.page, floor(c.page / specs) + 2) end
     c.codes, c.scores = read_entries(c.keys, c.name, 'turns', specs, c.turns_read, more)
     c.turns_read, c.turn, c.all_turns_read = c.turns_read + more, 1, #c.codes < more
     if c.codes[1] then c.texts = redis.call('HMGET', c.keys.flows, unpack(c.codes)) end
   end
 end
 
--- A partition in this claim; nil: it is not simple.
---   line  its first members, as far as they were read       taken  how many of them it gives
+-- Return a partition's view for this claim, or nil if the partition is not simple. `line` has the members read from its
+-- ready list, and `taken` is the number picked.
 local function view_of(c, code, score, text)
   local weight, running, run, _ = 1, 0, '', nil
   if text then
@@ -144,7 +144,7 @@ function Candidate.best(c)
     if not code or stands_before(s, '', score, code) then view, code, score = plain, '', s end
   end
   if c.again and not (code and stands_before(score, code, c.again, c.again_code)) then
-    halted = true -- a parallel partition would come again within this claim
+    halted = true -- a parallel partition would get a second turn in this claim
     return false
   end
   if not code then return false end
@@ -185,7 +185,7 @@ function Candidate.follow(c, v)
   return m
 end
 
--- After the choice: the tag of the tasks without a partition, and whether any are left.
+-- After choosing, update the tag of the unpartitioned tasks and whether any remain.
 function fast_partitions.look_at_plain(c)
   local plain = c.plain_view
   if plain and plain.gave then c.tag, c.plain_live = plain.tag, (plain.head or next_in_line(c, 1)) ~= nil end
@@ -193,7 +193,7 @@ end
 
 local function in_run(m) return I(priority_score(m) + number(seq_in(m))) .. ' ' .. m end
 
--- Write what a claim leaves of a queue's partitions that gave tasks.
+-- Write a claim's effects on the partitions from which it took tasks.
 function fast_partitions.write_claim(c)
   local keys, texts, left, entered = c.keys, {'HSET', c.keys.flows, nil, nil}, {}, {}
   for i = 1, #c.views do
@@ -227,9 +227,11 @@ end
 
 -- ── settle ──
 
--- Find out what successes leave of a queue's partitions, without writing; nil: this is not for the fast path. codes,
--- members: of each task that ended its partition, and its member as it stood in line.
---   j, flows  of the queue, afterwards      joined  how many partitions join the turns again      list  the partitions
+-- Compute the effects of successes on a queue's partitions without writing. Returns nil if the general path is needed.
+-- `codes` and `members` have each task's partition and ready member. The result has:
+--   j, flows  the queue's new values
+--   joined    the number of partitions that rejoin the serving order
+--   list      the partitions
 function fast_partitions.plan_settle(keys, name, state, codes, members)
   local texts = redis.call('HMGET', keys.flows, unpack(codes))
   local left = {j = state.j, joined = 0, flows = state.flows, list = {}}
@@ -260,7 +262,7 @@ function fast_partitions.plan_settle(keys, name, state, codes, members)
         left.j, f.tag = join(left.j, state.v, f.tag)
         left.joined, f.live = left.joined + 1, true
       else
-        return nil -- no call leaves it like this
+        return nil -- no script produces this state
       end
     end
   end

@@ -1,25 +1,25 @@
--- The fast path: plain tasks in idle queues, which nearly every call is about. It goes from its reads to its writes in
--- one go, and makes each new record from the old one as text. The general path makes tables of all that it reads and
--- changes; for one task that costs more than the work itself.
+-- The fast path, for plain tasks in idle queues, which covers nearly every call. It goes straight from its reads to
+-- its writes, and derives each new record from the old one by string operations. The general path builds tables for
+-- everything that it reads and changes, which for a single task costs more than the work itself.
 --
--- A call that finds anything else returns nil before its first write, and takes the general path (publish.lua,
--- reserve.lua, settle.lua), which would have written the same: tests/integration/test_redis_fast_path.py compares the
--- two. These are the reasons to leave, each with its case in tests/integration/test_redis_leaves_fast_path.py:
+-- A call that finds anything else returns nil before its first write and takes the general path (publish.lua,
+-- reserve.lua, settle.lua). tests/integration/test_redis_fast_path.py checks that both paths write the same data.
+-- These are the reasons to fall back, each with a case in tests/integration/test_redis_leaves_fast_path.py:
 --
 --   any call
 --     something_due           something in the queue is due
 --     limit_seen              the queue has ever had a task with a limit
 --     aging_with_partitions   partitions in an aging queue
---     special_partition       a partition is paused, held or blocked, has tasks aside or parked, or a max_running
---     changed_by_hand         a partition is as no call leaves it
+--     special_partition       a partition is stopped, or has delayed retries, parked tasks or a max_running
+--     changed_by_hand         a partition is in a state that no script produces
 --   publish
 --     more_than_1000_messages
 --     several_queues          messages for more than one queue
 --     several_handlers        messages for more than one handler, or with more than one version
 --     new_queue               the queue was never used
 --     new_handler             the queue has had no task of this handler
---     empty_queue             a claim from many queues has found nothing in the queue, and took it out of `live`
---     max_queued              the queue has one
+--     empty_queue             a claim from many queues found the queue empty and removed it from `live`
+--     max_queued              the queue has max_queued
 --     same_id                 two messages have the same id
 --     known_id                the message was stored before
 --     times                   a message has run_after, expires or a deadline
@@ -35,7 +35,7 @@
 --     no_task                 a claim of 0 tasks
 --     named_handlers          the worker runs only some handlers
 --     without_limits          the worker takes no tasks with a limit
---     digest_of_queues        there are many queues, and a digest stands for their names: reserve.lua comes back with a few
+--     digest_of_queues        a digest replaces the names of many queues; reserve.lua calls again with a few
 --     same_queue              a queue is named twice
 --     unknown_queue           one of the queues was never used
 --     rate                    one of the queues has a rate
@@ -48,25 +48,25 @@
 --   settle
 --     more_than_1000_results
 --     no_success              an outcome is not a success
---     damaged_record          the record of a task is not whole
+--     damaged_record          the record of a task is corrupt
 --     same_task               a task is named twice
 --     lost_lease              the delivery has ended before
 --     no_retention            the task is deleted at once
---     key_ends                the task's idempotency key ends with it, or at a time of its own
+--     key_ends                the task's idempotency key is released when it finishes, or has a TTL
 --     out_of_order            the task is not the first of its partition's run
 --     opens_steps             the task is a step of a workflow, and another step may run after it; or any step in a
 --                             cluster
 --     deleted_record          the record of a task is gone
 --
--- (A look at a queue of a cluster, "peek", has no fast path.)
+-- A peek at a queue of a cluster has no fast path.
 --
--- A table with nil in its constructor is made as large as it will be for one task: to grow it later costs more than all
--- else that is done to it. And lists grow by one item a statement: `t[n], t[n + 1] = a, b` sets the second one first,
--- which lands in the table's hash part and has it rebuilt twice as often.
+-- The nils in table constructors preallocate the size needed for one task, because growing a table costs more than
+-- everything else done with it. Lists grow by one item per statement, because `t[n], t[n + 1] = a, b` assigns the
+-- second item first, which lands in the table's hash part and doubles the number of rehashes.
 --
--- What is left of a call for one task is some Lua and seven to ten commands, each of which costs the server about 5,000
--- instructions. Fewer would take another layout of keys, which workers of other versions share. A task in a partition
--- costs two more commands in each call, which read and change the partition's own line.
+-- A call for one task runs some Lua and seven to ten commands, each costing the server about 5,000 instructions.
+-- Fewer commands would need a different key layout, which workers of other versions share. A task in a partition
+-- costs two more commands in each call, to read and change the partition's ready list.
 
 local ack_as_text
 do
@@ -76,15 +76,15 @@ local keys_of, key_of_spec, is_idle, read_entries = idle.keys_of, idle.key_of_sp
 local next_in_line, wake_up, add_to_counts = idle.next_in_line, idle.wake_up, idle.add_to_counts
 local digits, value_of = idle.digits, idle.value_of
 
--- The state of an idle queue after a change.
+-- Return the state string of an idle queue after a change.
 local function state_after(s, v, j, tag, plain_live, flows, due)
   return as_text.state(v, j, tag, plain_live, flows, false, true, due, s.specs)
 end
 
 do -- publish
 
--- A lone task, as `enqueue()` sends it, needs no tables and one read less. Returns whether it was stored; if not, it is
--- treated as a batch of one.
+-- Store a single task, as `enqueue()` sends it, without tables and with one read less. Returns whether it was stored.
+-- If not, the caller treats it as a batch of one.
 local function stored_alone(name, handler, priority, id, text)
   local keys, call = keys_of(name), redis.call
   local key = keys.task .. id
@@ -106,7 +106,7 @@ local function stored_alone(name, handler, priority, id, text)
   return true
 end
 
--- New tasks of one spec, all without a partition or all in partitions. ARGV: publish.lua
+-- Store new tasks of one spec, either all unpartitioned or all in partitions. ARGV is as in publish.lua.
 function fast_path.publish(ARGV)
   local words, step = #ARGV, #(ARGV[8] or '') == 3 and 3 or 8 -- arguments of each message
   if ARGV[3] ~= '1' or ARGV[5] ~= '1' or words > 7 + step * MOST then return nil end
@@ -160,7 +160,7 @@ function fast_path.publish(ARGV)
     if lines.j ~= s.j or lines.flows ~= s.flows then
       text = state_after(s, s.v, lines.j, s.tag, s.plain_live, lines.flows, s.due)
     end
-  elseif s.flows > 0 and not s.plain_live then -- from now on the line takes turns with partitions
+  elseif s.flows > 0 and not s.plain_live then -- the unpartitioned tasks join the serving order
     local j, tag = s.j, s.tag
     if aging == 0 then j, tag = join(j, s.v, tag) end
     waiters, text = n + 1, state_after(s, s.v, j, tag, true, s.flows, s.due)
@@ -181,8 +181,7 @@ end
 
 do -- reserve
 
--- A queue without partitions as a candidate for `choose`. Its tasks have no view of their own: the candidate is the
--- view.
+-- A queue without partitions as a candidate for `choose`. The candidate also serves as the view of its tasks.
 local Candidate = {is_line = true, ordered = false}
 Candidate.__index = Candidate
 
@@ -204,7 +203,7 @@ function Candidate.take_line(c, n)
   return picks
 end
 
--- Settings, state and service of each of these queues.
+-- Read the settings, state and service count of each of these queues.
 local function read_queues(names)
   local keys = keys_of(names[1])
   local wanted = {'MGET', keys.conf, keys.state, keys.served}
@@ -215,7 +214,7 @@ local function read_queues(names)
   return redis.call(unpack(wanted))
 end
 
--- These queues as candidates; nil: one of them is not for the fast path.
+-- Return these queues as candidates, or nil if one of them needs the general path.
 local function candidates_of(names, got, page)
   local candidates = {nil}
   for i = 1, #names do
@@ -233,7 +232,7 @@ local function candidates_of(names, got, page)
         weight = settings.weight, served = served, served_before = served, bucket = bucket, taken = 0, band = 0,
         head = false,
         room = settings.max_running and max(0, settings.max_running - redis.call('ZCARD', keys.leases)) or false,
-        members = NONE, at = 0, read = 0, read_all = false, -- of its line
+        members = NONE, at = 0, read = 0, read_all = false, -- the state of its ready list
         v = state.v, tag = state.tag, plain_live = state.plain_live, views = false, changes = false
       }
       candidates[#candidates + 1] = state.flows > 0 and fast_partitions.begin(c) or setmetatable(c, Candidate)
@@ -253,7 +252,7 @@ local function distinct(ARGV, from)
   return names
 end
 
--- The candidates that gave these tasks, each with its `changes`, and the reply as far as it is about them.
+-- Return the candidates that supplied these tasks, each with its `changes`, and their part of the reply.
 local function givers_of(picks, default_lease)
   local givers, out, at = {nil}, {'0', '', nil, nil, nil, nil, nil, nil}, 3
   for i = 2, #picks, 2 do
@@ -274,14 +273,14 @@ local function givers_of(picks, default_lease)
   return givers, out
 end
 
--- Start the tasks: their records go into the reply, and into the command that is returned; their leases, and that they
--- leave their lines, into the changes of their queues. nil: one of them is not plain.
+-- Start the tasks. Add their records to the reply and to the returned MSET, and add their leases and ready-list
+-- removals to their queues' changes. Returns nil if a task is not plain.
 local function start_tasks(picks, out, worker, batch)
   local n, wanted, sets = #picks / 2, {'MGET', nil}, {'MSET', nil, nil, nil, nil, nil, nil}
   local at, of_task, five_digits = #out, H .. 't:', idle.five_digits
   for i = 1, n do
     local id = id_in(picks[2 * i - 1])
-    out[at + 2 * i - 1] = '' -- its record, below
+    out[at + 2 * i - 1] = '' -- its record, set below
     out[at + 2 * i], wanted[i + 1] = id, of_task .. id
   end
   local records, groups = redis.call(unpack(wanted)), 0
@@ -320,7 +319,7 @@ local function start_tasks(picks, out, worker, batch)
   return sets
 end
 
--- What the claim leaves of a queue's service and state goes into the same command.
+-- Add the queue's new service count and state to the same MSET.
 local function set_queue(sets, c, plan)
   local at, s = #sets, c.state
   local served = plan and plans.served(plan, c.served_before, c.taken) or c.served
@@ -340,8 +339,8 @@ local function write_changes(c)
   add_to_counts(c.keys, c.changes.counts)
 end
 
--- A claim whose tasks are the first n of one line. There is nothing to choose, and without a candidate and its changes
--- a lone task costs a fifth less.
+-- Claim the first n tasks of a single ready list. There is nothing to choose, and skipping the candidate makes a single
+-- task a fifth cheaper.
 local function claim_line(name, settings, s, service, n, ARGV)
   local keys = keys_of(name)
   local members = read_entries(keys, name, 'line', #s.specs, 0, n)
@@ -351,7 +350,7 @@ local function claim_line(name, settings, s, service, n, ARGV)
   local out = {'0', '', name, digits(lease), settings.aging > 0 and '1' or '0', '', nil, nil}
   for i = 1, n do
     local id = id_in(members[i])
-    out[5 + 2 * i] = '' -- its record, below
+    out[5 + 2 * i] = '' -- its record, set below
     out[6 + 2 * i], wanted[i] = id, keys.task .. id
   end
   local records, sets, leases, counts = redis.call('MGET', unpack(wanted)), {nil, nil}, {nil, nil}, {}
@@ -378,8 +377,8 @@ local function claim_line(name, settings, s, service, n, ARGV)
   return out
 end
 
--- The next tasks of these queues, or, of a queue in a cluster, as many as the plan says. ARGV: reserve.lua
--- opened, rival: of a claim from many queues (many_queues.lua)
+-- Claim the next tasks of these queues or, in a cluster, as many as the plan says. ARGV is as in reserve.lua. `opened`
+-- and `rival` are set for a claim from many queues (many_queues.lua).
 function fast_path.reserve(ARGV, opened, rival)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
   if #ARGV > 10 + MOST then return nil end
@@ -416,8 +415,8 @@ end
 
 do -- settle
 
--- What ends in each queue of a call. partitions, members: of the tasks in partitions, the code, and the member as it
--- stood in line. The tables serve all calls: to make one costs as much as an end itself.
+-- The finished tasks of each queue in a call. `partitions` and `members` have the code and ready member of each
+-- partitioned task. The tables are reused across calls, because creating one costs as much as settling a task.
 local ends = {}
 local function begin_ends(i, name)
   local e = ends[i]
@@ -434,7 +433,8 @@ local function begin_ends(i, name)
   return keys
 end
 
--- A lone success needs no tables. Returns whether it was stored; if not, also what was read, for a batch of one.
+-- Store a single success without tables. Returns whether it was stored and, if not, what was read, so that the caller
+-- can treat it as a batch of one.
 local function acked_alone(name, first, task, result)
   local id, ago = match(task, pattern.ONE_ID_AND_AGO)
   local kind, _, epoch = match(first, pattern.KIND_QUEUE_EPOCH)
@@ -454,7 +454,7 @@ local function acked_alone(name, first, task, result)
   return true
 end
 
--- Successes. ARGV: settle.lua
+-- Store successes. ARGV is as in settle.lua.
 function fast_path.settle(ARGV)
   local words, queues = #ARGV, value_of(ARGV[3])
   local acked, got
@@ -545,7 +545,7 @@ function fast_path.settle(ARGV)
   return string.rep('1', n)
 end
 
--- The general path ends a plain task with success as text, too. Returns whether it was one.
+-- Store a plain task's success by string operations, for the general path. Returns whether the task was plain.
 function ack_as_text(id, epoch, ago, result)
   local record = T[id] == nil and raw[id]
   if not record then return false end

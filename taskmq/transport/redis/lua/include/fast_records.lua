@@ -1,9 +1,9 @@
--- The fast path: a task's next record, made from the last one as text (format.lua).
+-- The fast path: derive a task's next record from its current one by string operations (format.lua).
 
 do
 
--- A waiting task's record after its claim, its lease member, its priority and its spec; nil: it is not plain.
--- worker: the rest of line 1 behind the claim.
+-- Return a waiting task's record after its claim, and its lease member, priority and spec. Returns nil if the task is
+-- not plain. `worker` is the rest of line 1 after the claim.
 function as_text.started(id, record, lease_until, claim, worker)
   if not record then return nil end
   local counters, priority, seq, spec, behind = ',1,0,', match(record, pattern.PLAIN_NEW)
@@ -17,20 +17,20 @@ function as_text.started(id, record, lease_until, claim, worker)
     claim .. ':' .. seq .. priority .. spec .. id, priority, spec
 end
 
--- When a task is deleted that ends at till_at with the retention till_of, as text, and both times as its record has them.
--- They are mostly the same.
+-- A cache, because these rarely change: for a task that finishes at till_at with retention till_of, its deletion time
+-- as a string, and both times as they appear in the record.
 local till_at, till_of, till, end_times
 
--- Parts of the last record, and what was read from them. Its neighbours mostly have the same, and to find that out takes
--- a fraction of the time that a pattern needs. (A plain `find` is quicker still, but searches the whole body when it fails.)
+-- Parts of the previous record and their parsed values. Consecutive records usually share them, and comparing takes a
+-- fraction of the time of matching a pattern. (A plain `find` is faster still, but scans the whole body when it fails.)
 local before_claim, had, attempts, counters, behind_claim, flags, started_at, worker
 local lines_3_to_5, lines_3_and_4, line_3, texts
 
--- A running task's record after its success; nil if more depends on it than its lease, partition and limit. Returns
--- also its lease member, its spec, when it will be deleted, and its texts.
+-- Return a running task's record after its success, and its lease member, spec, deletion time and string fields.
+-- Returns nil if the success affects more than the task's lease, partition and limit.
 function as_text.succeeded(id, record, epoch, ago, result)
   local priority, seq, spec = match(record, pattern.PLACE_OF_RUNNING)
-  local at = priority and before_claim and 35 + #before_claim -- behind the claim, which has 22 letters; 12 come before these
+  local at = priority and before_claim and 35 + #before_claim -- the offset after the 22-byte claim; 12 bytes come first
   if not at or sub(record, 13, at - 23) ~= before_claim or sub(record, at, at + #behind_claim - 1) ~= behind_claim then
     before_claim, had, attempts, behind_claim, flags, started_at, worker = match(record, pattern.RUNNING)
     if not before_claim then return nil end

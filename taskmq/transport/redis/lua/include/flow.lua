@@ -1,38 +1,38 @@
--- Flows: partitions, and all tasks of a queue without one together. Twin of memory/records.py (FlowRecord,
--- update_eligibility) and policy/partition_fairness.py.
+-- Partitions. A *flow* is a partition, or all unpartitioned tasks of a queue together. Port of memory/records.py and
+-- policy/partition_fairness.py.
 --
--- part:<len>:<q>:<code>   ZSET of line members by score: a partition's line
--- line:<spec>:<q>         the same: a line of tasks without a partition
--- turns:<spec>:<q>        ZSET of the partitions that may run now, by the spec of their heads. Strict: score (9 -
---                         priority) * 2^49 + tag, member the code. Aging: score dispatch_at, member see format.lua,
---                         turn_member
--- flows:<q>               HASH code → its text (format.lua), only for a partition about which there is more to say than
---                         its line and turn: one that runs, waits, is stopped or has a weight
---                           live           it has a turn
---                           tag, weight    policy/partition_fairness.py
---                           aside          how many of its tasks wait outside its line: for a retry, or parked
---                           blocked_until  a retry or deferral of the task blocked_seq stops it until then
---                           paused         an operator stopped it
---                           held_by        a dead letter of this id stops it
---                           parked         of an ordered one the first parked task: nothing behind it may start
---                           running, run   how many run; of an ordered one also which, in order
--- heads:<len>:<q>:<code>  ZSET of the parked tasks of an ordered partition, as they stood in its line
--- blocks:<q>              ZSET of blocked partitions by the end of that: blocked_seq and the code
+-- part:<len>:<q>:<code>   ZSET of ready members by score: a partition's ready list
+-- line:<spec>:<q>         the same for unpartitioned tasks
+-- turns:<spec>:<q>        ZSET of the eligible partitions, by the spec of their heads: the serving order.
+--                         Strict: the score is (9 - priority) * 2^49 + tag, and the member is the code.
+--                         Aging: the score is dispatch_at, and the member is turn_member in format.lua
+-- flows:<q>               HASH code → state string (format.lua), only for a partition that is running, waiting or
+--                         stopped, or has a weight
+--                           live           it is in the serving order
+--                           tag, weight    see policy/partition_fairness.py
+--                           aside          the number of its tasks that await a retry or are parked
+--                           blocked_until  a retry or deferral of the task blocked_seq blocks it until then
+--                           paused         an operator has paused it
+--                           held_by        the id of the dead letter that holds it
+--                           parked         if ordered, its first parked task; no task behind that may start
+--                           running, run   the number of running tasks and, if ordered, their members in order
+-- heads:<len>:<q>:<code>  ZSET of an ordered partition's parked tasks, with their ready-list scores
+-- blocks:<q>              ZSET of blocked partitions (blocked_seq and code), by the end of the block
 --
--- Between calls a partition exists if it has a line or a text; so a million of them cost nothing but their lines and
--- turns.
+-- Between calls, a partition exists if it has a ready list or a state string. A million partitions therefore cost only
+-- their ready lists and serving-order entries.
 
 local know_flows, load_flows, load_with_flows, forget, flow, tag_of, touch, has_line, stopped, flow_room, flow_or_new
 local update_eligibility, sync, unblock, block, blocked_flow, run_add, run_drop, add_parked, drop_parked
 do
 
--- Where a partition with this head stands among the turns: set and member.
+-- Return the set and member of a partition with this head in the serving order.
 local function turn_place(q, f, head)
   return zset(K('turns:' .. spec_in(head), q.name)), turn_member(q, f.code, head)
 end
 
--- A flow that does not exist. What few flows have, from max_running to parked, is not there until they have it: a table
--- for all of it takes twice the time.
+-- Return a flow that does not exist yet. Rare fields, from max_running to parked, are omitted until they are set,
+-- because a table with all of them takes twice as long to create.
 local function new_flow(q, name)
   return {
     code = name, ordered = byte(name) == 33, line = zset(K2('part', q.name, name)),
@@ -40,12 +40,12 @@ local function new_flow(q, name)
   }
 end
 
--- flow_of: the queue's flows by code; read_texts: their texts on the server. Both are made for the first flow.
+-- Create, on first use, flow_of (the queue's flows by code) and read_texts (their stored state strings).
 function know_flows(q)
   if not q.flow_of then q.flow_of, q.read_texts = {}, {} end
 end
 
--- Read the texts of these partitions in one command, as far as they were not read yet.
+-- Read the state strings of these partitions in one command, unless they are already loaded.
 function load_flows(q, names)
   know_flows(q)
   local unread, seen = {}, {}
@@ -76,7 +76,7 @@ function forget(f)
   f.blocked_until, f.blocked_seq, f.paused, f.held_by, f.parked, f.parked_score = nil, nil, false, nil, nil, nil
 end
 
--- The flow of a code; it may not exist.
+-- Return the flow for a code. Its `exists` field may be false.
 function flow(q, name)
   if name == '' then return q.plain end
   know_flows(q)
@@ -103,7 +103,7 @@ function flow(q, name)
       for s, m in gmatch(run, pattern.SCORE_AND_MEMBER) do f.run[#f.run + 1] = {tonumber(s), m} end
     end
   elseif head then
-    f.exists, f.live, f.tag = true, true, nil -- its tag is in its turn
+    f.exists, f.live, f.tag = true, true, nil -- its tag is read from the serving order on demand
   end
   if f.live and head then f.turn_set, f.turn_member = turn_place(q, f, head) end
   return f
@@ -145,7 +145,8 @@ local function eligible(q, f)
   return stands_before(s, m, f.parked_score, f.parked)
 end
 
--- The flow of a code, created if it does not exist. Once there is a partition, the tasks without one are a flow, too.
+-- Return the flow for a code, creating it if necessary. Once a queue has a partition, its unpartitioned tasks take
+-- turns too.
 function flow_or_new(q, name)
   local f = flow(q, name)
   if not f.exists then
@@ -156,10 +157,10 @@ function flow_or_new(q, name)
   return f
 end
 
--- After any change to a flow: does it take part in the turns now, or not any more, or can it be forgotten? Its turn is
--- written by `sync`.
+-- After a change to a flow, update whether it is in the serving order, and delete it if it is empty. `sync` writes its
+-- entry.
 function update_eligibility(q, f)
-  if f.plain and q.flows == 0 then return end -- nobody to take turns with
+  if f.plain and q.flows == 0 then return end -- there are no partitions to take turns with
   local can = eligible(q, f)
   if can and not f.live and q.flows > 0 and q.aging == 0 then
     q.j, f.tag = join(q.j, q.v, tag_of(q, f))
@@ -186,7 +187,7 @@ function update_eligibility(q, f)
   end
 end
 
--- Write the turns and texts of the flows that have changed so far, into the tables of this call.
+-- Record the serving-order entries and state strings of the changed flows in this call's tables.
 function sync(q)
   if #q.touched == 0 then return end
   for i = 1, #q.touched do
@@ -213,9 +214,9 @@ function sync(q)
   q.touched = NONE
 end
 
--- ── blocked until a time ──
+-- ── temporary blocks ──
 
--- The flow that a member of blocks:<q> is about.
+-- Return the flow that a member of blocks:<q> refers to.
 function blocked_flow(q, member) return flow(q, sub(member, 9)) end
 
 function unblock(q, f)
@@ -226,7 +227,7 @@ function unblock(q, f)
   end
 end
 
--- Stop a flow until then, because of the task with this seq. Of two ends the later one counts.
+-- Block a flow until `till` because of the task with this seq, unless it is already blocked for longer.
 function block(q, f, till, seq_of_task)
   if f.blocked_until and f.blocked_until >= till then return end
   unblock(q, f)
@@ -236,7 +237,7 @@ function block(q, f, till, seq_of_task)
   touch(q, f)
 end
 
--- ── parked tasks of an ordered partition: nothing behind the first of them may start ──
+-- ── parked tasks of an ordered partition; no task behind the first may start ──
 
 local function heads(q, f) return zset(K2('heads', q.name, f.code)) end
 
@@ -250,7 +251,7 @@ function drop_parked(q, f, m)
   if f.parked == m then f.parked, f.parked_score = zfirst(heads(q, f)) end
 end
 
--- ── what runs, in an ordered partition in order ──
+-- ── running tasks, which an ordered partition keeps in order ──
 
 function run_add(f, s, m)
   f.running = f.running + 1

@@ -1,10 +1,10 @@
--- The text formats: how Redis holds a task, a partition and a queue. Only this file knows where something stands in a
--- text; the others use its patterns and functions (fast_records.lua also counts the letters of line 1).
--- Workers of other versions read and write the same texts at the same time.
+-- The string formats in which Redis stores tasks, partitions and queues. Only this file knows field positions, and
+-- the others use its patterns and functions (fast_records.lua also relies on byte offsets in line 1).
+-- Workers of other versions read and write the same formats concurrently.
 --
 -- ── a task: t:<id> ──
 --
--- One string for its whole life. This one is running, in the ordered partition "!customer-7"; → stands for a tab:
+-- A task is always one string. This one is running in the ordered partition "!customer-7"; → represents a tab:
 --
 --     R5-------0-0,1,0,1797973460129067,2071a9f7a2510000000001,0,,"web-1"
 --     c1797973430120207m5
@@ -15,45 +15,44 @@
 --
 -- line 1   "state priority seq spec" without the spaces, then
 --          ",epoch,attempts,lease_until,claim,flags,started_at,worker"
---            state   D due later, A aside until a retry, W in line, P parked, R running;
+--            state   D due later, A awaiting a retry, W ready, P parked, R running;
 --                    S succeeded, F failed, C cancelled, E expired
---            claim   which tasks were claimed together: batch (12 hex digits), group and position in the batch (5
---                    digits each). Each run of a partition is a group, all other tasks are group 0 (policy/lease.py,
---                    "Blame")
+--            claim   identifies the tasks claimed together: batch (12 hex digits), then group and position in the
+--                    batch (5 digits each). Each run of a partition is a group, and all other tasks are group 0
+--                    (policy/lease.py)
 --            flags   1 started, 2 cancel requested, 3 both
 --            worker  JSON
--- line 2   numbers, each behind its letter (NUMBERS)
--- line 3   texts, each behind a tab and its letter (TEXTS)
+-- line 2   numbers, each preceded by its letter (NUMBERS)
+-- line 3   strings, each preceded by a tab and its letter (TEXTS)
 -- line 4   progress, as JSON
--- line 5   how it ended: what stands between the braces of a JSON object with "result", or "reason", "error",
---          "traceback"
--- rest     the body, as it was published
+-- line 5   the outcome: a JSON object without its braces, with "result", or with "reason", "error" and "traceback"
+-- rest     the body, as it was enqueued
 --
--- seq and spec are numbers in 8 and 2 letters: base 64, in digits that sort as bytes. 4096 specs fit into a queue, and
--- at 100,000 tasks a second seq lasts 89 years. records.py reads tasks, too.
+-- seq and spec are 8 and 2 base-64 digits, in an alphabet that sorts by bytes. A queue can have 4096 specs, and at
+-- 100,000 tasks a second seq lasts 89 years. records.py also parses tasks.
 --
 -- ── members of sorted sets ──
 --
--- line member    "priority seq spec id" without the spaces, so tasks of one score in a line are in order
--- due member     "seq priority spec id", so what falls due at one time is in order
--- lease member   "claim:" and the due member, so what was claimed together is together where leases end at one time
+-- ready member   "priority seq spec id" without the spaces, so that ready tasks with equal scores are in order
+-- due member     "seq priority spec id", so that tasks due at the same time are in order
+-- lease member   "claim:" and the due member, so that tasks claimed together are adjacent when leases expire together
 
-local pattern = {} -- all of them
-local two, eight, number -- numbers in letters
+local pattern = {} -- all patterns
+local two, eight, number -- base-64 numbers
 local numbers_in, texts_in, parse, record, set, set_text -- tasks
-local as_text = {} -- the texts of other things
+local as_text = {} -- formatters for everything else
 do
 
 -- Line 2, in this order.
 local NUMBERS = {
   'c', 'created_at',
-  'a', 'available_at', -- if later
+  'a', 'available_at', -- if later than created_at
   'm', 'max_attempts', -- if not 3
   'e', 'expires_at',
   'd', 'deadline_at',
   'r', 'retry_at',
-  'b', 'blamed', -- ended leases that consumed an attempt
-  'x', 'expiries', -- ended leases
+  'b', 'blamed', -- expired leases that consumed an attempt
+  'x', 'expiries', -- expired leases
   'y', 'replays',
   'f', 'finished_at',
   'z', 'delete_at',
@@ -61,7 +60,7 @@ local NUMBERS = {
   'n', 'max_running', -- of its partition
   'l', 'slots', -- of its limit, if that has no rate
   't', 'retention',
-  'k', 'key_life' -- how long its key is taken: 1 until it has finished, 2 for a time of the key's own; else until deleted
+  'k', 'key_life' -- its key's lifetime: 1 until it finishes, 2 a TTL, otherwise until it is deleted
 }
 -- Line 3.
 local TEXTS = {
@@ -71,29 +70,29 @@ local TEXTS = {
   'p', 'partition',
   'k', 'key',
   'l', 'limit', -- its key
-  'r', 'terms', -- of a limit with a rate (limit_encoding.py): a worker that knows none misses `slots`, and its claim fails
+  'r', 'terms', -- of a rate limit (limit_encoding.py); an older worker finds no `slots`, and its claim fails
   'g', 'tags', -- JSON
-  'd', 'digest', -- of a key that it does not hold any more; while it does, the digest is in key:<q>:<key>
+  'd', 'digest', -- of a released key; while the key is held, the digest is in key:<q>:<key>
   'm', 'moves_to' -- a queue in another slot of a cluster (depart.lua)
 }
 
 pattern.TASK = '^(.)(%d)(........)(..),(%d+),(%d+),(%d*),([^,]*),(%d),(%d*),([^\n]*)\n' -- line 1
-  .. '([^\n]*)\n([^\n]*)\n([^\n]*)\n([^\n]*)\n()' -- lines 2 to 5, where the body begins
+  .. '([^\n]*)\n([^\n]*)\n([^\n]*)\n([^\n]*)\n()' -- lines 2 to 5, and the offset of the body
 pattern.MAYBE_PARTITIONED = '\tp'
 pattern.LINES_2_AND_3 = '^[^\n]*\n([^\n]*)\n([^\n]*)\n'
 
--- A task that waits in line, with no expiry, no retry and no progress: priority, seq, spec, epoch, attempts, where line
--- 1 ends. And the same of most that were never claimed, without the two zeros.
+-- A ready task without expiry, retry or progress. Captures priority, seq, spec, epoch, attempts and the end of line 1.
+-- PLAIN_NEW matches most tasks that were never claimed, and omits the two zeros.
 pattern.PLAIN_WAITING = '^W(.)(........)(..),(%d+),(%d+),,[^,]*,[01],[^\n]*()\nc[^\ner]*\n[^\n]*\n\n'
 pattern.PLAIN_NEW = '^W(.)(........)(..),0,0,,,0,,()\nc%d+m?%d*\n'
 
--- Line 1 of a task that runs. What tasks of one claim have in common stands before and behind the 22 letters of `claim`:
--- that with epoch and attempts in it; and that with flags, started_at and worker.
+-- Line 1 of a running task. Captures the parts before and after the 22-byte `claim`, which tasks of one claim usually
+-- share: the first with epoch and attempts, and the second with flags, started_at and worker.
 pattern.RUNNING = '^R...........(,(%d+),(%d+),%d+,)......................((,%d,)(%d*)(,[^\n]*\n))'
 pattern.PLACE_OF_RUNNING = '^R(.)(........)(..)'
--- Line 2 of a task whose success changes nothing but itself, its lease and its partition, with its retention.
+-- Line 2 of a task whose success affects only its record, lease and partition. Also captures its retention.
 pattern.PLAIN_LINE_2 = '^(c[^\nfkzt]*t?(%d*))\n'
--- From the end of line 2 to the end of line 5: all of it, the same without line 5, line 3.
+-- From the end of line 2 to the end of line 5. Captures all of it, the same without line 5, and line 3.
 pattern.LINES_3_TO_5 = '^((\n([^\n]*)\n[^\n]*\n)[^\n]*\n)'
 
 -- Arguments of settle.lua.
@@ -101,13 +100,13 @@ pattern.KIND_QUEUE_EPOCH = '^(.),(%d+),(%d+)$'
 pattern.ID_AND_AGO = '(%S+) (%S*) '
 pattern.ONE_ID_AND_AGO = '^' .. pattern.ID_AND_AGO .. '$'
 
--- What a publisher wrote of a task whose partition keeps its weight and max_running, and which has no key and no limit.
+-- The producer's part of a record that sets no partition weight or max_running, key lifetime or limit.
 pattern.NO_PARTITION_SETTINGS = '^[mt%d]*\n'
 
--- ── numbers in letters ──
+-- ── base-64 numbers ──
 
 local DIGITS = '-0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz'
-local letters_of = {} -- two letters by their number, as they are needed
+local letters_of = {} -- a cache of two-digit encodings by number
 
 function two(n)
   local letters = letters_of[n]
@@ -119,7 +118,7 @@ function two(n)
   return letters
 end
 
-local first_six, upper_of = '------', 0 -- of the last number; the next one mostly begins alike
+local first_six, upper_of = '------', 0 -- the last number's prefix, which the next one usually shares
 function eight(n)
   local upper = floor(n / 4096)
   if upper ~= upper_of then
@@ -130,7 +129,7 @@ function eight(n)
   return first_six .. two(n - upper * 4096)
 end
 
-local numbers_of = {} -- of two letters, as they are needed
+local numbers_of = {} -- a cache of numbers by two-digit encoding
 function number(letters)
   local n = numbers_of[letters]
   if n then return n end
@@ -152,8 +151,8 @@ end
 
 -- ── a task ──
 
--- Lines 2 and 3 of many tasks are the same: line 2 is taken apart once in a call, line 3 once for many calls. So their
--- tables are copied before a change.
+-- Many tasks have the same lines 2 and 3. Line 2 is parsed once per call and line 3 is cached across calls, so their
+-- tables are shared and must be copied before a change.
 local function names_of(list)
   local name_of, letter_of = {}, {}
   for i = 1, #list, 2 do name_of[list[i]], letter_of[list[i + 1]] = list[i + 1], list[i] end
@@ -168,7 +167,7 @@ resets[#resets + 1] = function()
   if next(known_numbers) then known_numbers = {} end
 end
 
--- Line 2 as a table.
+-- Parse line 2 into a table.
 function numbers_in(line)
   local numbers = known_numbers[line]
   if not numbers then
@@ -179,7 +178,7 @@ function numbers_in(line)
   return numbers
 end
 
--- Line 3 as a table.
+-- Parse line 3 into a table.
 function texts_in(line)
   local texts = known_texts(line)
   if not texts then
@@ -190,7 +189,7 @@ function texts_in(line)
   return texts
 end
 
--- A task's record as a table; false if it is none.
+-- Parse a task's record into a table. Returns false if it is corrupt.
 function parse(id, text)
   local state, priority, seq, spec, epoch, attempts, lease_until, claim, flags, started_at, worker, numbers, texts,
     progress, outcome, body = match(text, pattern.TASK)
@@ -221,14 +220,14 @@ local function line_2(t)
   return concat(parts)
 end
 
--- The record of a task, from its table.
+-- Return the record for a task's table.
 function record(t)
-  if t.new and t.state == 'W' and not t.own_numbers then return t.text end -- as it came
+  if t.new and t.state == 'W' and not t.own_numbers then return t.text end -- unchanged
   return line_1(t) .. line_2(t) .. '\n' .. t.line_3 .. '\n' .. t.progress .. '\n' .. t.outcome .. '\n'
     .. sub(t.text, t.body)
 end
 
--- Set one of its numbers, or take it out (nil).
+-- Set one of a task's numbers, or remove it if n is nil.
 function set(t, name, n)
   local old = t.numbers[name]
   if old == n then return end
@@ -241,7 +240,7 @@ function set(t, name, n)
   if old == nil and not t.rewrite then t.line_2 = t.line_2 .. letter_of_number[name] .. I(n) else t.rewrite = true end
 end
 
--- Set one of its texts, or take it out (nil).
+-- Set one of a task's strings, or remove it if text is nil.
 function set_text(t, name, text)
   local texts, letter = {}, letter_of_text[name]
   for other, value in pairs(t.texts) do texts[other] = value end
@@ -249,14 +248,14 @@ function set_text(t, name, text)
   t.line_3 = string.gsub(t.line_3, '\t' .. letter .. '[^\t]*', '') .. (text and '\t' .. letter .. text or '')
 end
 
--- What stands in a new record between its spec and what the publisher has written of it, which begins within line 2.
+-- Return the part of a new record between its spec and the producer's part, which begins within line 2.
 function as_text.new_task() return ',0,0,,,0,,\nc' .. I(now) end
 
--- The record of a task that leaves its line and waits for a slot of its limit.
+-- Return the record of a ready task after it is parked.
 function as_text.parked(text) return 'P' .. sub(text, 2) end
 
--- The record of a task in line that is cancelled, with these times of its end and its deletion; nil if it has an expiry,
--- a retry, a retention of its own or a key that does not live as long as the record.
+-- Return the record of a ready task after it is cancelled, given its finish and deletion times. Returns nil if it has
+-- an expiry, a retry, a custom retention or a key with a lifetime other than the record's.
 function as_text.cancelled(text, times)
   local line_2_ends = match(text, '^W[^\n]*\nc[^\nefkrtz]*()\n')
   return line_2_ends and 'C' .. sub(text, 2, line_2_ends - 1) .. times .. sub(text, line_2_ends)
@@ -265,18 +264,18 @@ end
 -- ── a partition: a field of flows:<q> ──
 --
 -- "live,tag,weight,max_running,aside,blocked_until,blocked_seq,paused,running;held_by;parked;run", for example
--- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>" (flow.lua says what these are).
---   parked  of an ordered partition the first parked task, run what runs, in order: "score line-member", separated by
---           spaces
+-- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>". flow.lua explains the fields.
+-- In an ordered partition, `parked` is the first parked task and `run` lists the running tasks in order. Each is "score
+-- ready-member", separated by spaces.
 
 pattern.PARTITION = '^(%d),(%d+),(%d+),(%d*),(%d+),(%d*),([^,]*),(%d),(%d+);([^;]*);([^;]*);(.*)$'
 pattern.RATED_LINE = '\n([^\t]+)\t(%d+)\t([%d,]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)' -- limits.lua
 pattern.RATED_MEMBER = '^([%d,]+)%z(.*)%z(%d+)$'
 pattern.SCORE_AND_MEMBER = '(%S+) (%S+)'
 
--- One that is not stopped and has nothing aside or parked, and no max_running: live, tag, weight, running, run.
+-- A simple partition (see fast_partitions.lua). Captures live, tag, weight, running and run.
 pattern.SIMPLE_PARTITION = '^([01]),(%d+),(%d+),,0,,,0,(%d+);;;(.*)$'
-pattern.FIRST_OF_RUN = '^%d+ (%S+) ?()' -- its member, where the next one begins
+pattern.FIRST_OF_RUN = '^%d+ (%S+) ?()' -- captures its member and the offset of the next one
 
 function as_text.partition(f)
   local run = {}
@@ -293,12 +292,12 @@ function as_text.simple_partition(live, tag, weight, running, run)
     .. (running == 1 and '1' or I(running)) .. ';;;' .. run
 end
 
--- ── a queue: state:<q>, conf:<q> and served:<q> (queue.lua says what these are) ──
+-- ── a queue: state:<q>, conf:<q> and served:<q> (queue.lua explains the fields) ──
 --
--- state   "v,j,tag,plain_live,flows,limited,live,due,specs", for example "1,1,0,0,1,0,1,1797973460129067,0"; with one more 0
---         in front it is `ranked`, and the same to a version that does not know of that
+-- state   "v,j,tag,plain_live,flows,limited,live,due,specs", for example "1,1,0,0,1,0,1,1797973460129067,0".
+--         An extra leading 0 marks the queue as `ranked`, and is ignored by older versions
 -- conf    "paused,weight,aging,max_running,max_queued,hold,lease,count,cost,burst\n<JSON>", for example
---         "0,2,0,5,,0,,,,\n{…}"; without JSON if it was never configured, only paused
+--         "0,2,0,5,,0,,,,\n{…}". The JSON is missing if the queue was only paused and never configured
 -- served  "served,level,level_at", for example "17,,"
 
 pattern.STATE = '^(%d+),(%d+),(%d+),(%d),(%d+),(%d),(%d),(%d*),([01]*)$'
@@ -308,7 +307,7 @@ pattern.CONFIGURED = '\n.'
 pattern.SERVICE = '^([^,]*),(%d*),(%d*)$'
 pattern.SERVED_AND_REST = '^([^,]*)(.*)$'
 
--- Settings, with an operator's pause or without.
+-- Return the settings with the pause flag set or cleared.
 function as_text.paused(conf, paused)
   return (paused and '1' or '0') .. sub(conf == '' and '0,,,,,0,,,,\n' or conf, 2)
 end
@@ -328,21 +327,21 @@ end
 
 end
 
--- Whether a task is a step of a workflow (_utils/ids.py).
+-- Return whether a task is a workflow step (_utils/ids.py).
 local function is_step(id) return byte(id, 13) == 56 end -- '8'
 
 -- ── members of sorted sets ──
 
 local function line_member(t) return t.priority .. t.seq .. t.spec_letters .. t.id end
 local function due_member(t) return t.seq .. t.priority .. t.spec_letters .. t.id end
-local function id_in(member) return sub(member, 12) end -- of a line or due member
+local function id_in(member) return sub(member, 12) end -- of a ready or due member
 local function priority_of_due(member) return byte(member, 9) - 48 end -- of a due member
--- Of a line member:
+-- Fields of a ready member:
 local function priority_in(member) return sub(member, 1, 1) end
 local function seq_in(member) return sub(member, 2, 9) end
 local function spec_in(member) return number(sub(member, 10, 11)) end
 
--- A partition's member among the turns: in an aging queue it begins with priority and seq of its head.
+-- Return a partition's member in the serving order. In an aging queue, it begins with its head's priority and seq.
 local function turn_member(q, code, head) return q.aging > 0 and sub(head, 1, 9) .. code or code end
 local function code_in_turn(aging, member) return aging and sub(member, 10) or member end
 
@@ -351,6 +350,6 @@ function lease_member.of_task(t) return t.claim .. ':' .. due_member(t) end
 function lease_member.line_member(lease) return sub(lease, 32, 32) .. sub(lease, 24, 31) .. sub(lease, 33) end
 function lease_member.due_member(lease) return sub(lease, 24) end
 function lease_member.id(lease) return sub(lease, 35) end
-function lease_member.group(lease) return sub(lease, 1, 17) end -- with its batch
+function lease_member.group(lease) return sub(lease, 1, 17) end -- including its batch
 function lease_member.is_of_run(lease) return sub(lease, 13, 17) ~= '00000' end
 function lease_member.position(lease) return tonumber(sub(lease, 18, 22)) end

@@ -1,11 +1,11 @@
--- The fast path: what it reads and writes of a queue. It is for idle queues: nothing is due there, and there never was
--- a task with a limit.
+-- The fast path's reads and writes of a queue. It applies to idle queues, which have nothing due and have never had a
+-- task with a limit.
 
 local idle = {}
 do
 
--- A function that works out each answer once, for the few arguments that come again and again: counts, epochs. To turn a
--- number into text or back costs five times as much as to look it up.
+-- Memoize a function of a few recurring arguments, such as counts and epochs. Converting between a number and a string
+-- costs five times as much as a table lookup.
 local function memoized(work_out)
   local known, n = {}, 0
   return function(argument)
@@ -25,7 +25,7 @@ idle.five_digits = memoized(function(n) return format('%05d', n) end)
 idle.value_of = memoized(function(text) return text + 0 end)
 idle.one_more = memoized(function(text) return I(text + 1) end)
 
--- The names of a queue's keys, kept for many calls as long as these are about one prefix.
+-- Return a queue's key names, which are cached across calls as long as the prefix stays the same.
 local keys_by_name, remember_keys, prefix
 local function keys_of(name)
   if prefix ~= P then
@@ -40,14 +40,14 @@ local function keys_of(name)
   })
 end
 
--- The key of a queue's `line` or `turns` of one spec.
+-- Return the key of a queue's `line` or `turns` for one spec.
 local function key_of_spec(keys, name, what, spec)
   local key = keys[what][spec] or K(what .. ':' .. I(spec), name)
   keys[what][spec] = key
   return key
 end
 
--- A queue's settings and state if it is idle, else nil. or_empty: even if it is not in `live`.
+-- Return a queue's settings and state if it is idle, and nil otherwise. or_empty also accepts a queue not in `live`.
 local function is_idle(conf, state, or_empty)
   if not state then return nil end
   local s = state_of(state)
@@ -55,8 +55,8 @@ local function is_idle(conf, state, or_empty)
   return settings_of(conf or ''), s
 end
 
--- From the lines or turns of all specs of a queue, read as one: n members and their scores, behind the first `from`. Of
--- a single line there are no scores.
+-- Merge the ready lists or serving orders of all specs of a queue, skip `from` members, and return the next n with
+-- their scores. No scores are returned for a single ready list.
 local function read_entries(keys, name, what, specs, from, n)
   if specs == 1 and what == 'line' then
     return redis.call('ZRANGE', key_of_spec(keys, name, what, 1), digits(from), digits(from + n - 1))
@@ -88,7 +88,7 @@ local function read_entries(keys, name, what, specs, from, n)
   return members, scores
 end
 
--- The next member of a candidate's line, or nil.
+-- Return the next member of a candidate's ready list, or nil.
 local function next_in_line(c, page)
   c.at = c.at + 1
   if c.at > #c.members then
@@ -109,7 +109,7 @@ local function wake_up(keys, n)
   end
 end
 
--- counts: by priority, how many more are ready.
+-- `counts` has the change in the number of ready tasks for each priority.
 local function add_to_counts(keys, counts)
   for priority, by in pairs(counts) do redis.call('HINCRBY', keys.counts, 'r' .. priority, digits(by)) end
 end

@@ -1,36 +1,37 @@
--- Concurrency limits by key. Twin of policy/limits.py (essay there) and transport/memory/limits.py.
+-- Concurrency limits by key. Port of policy/limits.py, which explains them, and transport/memory/limits.py.
 --
--- A task that finds no free slot is parked: it leaves its line and waits in a parked line, one for each spec and n of a
--- queue.
+-- A task that finds no free slot is parked: it moves from its ready list to a parked list. A queue has one parked list
+-- for each key, spec and n.
 --
--- limit:<key>             "running\n" and for each of its parked lines "queue\tspec\tn\tparked\towed\tv\tj\n"
--- limits                  ZSET of the keys that have something running or parked
+-- limit:<key>      "running\n", then "queue\tspec\tn\tparked\towed\tv\tj\n" for each of its parked lists
+-- limits           ZSET of the keys that have running or parked tasks
 -- parked:<len>:<q>:<spec>:<n>:<key>
---                         ZSET of a parked line's tasks (line members) by turn. Strict: score (9 - priority) * 2^49 +
---                         tag. Aging: score dispatch_at, and the next two do not exist
+--                  ZSET of a parked list's tasks (ready members) by turn.
+--                  Strict: the score is (9 - priority) * 2^49 + tag.
+--                  Aging: the score is dispatch_at, and the next two keys do not exist
 -- theirs:<len>:<q>:<spec>:<n>:<len of key>:<key>:<code>
---                         ZSET of one partition's tasks in it, as they stood in their line
--- tags:<…>                the same name: ZSET of their seqs by tag
--- owing:<q>               ZSET of "key\0n\0spec" of the parked lines from which a task may return
+--                  ZSET of one partition's tasks in the parked list, with their ready-list scores
+-- tags:<…>         with the same suffix: ZSET of those tasks' seqs by tag
+-- owing:<q>        ZSET of "key\0n\0spec" for the parked lists that are owed an unparking
 --
--- A limit with a rate (policy/key_rate.py) has terms (limit_encoding.py) in the place of n, and three keys of its own:
+-- A limit with a rate (policy/key_rate.py) has terms (limit_encoding.py) instead of n, and these additional keys:
 --
--- rated:<key>             until when the key is booked, and "\n"; then its parked lines as above, each with `seen` at its end;
---                         after the last "\n", its sliding windows, each as "size,period,starts,last "
--- returning:<q>           ZSET of "terms\0key\0spec" of these lines, as `owing`
--- opening:<q>             the same of those for which a token comes, by its time
--- booked                  ZSET of the keys by when all their tokens are back: for those who look, and for tidy.lua
+-- rated:<key>      the time until which the key is booked, and "\n"; then its parked lists as above, each ending
+--                  with `seen`; after the last "\n", its sliding windows, each as "size,period,starts,last "
+-- returning:<q>    ZSET of "terms\0key\0spec" for these lists, like `owing`
+-- opening:<q>      the same for lists that await a token, by the time when it becomes available
+-- booked           ZSET of the keys by the time when all their tokens are replenished, for listings and tidy.lua
 --
--- As long as a parked line does not get empty, its tags grow by one U a round, and 2^53 is far. Beyond 2^49 a task that
--- others of a higher priority have passed by for that long may come before them, once.
+-- While a parked list is not empty, its tags grow by U in each round and stay far below 2^53. Once they exceed 2^49, a
+-- task that higher priorities have overtaken for that long may precede them once.
 --
--- L has for each key how many run, and its parked lines by queue, spec and n: a local k is one of these, line a parked
--- line
+-- L has each key's running count and its parked lists by queue, spec and n. The local k is an entry of L, and `line` is
+-- a parked list.
 
 local wake, wakes, L
 do
 
--- wakes: queue name → how many waiters there is work for
+-- wakes: queue name → the number of waiters to wake
 L = {}
 resets[#resets + 1] = function()
   if next(L) then L = {} end
@@ -39,7 +40,7 @@ end
 
 function wake(name, n) wakes[name] = (wakes[name] or 0) + n end
 
--- The terms of a limit: of a number, which is n alone, or of a text. cost: microseconds of a token.
+-- Parse a limit's terms, given as a number (n alone) or a string. `cost` is the microseconds per token.
 local known_terms, remember_terms = new_cache(200)
 local function terms(of)
   local known = known_terms(of)
@@ -48,7 +49,7 @@ local function terms(of)
   local n, count, per, burst = match(of, '^(%d+),(%d+),(%d+),(%d+)$')
   n, count, per, burst = tonumber(n), tonumber(count), tonumber(per), tonumber(burst)
   if n == 0 then n = nil end
-  local period = burst == 0 and per % 1000 == 1 and per - 1 or nil -- of a sliding window (queue.py)
+  local period = burst == 0 and per % 1000 == 1 and per - 1 or nil -- marks a sliding window (queue.py)
   if burst == 0 then burst = count end
   local up = (period or per) + count - 1
   local cost = (up - up % count) / count
@@ -101,7 +102,7 @@ local function limit(key)
   return k
 end
 
--- What is stored of a key, and what because of its rates; nil: nothing.
+-- Return the strings to store for a key and for its rate state. The second is false if there is no rate state.
 function limits.texts(k)
   local lines, rated = {I(k.running)}, {I(k.booked)}
   for name, line in pairs(k.lines) do
@@ -121,13 +122,13 @@ end
 
 -- ── slots and tokens ──
 
--- How many times the cost of a token the key is booked at this moment, rounded up.
+-- Return for how many token intervals the key is booked ahead at this time, rounded up.
 local function ahead(k, of, at)
   local up = max(0, k.booked - at) + of.cost - 1
   return (up - up % of.cost) / of.cost
 end
 
--- The key's window for these terms, and its name.
+-- Return the key's window for these terms, and its name.
 local function window_of(k, of)
   local name = I(of.burst) .. ',' .. I(of.period)
   return k.windows[name] or {size = of.burst, period = of.period, starts = 0, last = 0}, name
@@ -140,7 +141,7 @@ local function tokens_at(k, of, at)
   return min(tokens, at >= w.last and limits.window.tokens(w, at) or 0)
 end
 
--- How many tasks with this limit may start; 0 or less: none.
+-- Return how many tasks with this limit may start. The result may be negative.
 local function free(k, n)
   local of = terms(n)
   local slots = of.n and of.n - k.running
@@ -151,7 +152,7 @@ end
 
 function limits.free(key, n) return free(limit(key), n) end
 
--- When the next token comes for which this line is owed a return; nil: none comes, or no slot is free for it.
+-- Return the time of this parked list's next token, or nil if there is none or no slot is free for it.
 local function opens_at(k, line)
   local of = terms(line.n)
   local wanted = max(0, tokens_at(k, of, line.seen)) + 1
@@ -160,7 +161,7 @@ local function opens_at(k, line)
   return of.period and max(at, limits.window.room_at(window_of(k, of), wanted)) or at
 end
 
--- The queues of its parked lines are to know when a token comes for them.
+-- Record in the parked list's queue when its next token becomes available.
 local function expect(k, line)
   local at = opens_at(k, line)
   if at then
@@ -171,7 +172,7 @@ local function expect(k, line)
   end
 end
 
--- What has changed is stored, and queues whose parked lines are owed something are told.
+-- Mark a key as changed, and notify the queues whose parked lists are owed an unparking.
 local function save_limit(k)
   k.dirty = true
   for _, line in pairs(k.lines) do
@@ -186,7 +187,7 @@ end
 
 local function nothing_owed(line) zrem(zset(K(line.rated and 'returning' or 'owing', line.q)), line.member) end
 
--- A slot is free: one more task of this parked line may return.
+-- If a slot is free, allow one more task of this parked list to be unparked.
 local function owe(k, line)
   if line and line.owed < terms(line.n).most and free(k, line.n) > 0 then line.owed = line.owed + 1 end
 end
@@ -214,7 +215,7 @@ function limits.release(key)
   save_limit(k)
 end
 
--- A task in line cannot take the free slot that it stood there for, so another one may.
+-- Record that a ready task cannot use the free slot that it was counted for, so that another task may.
 function limits.missed(q, t)
   local key, n = limit_of(t)
   if not key then return end
@@ -229,7 +230,7 @@ local function theirs(line, name) return zset(line.theirs .. name) end
 local function tags(line, name) return zset(line.tags .. name) end
 local function tag_in(line, m) return zscore(line.set, m) - priority_score(m) end
 
--- The tag of a task that is parked now.
+-- Return the tag for a newly parked task.
 local function new_tag(line, name, weight)
   local last = line.last[name] or zlast(tags(line, name))
   if last then
@@ -249,7 +250,7 @@ local function add(q, line, m, s, name, weight)
   zadd(tags(line, name), seq_in(m), tag)
 end
 
--- Take a task out of its parked line. Returns its tag.
+-- Remove a task from its parked list and return its tag.
 local function remove(q, line, m, name)
   local tag = q.aging > 0 and 0 or tag_in(line, m)
   zrem(line.set, m)
@@ -261,8 +262,8 @@ local function remove(q, line, m, name)
   return tag
 end
 
--- The task that returns next. The smallest tag says which partition's turn it is; the first task of that partition
--- returns, and the two swap their tags.
+-- Return the next task to unpark. The smallest tag selects a partition, whose first task is returned and swaps tags
+-- with the task that had the smallest one.
 local function first(q, line)
   local m = zfirst(line.set)
   if q.aging > 0 then return m end
@@ -295,7 +296,7 @@ local function reorder_line(q, line)
   end
 end
 
--- The queue has another order: its parked tasks stand by it, all with the tag 0.
+-- Sort a queue's parked tasks by its new order, and reset their tags to 0.
 function limits.reorder(q)
   local keys = redis.call('ZRANGE', H .. 'limits', 0, -1)
   for i = 1, #keys do
@@ -305,9 +306,9 @@ function limits.reorder(q)
   end
 end
 
--- ── parking and returning ──
+-- ── parking and unparking ──
 
--- A task waits for a slot. m, s: its member and score in the line that it leaves; name, weight: its partition's.
+-- Park a task. m and s are its ready member and score, and name and weight are those of its partition.
 function limits.park(q, m, s, key, n, name, weight)
   local spec = spec_in(m)
   local k, at = limit(key), name_of_line(q.name, spec, n)
@@ -318,7 +319,7 @@ function limits.park(q, m, s, key, n, name, weight)
   if line.rated then expect(k, line) end
 end
 
--- A parked task returns to its line or ends.
+-- Remove a parked task that returns to its ready list or has finished.
 function limits.unpark(q, t)
   local key, n = limit_of(t)
   local k, at = limit(key), name_of_line(q.name, t.spec, n)
@@ -333,7 +334,7 @@ function limits.unpark(q, t)
   save_limit(k)
 end
 
--- Those of a queue's parked lines that are owed something, of limits with rates or of the others.
+-- Append the queue's parked lists that are owed an unparking, either those with rates or those without.
 local function add_owing(q, found, rated)
   local entries, names = walk({zset(K(rated and 'returning' or 'owing', q.name))}, 10, BATCH), nil
   local m, before_these = entries(), #found
@@ -352,8 +353,8 @@ local function add_owing(q, found, rated)
   end
 end
 
--- The parked lines of a queue that are owed something: key, n or terms, and spec of each, ordered by terms, key, n and
--- handler.
+-- Return key, n or terms, and spec of each of a queue's parked lists that is owed an unparking, ordered by terms, key,
+-- n and handler.
 function limits.owing_lines(q)
   local found = {}
   add_owing(q, found, false)
@@ -361,7 +362,7 @@ function limits.owing_lines(q)
   return found
 end
 
--- Count the tokens that have come for parked lines of a queue, for at most so many of these. Returns for how many.
+-- Credit newly available tokens to at most `most` parked lists of a queue. Returns the number of lists.
 function limits.open(q, most)
   local entries, found = walk({zset(K('opening', q.name))}, 1, HALF), {}
   while #found < most do
@@ -380,7 +381,7 @@ function limits.open(q, most)
   return #found
 end
 
--- The ids of the tasks that will probably return from this parked line, at most k: to read them together.
+-- Return the ids of up to k tasks that will probably be unparked from this list, so that they can be read together.
 function limits.owed_ids(q, of, k)
   local ids, line = {}, limit(of.key).lines[name_of_line(q.name, of.spec, of.n)]
   k = line and min(k, line.owed) or 0
@@ -393,7 +394,7 @@ function limits.owed_ids(q, of, k)
   return ids
 end
 
--- The next task that is to return from this parked line, as a line member; nil if none is owed.
+-- Return the ready member of the next task to unpark from this list, or nil if none is owed.
 function limits.first_owed(q, of)
   local k = limit(of.key)
   local line = k.lines[name_of_line(q.name, of.spec, of.n)]
@@ -406,7 +407,7 @@ function limits.first_owed(q, of)
   end
 end
 
--- A task has returned from this parked line, and can start.
+-- Record that a task was unparked from this list and can start.
 function limits.returned(q, of)
   local k = limit(of.key)
   local line = k.lines[name_of_line(q.name, of.spec, of.n)]
@@ -415,8 +416,8 @@ function limits.returned(q, of)
   end
 end
 
--- Forget some of the keys whose tokens are all back. What is known of them has no lifetime of its own: a full server
--- with a policy of volatile-… would evict it, and let too many tasks start.
+-- Delete the rate state of some keys whose tokens are all replenished. That state has no TTL, because a full server
+-- with a volatile-… policy would evict it and let too many tasks start.
 function limits.forget(most)
   local spent = redis.call('ZRANGEBYSCORE', H .. 'booked', '-inf', I(now), 'LIMIT', '0', I(most))
   if #spent == 0 then return end
@@ -424,7 +425,7 @@ function limits.forget(most)
   for i = 1, #spent do keys[i] = H .. 'rated:' .. spent[i] end
   local texts = redis.call('MGET', unpack(keys))
   for i = 1, #spent do
-    if texts[i] and not match(texts[i], '\t') then write('DEL', keys[i]) end -- no task is parked there
+    if texts[i] and not match(texts[i], '\t') then write('DEL', keys[i]) end -- it has no parked tasks
   end
   write('ZREM', H .. 'booked', unpack(spent))
 end

@@ -1,17 +1,17 @@
--- Where a task waits, and how it gets there and away. Twin of memory/records.py, QueueRecord.
+-- Ready lists and timers: where a task waits, and how it moves between them. Port of QueueRecord in memory/records.py.
 --
--- Of due members (format.lua), by a time:
+-- These sets contain due members (format.lua):
 -- delayed:<q>   ZSET by available_at: tasks that are due later
--- retries:<q>   ZSET by retry_at: tasks that wait aside for a retry
--- inplace:<q>   ZSET by retry_at: tasks that wait for a retry in line or parked; users see them as RETRYING until then
--- expiring:<q>  ZSET by expires_at: all waiting tasks that expire
+-- retries:<q>   ZSET by retry_at: tasks that await a retry outside their ready list
+-- inplace:<q>   ZSET by retry_at: ready or parked tasks that await a retry; users see them as RETRYING until then
+-- expiring:<q>  ZSET by expires_at: all waiting tasks that have an expiry
 --
--- counts:<q>    HASH r<priority> → how many are in line or parked, h<spec> → how many are unfinished
+-- counts:<q>    HASH r<priority> → ready or parked tasks, h<spec> → unfinished tasks
 
 local in_place, stand, wait_until, wait_for_slot, park, enter, leave, drop, look_for_missed, promote, return_parked
 do
 
-local LOOK = 100 -- how many tasks with a limit are looked for in the line of a partition that stopped
+local LOOK = 100 -- how many ready tasks of a stopped partition are checked for limits
 
 local function line_of(q, t, f)
   if f.plain then return line_of_spec(q, t.spec) end
@@ -39,7 +39,7 @@ local function out_of_place(q, t)
   if t.numbers.retry_at then zrem(queue_set(q, 'inplace'), due_member(t)) end
 end
 
--- Put a task into its line. Whether its flow may run now is for `update_eligibility`.
+-- Insert a task in its ready list. `update_eligibility` then decides whether its flow may run.
 function stand(q, t, f)
   t.state = 'W'
   zadd(line_of(q, t, f), line_member(t), score(q, t))
@@ -48,7 +48,7 @@ function stand(q, t, f)
   in_place(q, t)
 end
 
--- Let a task wait outside its line: D before its first start, A for a retry.
+-- Keep a task out of its ready list until `due`. The state is D before its first start, and A for a retry.
 function wait_until(q, t, state, due)
   t.state, t.worker, t.started_at = state, '', nil
   zadd(queue_set(q, state == 'D' and 'delayed' or 'retries'), due_member(t), due)
@@ -57,15 +57,15 @@ function wait_until(q, t, state, due)
   change(t)
 end
 
--- One more or less of its tasks waits outside the flow's line.
+-- Adjust the number of a flow's tasks that wait outside its ready list.
 local function count_aside(q, f, by)
   if f.plain then return end
   f.aside = f.aside + by
   touch(q, f)
 end
 
--- Let a task wait outside its line for a slot of its limit; an ordered partition waits with it. m, s: member and score
--- in the line.
+-- Keep a task out of its ready list until its limit has a slot. This blocks an ordered partition. m and s are its ready
+-- member and score.
 function wait_for_slot(q, f, m, s, key, n)
   count_aside(q, f, 1)
   if f.ordered then add_parked(q, f, s, m) end
@@ -84,7 +84,7 @@ local function unpark(q, t, f)
   limits.unpark(q, t)
 end
 
--- A task can give its partition another weight and max_running.
+-- Apply the weight and max_running that a task sets on its partition.
 local function configure_flow(q, f, t)
   local weight, max_running = t.numbers.weight or f.weight, t.numbers.max_running or f.max_running
   if weight ~= f.weight or max_running ~= f.max_running then
@@ -93,7 +93,7 @@ local function configure_flow(q, f, t)
   end
 end
 
--- A task is due: it enters its line, or is parked if its limit has no free slot.
+-- Make a due task ready, or park it if its limit has no free slot.
 function enter(q, t)
   local f = flow_or_new(q, code(t))
   if not f.plain then configure_flow(q, f, t) end
@@ -108,14 +108,14 @@ function enter(q, t)
   if f.ordered and f.live and q.limited then
     local m, s = zfirst(f.line)
     if has_limit(q, spec_in(m)) and stands_before(score(q, t), line_member(t), s, m) then
-      limits.missed(q, task(id_in(m))) -- more urgent: the head waits behind it
+      limits.missed(q, task(id_in(m))) -- the more urgent task displaces the head
     end
   end
   stand(q, t, f)
   update_eligibility(q, f)
 end
 
--- Take a waiting task out of wherever it waits.
+-- Remove a waiting task from whichever set holds it.
 function leave(q, t, f)
   if t.numbers.expires_at then zrem(queue_set(q, 'expiring'), due_member(t)) end
   if t.state == 'W' then
@@ -132,16 +132,16 @@ function leave(q, t, f)
   end
 end
 
--- Take a waiting task out for good: it is cancelled, expired or skipped.
+-- Permanently remove a waiting task that is cancelled, expired or skipped.
 function drop(q, t, f)
   local stood = t.state == 'W'
   leave(q, t, f)
   if stood then limits.missed(q, t) end
-  if f.ordered and f.blocked_until and f.blocked_seq == t.seq then unblock(q, f) end -- its delay ends with it
+  if f.ordered and f.blocked_until and f.blocked_seq == t.seq then unblock(q, f) end -- the block was its delay
 end
 
--- At the end of a call: the first tasks in the lines of flows that it stopped or filled cannot take the free slots that
--- they stood there for, so others may.
+-- At the end of a call, give up the limit slots counted for the first ready tasks of the flows that the call stopped or
+-- filled, so that other tasks may use them.
 function look_for_missed(q)
   local list = q.stopped
   if #list == 0 then return end
@@ -162,11 +162,11 @@ function look_for_missed(q)
   end
 end
 
-local effort -- what this call has spent on promotion: 1 for a task, 2 if it has a partition or a limit
+local effort -- this call's promotion cost so far: 1 for a task, or 2 if it has a partition or a limit
 resets[#resets + 1] = function() effort = 0 end
 
--- The next k members of what is due, each with its set. Their tasks and flows are read. The second result is true
--- if the page was cut short because the records are large.
+-- Return the next k due members, each with its set, and load their tasks and flows. The second result is true if the
+-- page was cut short because the records are large.
 local function due_page(q, entries, blocks, k)
   local page, ids = {}, {}
   while #page < k do
@@ -198,8 +198,8 @@ local function free_due(q, f)
   effort = effort + 2
 end
 
--- Let tasks that are due enter their lines, and flows whose block is over take part again, in order of due time, then
--- seq. Returns how many, and whether there may be more.
+-- Make due tasks ready and unblock due flows, ordered by due time and then seq. Returns the count, and whether there
+-- may be more.
 function promote(q, most)
   most = most or BATCH
   if not q.due or q.due > now then return 0, false end
@@ -225,7 +225,7 @@ function promote(q, most)
   return done, true
 end
 
--- Put parked tasks for which there may be a free slot back into their lines, at most this many. Returns how many.
+-- Move up to `most` parked tasks that may have a free slot back to their ready lists. Returns the count.
 function return_parked(q, most)
   if not q.limited then return 0 end
   local moved, opened, owing = 0, limits.open(q, most), limits.owing_lines(q)
@@ -240,7 +240,7 @@ function return_parked(q, most)
       stand(q, t, f)
       update_eligibility(q, f)
       moved = moved + 1
-      -- If it cannot take the slot now, the next one returns, too.
+      -- If this task cannot use the slot now, the next one is unparked as well.
       if f.plain or (f.live and not (f.ordered and zfirst(f.line) ~= m)) then limits.returned(q, owing[i]) end
     end
   end

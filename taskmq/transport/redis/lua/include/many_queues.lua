@@ -1,26 +1,27 @@
--- A claim from very many queues opens those only from which it may take something: the first in turn, and those of which
--- only a claim can tell, because something is due there or they have a limit or a rate. Twin of policy/queue_ranking.py, where
--- the essay is.
+-- A claim from a large set of queues opens only those that may have work for it: the first in serving order, and those
+-- whose eligibility only a claim can determine because they have due timers, a limit or a rate. Port of
+-- policy/queue_ranking.py, which explains the rule.
 --
--- The server keeps a *ranking* for each such set of queues, which all its workers share. A claim brings it up to date
--- for the queues that have changed (queue.lua) and reads its beginning, so the others cost nothing.
+-- The server keeps a *ranking* for each such set of queues, which all its workers share. A claim updates it for the
+-- queues that have changed (queue.lua) and reads its first entries, so the other queues cost nothing. A *band* is a
+-- priority level.
 --
--- set:<digest>          SET of the names (subscribe.lua)
--- ranked:<digest>       "when the ranking was made,the bands that it has had since"
+-- set:<digest>          SET of the queue names (subscribe.lua)
+-- ranked:<digest>       "the time when the ranking was built,the bands that it has had since"
 -- rank:<band>:<digest>  ZSET of the queues whose first task has this priority and may start, by service over weight
--- rank:10:<digest>      ZSET of queues by the moment from which a claim must open them
+-- rank:10:<digest>      ZSET of queues by the time from which a claim must open them
 --
--- All of it follows from the queues themselves, and expires. It is made anew every few seconds, because a part may have
--- been evicted, and earlier versions of taskmq do not tell what they change.
+-- All of this is derived from the queues and has a TTL. It is rebuilt every few seconds, because parts may have been
+-- evicted and earlier versions of taskmq do not report their changes.
 
 local many = {}
 do
 
 local CATCH_UP = 10 -- policy/claim.py
-local OPEN = 10 -- beside the bands
+local OPEN = 10 -- the pseudo-band of queues that must be opened
 local LIFE = 5000000
-local KEPT = '300' -- seconds; workers that subscribe by pattern leave a set behind whenever a queue appears
-local MOST = 4000 -- changes; after more it is quicker to begin anew
+local KEPT = '300' -- TTL in seconds; workers that subscribe by pattern abandon a set whenever a queue appears
+local MOST = 4000 -- with more changes than this, rebuilding is faster
 
 function many.subscribe(digest, names)
   local words = {'SADD', P .. 'set:' .. digest}
@@ -33,12 +34,12 @@ function many.is_known(digest) return redis.call('EXISTS', P .. 'set:' .. digest
 
 local function live_ones(digest) return redis.call('SINTER', P .. 'live', P .. 'set:' .. digest) end
 
--- ── a ranking in one call ──
+-- ── a ranking within one call ──
 --
--- names, stale  the queues that are looked at again, as a list and as keys; what is stored of them does not count
--- fresh         by band, their new scores by name
--- leaders       by band, the most that one was served of those that are opened anyhow
--- unmarked      the states of those that do not tell their changes yet
+-- names, stale  the queues to reexamine, as a list and as a set; their stored entries are ignored
+-- fresh         for each band, their new scores by name
+-- leaders       for each band, the highest service among the queues that are opened in any case
+-- unmarked      the states of the queues that do not report their changes yet
 
 local function key_of(r, band) return P .. 'rank:' .. idle.digits(band) .. ':' .. r.digest end
 
@@ -67,7 +68,7 @@ local function load(digest)
   return r
 end
 
--- The priority of a queue's first task; nil: there is none.
+-- Return the priority of a queue's first task, or nil if it has none.
 local function band_of(name, s, aging)
   local band
   for spec = 1, #s.specs do
@@ -88,7 +89,7 @@ local function place(r, name, conf, state, served)
   if not s.ranked then r.unmarked[name] = state end
   local settings = settings_of(conf or '')
   local band, moment = band_of(name, s, settings.aging > 0), s.due
-  if s.limited or settings.rate or not (band or moment) then moment = 0 end -- an empty one is to be retired
+  if s.limited or settings.rate or not (band or moment) then moment = 0 end -- an empty queue is opened to retire it
   r.fresh[OPEN][name] = moment
   if not band or settings.paused then return end
   local service = (served and tonumber(match(served, '^[^,]*')) or 0) / settings.weight
@@ -132,7 +133,7 @@ local function store_band(r, band, names)
   if come[3] then write('EXPIRE', key, KEPT) end
 end
 
--- opened: the queues that this call goes on to change, so that the next one must look at them again
+-- Store the ranking. `opened` are the queues that this call will change, which the next call must reexamine.
 local function store(r, opened)
   if not (r.anew or r.news or r.names[1] or opened[1]) then return end
   local bands, marks, is_open, closed = '', {'MSET'}, {}, {}
@@ -158,9 +159,9 @@ local function store(r, opened)
   in_pieces(changes.mark_read(r.digest, opened, KEPT), 2)
 end
 
--- ── who is first ──
+-- ── serving order ──
 
--- The greatest score of a band.
+-- Return the largest score of a band.
 local function top_of(r, band)
   local key, top = key_of(r, band), 0
   for _, service in pairs(r.fresh[band]) do top = max(top, service) end
@@ -171,7 +172,7 @@ local function top_of(r, band)
   return top
 end
 
--- The first n names of a band, and the scores by name. All scores up to `least` count as that.
+-- Return the first n names of a band, and the scores by name. Scores below `least` count as `least`.
 local function first_of(r, band, n, least)
   local first, scores = {}, {}
   local function offer(name, score)
@@ -185,7 +186,7 @@ local function first_of(r, band, n, least)
   local key = key_of(r, band)
   local read = r.anew and NONE or redis.call('ZRANGE', key, '0', idle.digits(n + #r.names - 1), 'WITHSCORES')
   if #read == 2 * (n + #r.names) and tonumber(read[#read]) <= least and tonumber(read[2]) < least then
-    read = redis.call('ZRANGEBYSCORE', key, '-inf', real(least), 'WITHSCORES') -- their names decide
+    read = redis.call('ZRANGEBYSCORE', key, '-inf', real(least), 'WITHSCORES') -- ties are ordered by name
   end
   for i = 1, #read, 2 do
     local name = read[i]
@@ -193,20 +194,20 @@ local function first_of(r, band, n, least)
       local score = tonumber(read[i + 1])
       if score <= least then
         offer(name, score)
-      elseif #first < n then -- these come in order
+      elseif #first < n then -- these are already in order
         first[#first + 1], scores[name] = name, score
       end
     end
   end
   local names, fresh = r.names, r.fresh[band]
-  for i = 1, #names do -- mostly in order, too
+  for i = 1, #names do -- also mostly in order
     if fresh[names[i]] then offer(names[i], fresh[names[i]]) end
   end
   return first, scores
 end
 
--- The n queues that are first in turn, and the rival that stands for all others. nil: their order depends on whether a
--- queue leads the band of which only a claim can tell.
+-- Return the first n queues in serving order, and the best of the others (the rival). Returns nil if the order depends
+-- on a leading queue whose eligibility only a claim can determine.
 local function first_in_turn(r, n)
   local names = {}
   for band = 9, 0, -1 do
@@ -223,8 +224,8 @@ local function first_in_turn(r, n)
   return names
 end
 
--- Add the queues that tell when something falls due: their moments may be early, since a lease that was settled leaves
--- its end behind. If two batches of them do not tell, returns the next moment.
+-- Add the queues that determine the next due time. Their stored times may be early, because settling a task does not
+-- update them. If two batches of queues are inconclusive, return the next stored time.
 local function add_next_due(r, names)
   local last, soonest = #names + 2 * BATCH + 1, math.huge
   local first, moments = first_of(r, OPEN, last, -1)
@@ -237,8 +238,8 @@ local function add_next_due(r, names)
   end
 end
 
--- The queues of a set to open for a claim of n; the rival that stands for all others; a moment at which something may
--- fall due in those. takes_all: the claim runs whatever comes; else the ranking says nothing of it.
+-- Return the queues of a set to open for a claim of n, the best unopened queue, and a time at which something may
+-- become due in the unopened ones. The ranking applies only if the claim accepts every task (takes_all).
 function many.open(digest, n, takes_all)
   if not takes_all then return live_ones(digest) end
   local r = load(digest)
@@ -258,7 +259,7 @@ function many.open(digest, n, takes_all)
   return names, rival, later
 end
 
--- Take those of these queues out of `live` in which a claim finds nothing, now or later.
+-- Remove from `live` those of these queues that have nothing to claim, now or later.
 function many.retire(names)
   for i = 1, #names do
     local q = Q[names[i]]
@@ -273,7 +274,7 @@ function many.retire(names)
   end
 end
 
--- The reply of has_work.lua for these queues. next_due: of others.
+-- Return the reply of has_work.lua for these queues. next_due is the next due time of other queues.
 function many.has_work(names, ARGV, next_due)
   load_queues(names, true)
   for i = 1, #names do

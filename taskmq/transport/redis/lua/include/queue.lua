@@ -1,36 +1,35 @@
--- A queue: its settings, and what it remembers. Twin of transport/memory/records.py, QueueRecord.
+-- A queue's settings and state. Port of QueueRecord in transport/memory/records.py.
 --
--- conf:<q>      its settings (format.lua); there is none while they are the defaults
--- state:<q>     what it remembers. Every queue that was ever used has it, so it is what makes a queue exist
---                 v, j         virtual time and join counter (policy/partition_fairness.py)
---                 tag          of the flow of tasks without a partition; plain_live: whether that one has a head
---                 flows        how many partitions there are
---                 limited      it has seen a task with a limit
---                 live         it is in `live`
---                 ranked       a ranking relies on it: who changes the queue says so in `changed`, and may drop this
---                 due          when the next thing falls due, or earlier
---                 specs        for each spec whether it has a limit: "0101"
--- served:<q>    how many tasks it has served by the rule between queues (policy/claim.py), and the bucket of its rate.
---               It has a key of its own, because every claim writes it and only claims read it: so without Lua on the
---               server claims do not spoil the transactions of others
--- specs:<q>     HASH spec → its number. A spec is what a claim must be able to run: "handler\0version\0limited"
--- live          SET of the queues that have something in line, owed or due, and maybe some others: only a claim from
---               many queues reads it, and takes out those that it finds empty
--- changed       ZSET of queues by the tick of their last change, and of "*<digest>" by the first tick that this ranking
---               has not read (many_queues.lua). Only queues that are ranked or become live are entered, and only while
---               it exists: so the others pay nothing
+-- conf:<q>    its settings (format.lua); missing while they are the defaults
+-- state:<q>   its state. Every queue that was ever used has this key, which defines whether a queue exists
+--               v, j        virtual time and join counter (policy/partition_fairness.py)
+--               tag         the tag of the unpartitioned tasks; plain_live says whether they have a head
+--               flows       the number of partitions
+--               limited     it has had a task with a limit
+--               live        it is in `live`
+--               ranked      a ranking relies on it, so writers record changes in `changed`, and may clear this flag
+--               due         a lower bound for the time of its next timer
+--               specs       for each spec, whether it has a limit: "0101"
+-- served:<q>  its service count (policy/claim.py) and the bucket of its rate. This is a separate key because every
+--             claim writes it and only claims read it, so with ?lua=off claims do not abort other transactions
+-- specs:<q>   HASH spec → its number. A spec is what a claim must be able to run: "handler\0version\0limited"
+-- live        SET of the queues that have ready tasks, owed unparkings or timers, and possibly others. Only claims
+--             from many queues read it, and they remove the queues that they find empty
+-- changed     ZSET of queues by the tick of their last change, and of "*<digest>" by the first tick that this
+--             ranking has not read (many_queues.lua). Only queues that are ranked or become live are recorded,
+--             and only while the key exists, so other queues pay nothing
 
-local PB = 2 ^ 49 -- one priority in the score of a line or a turn: (9 - priority) * PB + seq or tag
-local U = 2 ^ 24 -- one turn (policy/partition_fairness.py)
-local function join(j, v, tag) -- a flow joins the turns: J and the flow's tag afterwards
+local PB = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * PB + seq or tag
+local U = 2 ^ 24 -- the tag increment of one turn (policy/partition_fairness.py)
+local function join(j, v, tag) -- a flow joins the serving order; returns the new j and tag
   j = max(j + 1, v)
   return j, max(tag, j)
 end
-local function take_turn(v, tag, weight) -- a flow takes its turn: V and the flow's tag afterwards
+local function take_turn(v, tag, weight) -- a flow takes its turn; returns the new v and tag
   v = max(v, tag)
   return v, v + floor(U / weight + 0.5)
 end
-local seq, seq0 -- the last seq that was given to a task, and what it was before this call
+local seq, seq0 -- the last seq assigned to a task, and its value before this call
 local Q, QN
 local load_queues, take_service, settings_of, state_of
 do
@@ -47,11 +46,11 @@ local function next_queue_number()
   return last_queue
 end
 
--- Settings and states change seldom: they are taken apart once for many calls.
+-- Settings and states rarely change, so their parsed forms are cached across calls.
 local known_settings, remember_settings = new_cache(200)
 local known_state, remember_state = new_cache(200)
 
--- rate: what flows into its bucket in a microsecond; token_cost: what a start takes out; burst: how many starts fit in
+-- `rate` is added to the bucket each microsecond, a start takes `token_cost`, and the bucket holds `burst` starts.
 local function parse_settings(text)
   local paused, weight, aging, max_running, max_queued, hold, lease, rate, token_cost, burst =
     match(text, pattern.SETTINGS)
@@ -63,8 +62,7 @@ local function parse_settings(text)
   }
 end
 
--- The metatable of a queue with these settings: what it does not have itself it looks up there, so that the settings
--- need not be copied for each call.
+-- Return the metatable for a queue with these settings. The queue inherits them, so they are not copied on each call.
 local function metatable_of(text)
   local known = known_settings(text)
   return known or remember_settings(text, {__index = text == '' and {weight = 1, aging = 0} or parse_settings(text)})
@@ -85,7 +83,7 @@ function state_of(text) return known_state(text) or parse_state(text) end
 
 local NO_STATE = {v = 0, j = 0, tag = 0, plain_live = false, flows = 0, specs = ''}
 
--- number: of a queue that is used for the first time, its place in the list of queues
+-- Build a queue's table. For a queue that is used for the first time, `number` is its position in the queue index.
 local function new_queue(name, conf, state)
   local s = state and state_of(state) or NO_STATE
   local q = {
@@ -98,7 +96,7 @@ local function new_queue(name, conf, state)
   return q
 end
 
--- What a queue has served, and its bucket.
+-- Parse a queue's service count and bucket.
 function take_service(q, text)
   q.served = 0
   if text then
@@ -107,7 +105,7 @@ function take_service(q, text)
   end
 end
 
--- with_service: read what they have served, too; with_seq: the last seq
+-- Load queues. with_service also reads their service counts, and with_seq also reads the last seq.
 function load_queues(names, with_service, with_seq)
   local keys, missing, each = {}, {}, with_service and 3 or 2
   for i = 1, #names do
@@ -146,7 +144,7 @@ local function queue(name)
   return Q[name]
 end
 
--- One of a queue's sets.
+-- Return one of a queue's sets.
 local function queue_set(q, what)
   local z = q.sets[what]
   if not z then
@@ -158,7 +156,7 @@ end
 
 local function count(q, field, by) q.counts[field] = (q.counts[field] or 0) + by end
 
--- There is something in it that a claim should look at.
+-- Record that the queue has something for a claim to examine.
 local function mark_live(q)
   if not q.live then
     q.live, q.dirty, q.ranked = true, true, not home
@@ -166,32 +164,32 @@ local function mark_live(q)
   end
 end
 
--- Something of the queue falls due then. The bound may be early, never late.
+-- Record a timer of the queue. The stored bound may be early, but never late.
 local function falls_due(q, at)
   if not q.due or at < q.due then q.due, q.dirty = at, true end
   mark_live(q)
 end
 
-local changes = {} -- tick: of this call's changes, if it has read the earlier ones for a ranking
+local changes = {} -- `tick` is the tick of this call's changes, if it has read earlier ones for a ranking
 resets[#resets + 1] = function() changes.tick = false end
 
 function changes.last_tick() return redis.call('ZRANGE', P .. 'changed', '-1', '-1', 'WITHSCORES')[2] end
 
--- Tell rankings that a queue has changed. by: what sends the command, now or at the end.
+-- Record for rankings that a queue has changed. `by` sends the command, either now or at the end.
 function changes.tell(name, by)
   local tick = changes.tick or changes.last_tick()
   if tick then by('ZADD', P .. 'changed', tick, name) end
 end
 
--- What a ranking has not read, its own mark among it; nil: that is not known, or too much.
+-- Return the changes that a ranking has not read, including its own marker, or nil if unknown or too many.
 function changes.read(digest, most)
   local since = redis.call('ZSCORE', P .. 'changed', '*' .. digest)
   local names = since and redis.call('ZRANGEBYSCORE', P .. 'changed', since, '+inf', 'LIMIT', '0', I(most))
   return names and #names < most and names or nil
 end
 
--- The command which says that a ranking has read all, and that these queues have changed since. kept: for how many
--- seconds a new list stays.
+-- Return the command that records that a ranking has read all changes, and that these queues have changed since. `kept`
+-- is the TTL in seconds if the set is new.
 function changes.mark_read(digest, names, kept)
   local key, last = P .. 'changed', changes.last_tick()
   changes.tick = I((last or 0) + 1)
@@ -214,7 +212,7 @@ local function look_again(q)
   if at ~= q.due then q.due, q.dirty = at, true end
 end
 
--- ── specs and their lines ──
+-- ── specs and their ready lists ──
 
 local function spec_number(q, name)
   local number = redis.call('HGET', K('specs', q.name), name)
@@ -228,16 +226,17 @@ local function spec_number(q, name)
   return q.new_specs[name]
 end
 
--- The spec of a task with these texts.
+-- Return the spec of a task with these string fields.
 local function spec_of(q, texts)
   return spec_number(q, texts.handler .. '\0' .. (texts.version or '') .. '\0' .. (texts.limit and '1' or '0'))
 end
 
--- How many handlers a caller names: those that it runs, or as "-2", "-3"… 1, 2… that it leaves to others; "-1": none.
+-- Return how many handlers follow in ARGV. A count n >= 0 lists the handlers to run. A negative count lists -1 - n
+-- handlers to exclude, so "-1" excludes none.
 local function how_many(handlers) return handlers < 0 and -1 - handlers or handlers end
 
--- The specs of a queue that a claim can run; nil: all. ARGV[from]: where its handlers begin; limits: whether it takes
--- tasks with a limit.
+-- Return the specs of a queue that a claim can run, or nil for all. Its handlers begin at ARGV[from], and `limits` says
+-- whether it accepts tasks with a limit.
 local function specs_to_run(q, handlers, ARGV, from, limits)
   if handlers == -1 and limits then return nil end
   local named, runs = {}, {}
@@ -251,7 +250,7 @@ local function specs_to_run(q, handlers, ARGV, from, limits)
   return runs
 end
 
--- The specs by their numbers.
+-- Return the spec names by number.
 local function spec_names(q)
   local names, known = {}, redis.call('HGETALL', K('specs', q.name))
   for i = 1, #known, 2 do names[tonumber(known[i + 1])] = known[i] end
@@ -261,7 +260,7 @@ end
 
 local function has_limit(q, spec) return byte(q.specs, spec) == 49 end -- '1'
 
--- A queue's sets of one kind, `line` or `turns`, of all specs or of those that a claim runs.
+-- Return a queue's `line` or `turns` sets, for all specs or only for those that a claim runs.
 local function sets_of_specs(q, what, runs)
   local sets = {}
   for spec = 1, #q.specs do
@@ -291,7 +290,7 @@ local function level_now(q)
   return min(full, q.level + max(0, now - q.level_at) * q.rate)
 end
 
--- How many of its tasks may start now; nil: any number.
+-- Return how many of the queue's tasks may start now, or nil if there is no limit.
 local function room(q)
   local most
   if q.max_running then most = max(0, q.max_running - running(q)) end
@@ -321,23 +320,23 @@ local function next_start_at(q)
   if missing > 0 then return now - floor(-missing / q.rate) end
 end
 
--- ── what a claim may find ──
+-- ── checking for work ──
 
--- When the next task falls due or may start by the rate; nil: no such time.
+-- Return when the next task becomes due or the rate next allows a start, or nil.
 local function next_moment(q)
   local next_at = next_start_at(q)
-  if q.limited then -- or a token comes for a parked task
+  if q.limited then -- a token for a parked task also counts
     local _, at = zfirst(zset(K('opening', q.name)))
     if at and (not next_at or at < next_at) then next_at = at end
   end
-  for i = 1, q.due and 4 or 0 do -- what expires is no work
+  for i = 1, q.due and 4 or 0 do -- an expiring task is not work
     local _, at = zfirst(queue_set(q, DUE[i]))
     if at and (not next_at or at < next_at) then next_at = at end
   end
   return next_at
 end
 
--- Whether a claim could find something in line, or parked tasks that may return.
+-- Return whether a claim could find a ready task, or a parked task to unpark.
 local function has_claimable(q, runs)
   local sets = sets_of_specs(q, 'line', runs)
   if q.flows > 0 then

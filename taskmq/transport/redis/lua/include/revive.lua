@@ -1,6 +1,6 @@
--- A dead letter is queued again, with a new budget. Twin of memory/inspect.py, _revive.
+-- Requeue a dead letter with a new retry budget. Port of _revive in memory/inspect.py.
 --
--- from, q: the queue that it is in, and the one that it goes to
+-- `from` is its current queue, and q is its destination.
 
 local function revive(from, q, t, new_seq, available)
   if is_step(t.id) then steps.count_replay(t.id, (t.numbers.replays or 0) + 1) end

@@ -1,20 +1,20 @@
--- Workflows: when steps have ended, open those that wait for them. Twin of policy/workflow.py (essay there: steps, stages,
--- root).
+-- Workflows: when steps finish, open (release) the steps that wait for them. Port of policy/workflow.py, which explains
+-- steps, stages and the root.
 --
--- stages:<workflow>  ZSET of "first:last:opens" by last: the stages. opens: for each stage that waits for this one the
---                    kind of edge (o ok, f failed, e ended) and its first step, "o4f7"
--- waits:<workflow>   HASH <first> → how many ends the stage waits for, s<first> → how many steps it has, root → the id
---                    of the task that ends with the workflow, left → "first:last," of steps that may run but are not
---                    opened yet
--- looks              ZSET of workflows by the time when somebody should look at them
+-- stages:<workflow>  ZSET of the stages as "first:last:opens", by last. `opens` has, for each dependent stage, the
+--                    kind of edge (o ok, f failed, e ended) and its first step, for example "o4f7"
+-- waits:<workflow>   HASH <first> → how many steps the stage waits for, s<first> → how many steps it has, root → the
+--                    id of the task that finishes with the workflow, left → "first:last," of runnable steps that
+--                    are not opened yet
+-- looks              ZSET of workflows by the time of their next check
 --
--- In a cluster a workflow has a slot of its own. A call about a queue notes what has happened to steps, and its caller
--- takes the notes to the workflow (cluster/workflows.py):
--- ends               HASH of "id:life:kind". life: how often the step was replayed; kind: g it succeeded, b it ended
---                    otherwise, r it was replayed. Of a task that has returned steps "id:epoch:w<workflow>"
--- seen:<workflow>    HASH of what has been counted, because a note may arrive twice
+-- In a cluster, a workflow has its own slot. A call on a queue writes a *note* of each event, and its caller delivers
+-- the notes to the workflow (cluster/workflows.py):
+-- ends               HASH of "id:life:kind". `life` is the step's replay count, and `kind` is g (succeeded),
+--                    b (finished otherwise) or r (replayed). A task that returned steps has "id:epoch:w<workflow>"
+-- seen:<workflow>    HASH of the notes already counted, because a note may arrive twice
 --
--- A step that waits is due in the year 2223 (state.py). To open it means to take that date out of its times.
+-- A waiting step is due in the year 2223 (state.py). Opening it replaces that date in its timestamps with the present.
 
 do
 
@@ -22,10 +22,8 @@ local UNKNOWN = 8000000000000000 -- state.py
 steps.UNKNOWN = UNKNOWN
 local TIMES = {'available_at', 'retry_at', 'expires_at', 'deadline_at'}
 
--- by_id: workflows by id, with what this call has read and changed: n their numbers in waits:<workflow>, stages as far
--- as they
---        are known, left the steps that could not be opened in this call
--- opened: how many steps this call has opened
+-- by_id has this call's view of each workflow: n caches its fields in waits:<workflow>, `stages` has the stages read so
+-- far, and `left` has the steps that this call could not open. `opened` counts the steps that this call has opened.
 local by_id, opened = {}, 0
 resets[#resets + 1] = function()
   if next(by_id) then by_id = {} end
@@ -43,7 +41,7 @@ end
 
 local function split(id) return workflow(sub(id, 1, 26)), tonumber(sub(id, 27), 16) end -- _utils/ids.py
 
--- A number of a workflow; nil: the workflow is deleted.
+-- Return one of a workflow's counts, or nil if the workflow was deleted.
 local function get(w, field)
   local n = w.n[field]
   if n == nil then
@@ -53,7 +51,7 @@ local function get(w, field)
   return n or nil
 end
 
--- All numbers of a workflow are written by one command.
+-- Set one of a workflow's counts. All of them are written by one command.
 local function put(w, field, n)
   w.n[field] = n
   if not w.command then
@@ -68,7 +66,7 @@ local function put(w, field, n)
   w.command[at] = I(n)
 end
 
--- The stage of a step.
+-- Return the stage of a step.
 local function stage_of(w, number)
   for i = 1, #w.stages do
     local s = w.stages[i]
@@ -83,14 +81,14 @@ end
 
 local function fulfils(kind, succeeded) return kind == 'e' or (kind == 'o') == succeeded end
 
--- Let a task run that waits for steps or is one; nothing happens to any other task.
+-- Make a waiting step, or a task that waits for steps, due. Other tasks are unaffected.
 function steps.open(id)
   local t = task(id)
   if not t or match(t.state, '[RSFCE]') then return end
   if max(t.numbers.available_at or 0, t.numbers.retry_at or 0) < UNKNOWN then return end
   local q = queue(t.texts.queue)
   local f = flow(q, code(t))
-  if t.state == 'W' then -- it is in line, in an ordered partition that waits with it
+  if t.state == 'W' then -- it is in the ready list of an ordered partition that it blocks
     leave(q, t, f)
     set(t, 'retry_at', now)
     stand(q, t, f)
@@ -107,7 +105,7 @@ function steps.open(id)
   finish_verb(q)
 end
 
--- Open these steps, as many as one call may; the others are left.
+-- Open as many of these steps as one call may, and record the rest in `left`.
 local function open_steps(w, first, last)
   local upto = home and first - 1 or min(last, first + max(0, HALF - opened) - 1)
   local ids = {}
@@ -122,14 +120,14 @@ local function open_root(w)
   if not home and get(w, '0') == 0 then steps.open(redis.call('HGET', w.key, 'root')) end
 end
 
--- Write down what could not be opened in this call, behind what earlier calls have left.
+-- Append the steps that this call could not open to those that earlier calls left.
 local function write_left(w)
   if w.left == '' then return end
   write('HSET', w.key, 'left', (redis.call('HGET', w.key, 'left') or '') .. w.left)
   if not home then write('ZADD', H .. 'looks', I(now), w.id) end
 end
 
--- Count the end of a step. turns: gets the first steps of stages that may run now.
+-- Count a finished step. Appends to `turns` the first steps of the stages that become runnable.
 local function end_step(w, number, succeeded, turns)
   local s = stage_of(w, number)
   for kind, first in gmatch(s.opens, '(%a)(%d+)') do
@@ -144,7 +142,7 @@ local function end_step(w, number, succeeded, turns)
       w.blocks = stage_of(w, tonumber(first)).opens ~= ''
     end
   end
-  if get(w, s.field) > 0 then -- cancelled before its turn, so it was not counted yet
+  if get(w, s.field) > 0 then -- cancelled before it was runnable, so it was not counted as live
     put(w, 's' .. s.field, get(w, 's' .. s.field) - 1)
   else
     put(w, '0', get(w, '0') - 1)
@@ -153,7 +151,7 @@ end
 
 local function note(id, life, kind) write('HSET', H .. 'ends', id .. ':' .. I(life) .. ':' .. kind, '') end
 
--- At the end of every call: count the steps that it has ended. That may open others, and end them.
+-- At the end of every call, count the steps that it finished. That may open other steps, which may finish too.
 function steps.count_ends()
   if home then
     for i = 1, #steps.ended do
@@ -169,7 +167,7 @@ function steps.count_ends()
       local w, number = split(now_ended[i].id)
       if get(w, '0') then
         if number == 0 then
-          write('ZADD', H .. 'looks', I(now), w.id) -- for steps that have not ended with their root
+          write('ZADD', H .. 'looks', I(now), w.id) -- maintenance handles the steps that outlive the root
         else
           turns[w] = turns[w] or {}
           end_step(w, number, now_ended[i].succeeded, turns[w])
@@ -185,7 +183,7 @@ function steps.count_ends()
   end
 end
 
--- Count these successes at once. Returns false, and has changed nothing, if others may run behind them.
+-- Count these successes together. Returns false, without changing anything, if they may release other steps.
 local function count_all(w, numbers)
   local ended, less = {}, {['0'] = #numbers}
   for i = 1, #numbers do
@@ -205,8 +203,8 @@ local function count_all(w, numbers)
   return true
 end
 
--- For the fast path: the commands that count these successes, or in a cluster note them; nil: others may run behind
--- them.
+-- For the fast path: return the commands that count these successes, or that note them in a cluster. Returns nil if
+-- they may release other steps.
 function steps.count_successes(ids, lives)
   if home then
     local notes = {'HSET', H .. 'ends'}
@@ -226,7 +224,7 @@ function steps.count_successes(ids, lives)
   return fits and commands or nil
 end
 
--- A task waits from now on for the steps that it has returned. Returns whether any of them can run.
+-- Release the steps that a handler returned. Returns whether any of them can run.
 function steps.begin(id, t)
   if home then
     note(t.id, t.epoch, 'w' .. id)
@@ -239,14 +237,14 @@ function steps.begin(id, t)
   return get(w, '0') > 0
 end
 
--- Whether this call has left steps that may run.
+-- Return whether this call has left runnable steps unopened.
 function steps.some_left()
   for _, w in pairs(by_id) do
     if w.left ~= '' then return true end
   end
 end
 
--- Open what earlier calls have left. Returns whether there is still more.
+-- Open the steps that earlier calls left. Returns whether more remain.
 function steps.open_left(id)
   local w = workflow(id)
   if not get(w, '0') then return false end
@@ -257,7 +255,7 @@ function steps.open_left(id)
   return w.left ~= ''
 end
 
--- Open what ARGV names from position `from` on, whatever the counts say (unblock.lua).
+-- Open what ARGV names from position `from`, regardless of the counts (unblock.lua).
 function steps.unblock(id, ARGV, from)
   local w = workflow(id)
   if not get(w, '0') then return end
@@ -277,7 +275,7 @@ function steps.unblock(id, ARGV, from)
   write_left(w)
 end
 
--- A failed step runs again: take back what its end has counted.
+-- Undo the counts of a failed step that will run again.
 local function take_back(id)
   local w, number = split(id)
   if number == 0 or not get(w, '0') then return end
@@ -288,13 +286,13 @@ local function take_back(id)
   end
 end
 
--- A failed step is queued again, for this life.
+-- Record that a failed step is requeued. `life` is its new replay count.
 function steps.count_replay(id, life)
   if home then return note(id, life, 'r') end
   take_back(id)
 end
 
--- Whether a note had come before. They are looked up, and written down, a hundred at a time.
+-- Return whether a note was already counted. Notes are looked up and recorded a hundred at a time.
 local seen = {}
 local function is_seen(id, ARGV, i, from)
   local at = (i - from) % 100
@@ -307,9 +305,9 @@ local function is_seen(id, ARGV, i, from)
   return seen[at + 1]
 end
 
--- In the slot of a workflow: count what has happened elsewhere, "number:life:kind" from ARGV[from] on. opened_since:
--- what an earlier call has returned, and the caller has opened. Returns the steps to open now, the root if it may
--- run, and 1 if the workflow needs a review.
+-- In a workflow's slot, count the notes "number:life:kind" from ARGV[from] on. opened_since has the steps that an
+-- earlier call returned and the caller has opened. Returns the steps to open now, the root if it may run, and 1 if the
+-- workflow needs a review.
 function steps.count_notes(id, opened_since, ARGV, from)
   local w = workflow(id)
   if not get(w, '0') then return {'', '', 0} end

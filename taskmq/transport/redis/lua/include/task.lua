@@ -1,9 +1,9 @@
--- The tasks of this call, as tables (format.lua).
+-- This call's tasks as tables (format.lua).
 --
--- log:<id>  the failed attempts of a task, a JSON object a line
+-- log:<id>  a task's failed attempts, one JSON object on each line
 
-local T -- tasks by id; false: there is none
-local raw -- their records by id, as far as they were read; taken apart when somebody asks for the task
+local T -- tasks by id; false if the task does not exist
+local raw -- the records read so far, by id; they are parsed on demand
 local changed -- tasks to be written
 T, raw, changed = {}, {}, {}
 resets[#resets + 1] = function()
@@ -12,7 +12,7 @@ resets[#resets + 1] = function()
   if changed[1] then changed = {} end
 end
 
--- Read tasks together: those whose ids are in a list, from a position on. Returns the ids. (unpack stops at 8,000.)
+-- Read the tasks whose ids are in a list, from position `from` on, and return the ids. (unpack is limited to 8,000.)
 local function load_tasks(list, from)
   local ids, keys, missing, n = list, {}, {}, 0
   if from then
@@ -58,7 +58,7 @@ local function task(id)
   return t
 end
 
--- Its numbers and texts, without taking the rest apart; nil: there is no such task.
+-- Return a task's numbers and strings without parsing the rest, or nil if it does not exist.
 local function numbers_and_texts(id)
   local t = T[id]
   if t then return t.numbers, t.texts end
@@ -84,9 +84,9 @@ end
 
 local function available_at(t) return t.numbers.available_at or t.numbers.created_at end
 local function code(t) return t.texts.partition or '' end
-local function limit_of(t) return t.texts.limit, t.texts.terms or t.numbers.slots end -- its key and n, or terms
+local function limit_of(t) return t.texts.limit, t.texts.terms or t.numbers.slots end -- its key, and n or terms
 
--- Its score in its line (policy/order.py).
+-- Return a task's score in its ready list (policy/order.py).
 local function score(q, t)
   if q.aging > 0 then return available_at(t) - t.priority * q.aging end
   return (9 - t.priority) * PB + number(t.seq)
@@ -94,7 +94,7 @@ end
 local function priority_score(member) return (57 - byte(member)) * PB end -- '9'
 local function stands_before(as, am, bs, bm) return as < bs or (as == bs and before(am, bm)) end
 
--- The next seq, in letters. Queues of a single server share it.
+-- Return the next seq in base 64. All queues of a single server share the sequence.
 local function next_seq()
   if not seq then
     seq = tonumber(redis.call('GET', H .. 'seq') or '0')
