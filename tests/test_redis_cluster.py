@@ -520,7 +520,7 @@ def test_cluster_mode_is_never_guessed() -> None:
     plain = free_port()
     server = RedisServer("--port", str(plain), "--bind", "127.0.0.1")
     try:
-        with pytest.raises(ConfigError, match="take cluster=1 out of the URL"):
+        with pytest.raises(ConfigError, match="remove cluster=1 from the URL"):
             open_store(f"redis://127.0.0.1:{plain}?cluster=1").stats()
     finally:
         server.stop()

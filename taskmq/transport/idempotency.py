@@ -91,7 +91,7 @@ def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: 
     conflict.key, conflict.task_id = message.key or "", holder
     before, content, after = str(conflict).partition(_CONTENT)
     if task is None:
-        detail = "; what differs is not known, for that task cannot be read any more"
+        detail = "; the differences are unknown because that task cannot be read any more"
     else:
         conflict.differs = differences(message, task)
         detail = f" ({', '.join(conflict.differs)})"

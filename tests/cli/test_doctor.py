@@ -389,11 +389,16 @@ FAULTS = [
     Fault(old_library, "error", "store", "is too old; taskmq needs 3.37", "correct"),
     Fault(locked, "error", "store", "is locked: .* holds it", "stop the process that locks it", f"{URL}?timeout=0"),
     Fault(
-        nothing, "warning", "durability", "a power cut may lose the last", "leave .* out", f"{URL}?synchronous=normal"
+        nothing,
+        "warning",
+        "durability",
+        "a power cut may lose the last",
+        "remove .* from the URL",
+        f"{URL}?synchronous=normal",
     ),
-    Fault(nothing, "error", "durability", "may lose everything", "leave .* out", f"{URL}?synchronous=off"),
+    Fault(nothing, "error", "durability", "may lose everything", "remove .* from the URL", f"{URL}?synchronous=off"),
     Fault(nothing, "warning", "durability", "no other process sees them", "use sqlite:///", "memory://"),
-    Fault(no_permission, "error", "permissions", "shop.db cannot be written", "the user that the workers run as"),
+    Fault(no_permission, "error", "permissions", "shop.db cannot be written", "the workers' user"),
     Fault(network_disk, "warning", "filesystem", r"network file system \(nfs4\)", "on a local disk"),
     Fault(little_room, "warning", "disk", "has 100 MiB left", "make room"),
     Fault(no_room, "error", "disk", "has 1 MiB left", "make room"),
@@ -473,7 +478,7 @@ FAULTS = [
     Fault(two_versions, "warning", "versions", "different versions of taskmq: 1, 2", "upgrade"),
     Fault(silent_worker, "warning", "heartbeat", "w1 on h1 was last seen 2[1-9] s ago", "is hung"),
     *[
-        Fault(tampered(column, value), "error", "content", "1 unfinished tasks have been changed", "mend the rows")
+        Fault(tampered(column, value), "error", "content", "1 unfinished tasks have been changed", "repair the rows")
         for column, value in (
             ("body", "'{garbage'"),
             ("body", "7"),

@@ -103,7 +103,7 @@ def _postgresql(stack: ExitStack) -> Place:
             ),
             ("may not do this", run(f"REVOKE {writer} FROM {user}"), run(f"GRANT {writer} TO {user}")),
             (
-                "takes no writes",
+                "the server is read-only",
                 partial(leave_out, f"ALTER ROLE {user} SET default_transaction_read_only=on"),
                 partial(leave_out, f"ALTER ROLE {user} RESET default_transaction_read_only"),
             ),
@@ -142,7 +142,7 @@ def _mariadb(stack: ExitStack) -> Place:
                 partial(leave_out, f"REVOKE {rights} FROM {user}@localhost"),
                 run(f"GRANT {rights} TO {user}@localhost"),
             ),
-            ("takes no writes", run("SET GLOBAL read_only=1"), run("SET GLOBAL read_only=0")),
+            ("the server is read-only", run("SET GLOBAL read_only=1"), run("SET GLOBAL read_only=0")),
             ("run taskmq migrate up", partial(open_schema(url).down, 0), open_schema(url).up),
         ],
     )

@@ -109,7 +109,7 @@ def test_every_door_leads_to_the_database_and_prefix_of_the_url(doors: Doors, pa
 @pytest.mark.parametrize(
     ("pattern", "words"),
     [
-        ("redis://{tcp}", "write it into the URL"),
+        ("redis://{tcp}", "add it to the URL"),
         ("redis://:wrong-pw@{tcp}", "refuses the user name or password"),
         ("redis://boss%40home:wrong-pw@{tcp}", "refuses the user name or password"),
         ("redis://nobody:wrong-pw@{tcp}", "refuses the user name or password"),

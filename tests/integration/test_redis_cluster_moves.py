@@ -130,7 +130,7 @@ def test_a_queue_waits_while_its_slot_moves(
     keys = move.keys()
     move.migrate(keys[: int(len(keys) * share)])
     began = time.monotonic()
-    with pytest.raises(TransportUnavailable, match=r"moving|do not agree"):
+    with pytest.raises(TransportUnavailable, match=r"moving|disagree"):
         store.publish(Publish(messages=[_message()]))
     assert time.monotonic() - began > 0.8
     move.finish()

@@ -292,7 +292,7 @@ def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> No
     assert "-- 2: priorities" in script
     assert script[-1] == "UPDATE taskmq_schema SET version=2"
     before = {script[place + 1].split()[0]: line for place, line in enumerate(script[:-1]) if line.startswith("-- ")}
-    assert "some thousand rows at a time" in before["UPDATE"]
+    assert "a few thousand rows at a time" in before["UPDATE"]
     assert any("outside of a transaction" in line for line in script)
 
 

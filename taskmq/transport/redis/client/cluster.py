@@ -381,7 +381,7 @@ class Cluster:
     def _error_of(self, step: Step) -> Exception:
         if isinstance(step.reply, AskError):
             return TransportUnavailable(
-                f"{self.settings.shown}: the nodes do not agree yet on who has slot {step.slot}; nothing was done, "
+                f"{self.settings.shown}: the nodes disagree about the owner of slot {step.slot}; nothing was done, "
                 f"try again soon ({type(step.reply).__name__.removesuffix('Error').upper()} {step.reply})"
             )
         return self._server_of(step).error(step.reply)
@@ -480,7 +480,7 @@ def slot_of(keys: tuple[bytes, ...]) -> int:
     """Return the common slot of these keys. Raise TransportError if they span several slots."""
     slots = {key_slot(key) for key in keys}
     if len(slots) != 1:
-        raise TransportError(f"keys of {len(slots)} slots in one command, which would tear a queue apart: {keys!r}")
+        raise TransportError(f"one command cannot use keys of {len(slots)} different slots: {keys!r}")
     return slots.pop()
 
 

@@ -394,7 +394,7 @@ class Server:
             return
         self._refuse_sentinel(info)
         if self.sentinels and info.get("role") == "slave":
-            raise ServerAway(f"{shown} is a replica; a failover is under way, or that sentinel has not heard of one")
+            raise ServerAway(f"{shown} is a replica; a failover is in progress, or the sentinel is out of date")
         version = info.get("redis_version", "")
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdigit())
         if numbers and numbers < OLDEST:
@@ -406,7 +406,7 @@ class Server:
                 "add ?cluster=1 to the URL"
             )
         if self.settings.cluster and not clustered:
-            raise ConfigError(f"{shown} is a plain server, not a cluster: take cluster=1 out of the URL")
+            raise ConfigError(f"{shown} is a plain server, not a cluster: remove cluster=1 from the URL")
         if clustered and numbers and numbers < OLDEST_CLUSTER:
             raise ConfigError(f"{shown} is Redis {version}; a cluster needs Redis 7.0 or newer, or Valkey")
         policy = info.get("maxmemory_policy", "noeviction")

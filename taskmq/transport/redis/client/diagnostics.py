@@ -34,7 +34,7 @@ def checkup(server: Server) -> list[Finding]:
             Finding(
                 check="durability",
                 level="warning",
-                text="the server keeps no append-only file: when it dies it forgets what came after its last snapshot",
+                text="the server keeps no append-only file: a crash loses all changes since its last snapshot",
                 fix="CONFIG SET appendonly yes, and the same in its configuration file",
             )
         )
@@ -53,7 +53,7 @@ def checkup(server: Server) -> list[Finding]:
             Finding(
                 check="memory",
                 level="warning",
-                text=f"the server uses {used / maximum:.0%} of its memory (maxmemory); full, it refuses every publish",
+                text=f"the server uses {used / maximum:.0%} of its memory (maxmemory); when full, it rejects new tasks",
                 fix="raise maxmemory, or let workers catch up",
             )
         )
@@ -73,7 +73,7 @@ def checkup(server: Server) -> list[Finding]:
                 check="replicas",
                 level="error",
                 text=f"{missing} of the replicas that min_replicas asks for are not there: no call is confirmed",
-                fix="bring them back, or ask for fewer",
+                fix="restore the replicas, or lower min_replicas",
             )
         )
     return found
@@ -88,12 +88,12 @@ def checkup_watched(server: Server, sentinels: Sentinels) -> list[Finding]:
             Finding(
                 check="replicas",
                 level="warning",
-                text=f"master {name!r} has no replica: when it dies, nothing can take its place",
+                text=f"master {name!r} has no replica: if it fails, no server can replace it",
                 fix="start one with replicaof",
             )
         )
     found += [
-        Finding(check="sentinels", level="warning", text=text, fix="see to it: without a majority there is no failover")
+        Finding(check="sentinels", level="warning", text=text, fix="repair the sentinel: a failover needs a majority")
         for text in sentinels.faults()
     ]
     return found
@@ -126,7 +126,7 @@ def checkup_cluster(
                 Finding(
                     check="replicas",
                     level="warning",
-                    text=f"{node} has no replica: when it dies, its queues stand still until it is back",
+                    text=f"{node} has no replica: if it fails, its queues are unavailable until it returns",
                     fix="add a replica: redis-cli --cluster add-node … --cluster-slave",
                 )
             )
@@ -136,7 +136,7 @@ def checkup_cluster(
             Finding(
                 check="clocks",
                 level="warning",
-                text=f"the clocks of the nodes are {skew:.1f} s apart, {ahead} is ahead; tasks fall due by them",
+                text=f"the clocks of the nodes are {skew:.1f} s apart, {ahead} is ahead; due times depend on them",
                 fix="synchronise the clocks (NTP)",
             )
         )

@@ -11,7 +11,7 @@ from taskmq.transport.reconnect import Mendable, ServerAway
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
 _NO_MASTER = (
-    "is a node of a cluster that is not in order: some slots have no master; if the URL does not, add ?cluster=1"
+    "is a node of a cluster that is down: some slots have no master; add ?cluster=1 to the URL if it is missing"
 )
 _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...] = (
     ("OOM", StoreFull, "has no memory left (maxmemory): nothing was stored; give it more or let tasks drain"),
@@ -19,19 +19,19 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
     (
         "certificate is not valid for",
         Mendable,
-        "shows a certificate that is made out to another host: write that one into the URL, or ?ssl_check_hostname=off",
+        "has a certificate for another host: use that host name in the URL, or add ?ssl_check_hostname=off",
     ),
-    ("certificate has expired", Mendable, "shows a certificate that has expired: renew it"),
+    ("certificate has expired", Mendable, "has a certificate that has expired: renew it"),
     (
         "CERTIFICATE_VERIFY_FAILED",
         Mendable,
-        "shows a certificate that is not trusted: name the authority that signed it, ?ssl_ca_certs=FILE",
+        "has a certificate that is not trusted: specify its certificate authority with ?ssl_ca_certs=FILE",
     ),
     ("WRONGPASS", Mendable, "refuses the user name or password of the URL"),
     ("invalid username-password", Mendable, "refuses the user name or password of the URL"),
     ("invalid password", Mendable, "refuses the password of the URL"),
-    ("NOAUTH", Mendable, "asks for a password: write it into the URL, redis://:password@host"),
-    ("Authentication required", Mendable, "asks for a password: write it into the URL, redis://:password@host"),
+    ("NOAUTH", Mendable, "asks for a password: add it to the URL, redis://:password@host"),
+    ("Authentication required", Mendable, "asks for a password: add it to the URL, redis://:password@host"),
     (
         "the 'evalsha' command",
         Mendable,
@@ -44,11 +44,11 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
     ("no permissions", Mendable, "does not let this user do what taskmq needs; see its ACL"),
     ("READONLY", ServerAway, _REPLICA),
     ("read only replica", ServerAway, _REPLICA),
-    ("NOREPLICAS", ServerAway, "has too few replicas (min-replicas-to-write) and therefore takes no writes"),
-    ("MISCONF", TransportError, "cannot save to its disk and therefore takes no writes"),
+    ("NOREPLICAS", ServerAway, "has too few replicas (min-replicas-to-write) and therefore rejects writes"),
+    ("MISCONF", TransportError, "cannot save to its disk and therefore rejects writes"),
     ("LOADING", ServerAway, "is loading its data; try again soon"),
     ("loading the dataset", ServerAway, "is loading its data; try again soon"),
-    ("BUSY", TransportUnavailable, "is busy with somebody's long script; try again soon"),
+    ("BUSY", TransportUnavailable, "is busy with another client's long script; try again soon"),
     ("MOVED", ConfigError, "is a node of a cluster: add ?cluster=1 to the URL"),
     ("in a cluster node", ConfigError, "is a node of a cluster: add ?cluster=1 to the URL"),
     (
@@ -56,12 +56,12 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
         ConfigError,
         "has something else under taskmq's keys, such as another program's tasks: choose a prefix, ?prefix=NAME:",
     ),
-    ("CROSSSLOT", TransportError, "was given keys of several slots in one command; this is a bug of taskmq"),
+    ("CROSSSLOT", TransportError, "was given keys of several slots in one command; this is a bug in taskmq"),
     ("TRYAGAIN", TransportUnavailable, "is moving this queue's slot to another node; try again soon"),
     ("CLUSTERDOWN", TransportUnavailable, _NO_MASTER),
     ("a slot not served", TransportUnavailable, _NO_MASTER),  # Redis 8, in a script
     ("MASTERDOWN", ServerAway, "has lost its primary"),
-    ("max number of clients", TransportUnavailable, "has as many clients as it takes (maxclients)"),
+    ("max number of clients", TransportUnavailable, "has reached its client limit (maxclients)"),
     ("DB index is out of range", ConfigError, "has no database of that number"),
     ("unknown command", TransportError, "does not know a command that taskmq needs"),
 )

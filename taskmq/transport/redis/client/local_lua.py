@@ -147,7 +147,7 @@ class Engine:
                 return [b"1", *reply[1:]] if reduced else reply  # a reduced claim must report ``more``
             time.sleep(random.random() * min(LONGEST_PAUSE, FIRST_PAUSE * 2**attempt))
         raise TransportUnavailable(
-            f"{server.settings.shown}: others changed the same queues {TRIES} times in a row; nothing happened"
+            f"{server.settings.shown}: a transaction conflicted {TRIES} times in a row; nothing was changed"
         )
 
 

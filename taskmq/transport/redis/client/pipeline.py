@@ -65,7 +65,7 @@ def _not_done(shown: str, error: Exception, before: Sequence[Any]) -> Exception:
     mapped = error_for(shown, error)
     if all(reply in _NOTHING_YET for reply in before):
         return mapped
-    return OutcomeUnknown(f"{mapped}; a part was done before")
+    return OutcomeUnknown(f"{mapped}; some commands had already run")
 
 
 def packed_ahead(commands: Sequence[Command]) -> bytes | None:

@@ -102,7 +102,7 @@ class Sentinels:
 
 def _meant(shown: str, error: Exception) -> Exception:
     if "unknown command" in str(error):
-        return ConfigError(f"{shown} is no sentinel but a server: give the addresses of sentinels, or write redis://")
+        return ConfigError(f"{shown} is a server, not a sentinel: list the sentinels' addresses, or use redis://")
     mapped = error_for(shown, error)
     if isinstance(mapped, ConfigError) and isinstance(error, (AuthenticationError, NoPermissionError)):
         return Mendable(

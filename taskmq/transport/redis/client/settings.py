@@ -120,7 +120,7 @@ class Settings:
     def _check_sentinels(self) -> None:
         if not self.primary:
             raise ConfigError(
-                f"{self.shown}: the URL of sentinels ends with the name of what they watch, "
+                f"{self.shown}: a sentinel URL must end with the name of the master, "
                 "redis+sentinel://host1,host2/mymaster"
             )
         if self.cluster:

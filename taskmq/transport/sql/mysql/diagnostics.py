@@ -37,8 +37,8 @@ def replica(ask: Ask) -> Iterator[Finding]:
         yield Finding(
             check="replica",
             level="error",
-            text="the server is read-only, as a replica is",
-            fix="let the URL point to the primary",
+            text="the server is read-only and may be a replica",
+            fix="point the URL to the primary",
         )
 
 
@@ -58,6 +58,6 @@ def old_transactions(ask: Ask) -> Iterator[Finding]:
             check="snapshot",
             level="warning",
             text=f"a transaction has been open for {int(seconds) // 60:,} minutes (connection {thread}, user {user} on "
-            f"{host}): nothing that was deleted since can be cleaned away, and claims get slower and slower",
+            f"{host}): nothing that was deleted since can be cleaned away, and claims keep getting slower",
             fix=f"end it: KILL {thread}",
         )

@@ -232,7 +232,7 @@ class PyMysql:
             if "cryptography" not in str(error):
                 raise
             raise ConfigError(
-                "without TLS this MySQL server is told passwords encrypted, which needs 'cryptography': "
+                "without TLS, this MySQL server requires an encrypted password, which needs 'cryptography': "
                 + how_to_install("mysql")
             ) from error
         created._read_timeout = answer

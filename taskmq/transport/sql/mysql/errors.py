@@ -56,15 +56,15 @@ def translate_for_guest(error: Exception) -> TaskMQError:
     code, detail = number(error), _said(error)
     if code in (1213, 1020):
         return TransportUnavailable(
-            f"your transaction met another one ({detail}), and the server undid it: run that transaction again"
+            f"your transaction conflicted with another one ({detail}), and was rolled back: run that transaction again"
         )
     if code == 1205:
         return TransportUnavailable(
-            f"some transaction holds what this publish needs ({detail}); nothing was published: "
+            f"another transaction holds a needed lock ({detail}); nothing was published: "
             "roll yours back, and run that transaction again"
         )
     if code == 1062:
-        return InvalidArgument("a message of this publish is in your transaction already: make one for each task")
+        return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
     return translate(error)
 
 
@@ -76,11 +76,9 @@ def translate(error: Exception) -> TaskMQError:
     if code in (1146, 1305):
         return Mendable(f"the database has no taskmq schema ({detail}): run taskmq migrate up")
     if code == 1054:
-        return Mendable(f"the database has the schema of another taskmq ({detail}): run taskmq migrate up")
+        return Mendable(f"the database has another taskmq version's schema ({detail}): run taskmq migrate up")
     if code in READ_ONLY:
-        return TransportError(
-            f"the server takes no writes, as a replica does ({detail}); let the URL point to the primary"
-        )
+        return TransportError(f"the server is read-only and may be a replica ({detail}); point the URL to the primary")
     if code in _FULL:
         return StoreFull(f"the database cannot grow: {detail}; nothing was stored")
     if code == 1153:
@@ -108,7 +106,7 @@ def refused(error: Exception, where: str) -> TaskMQError:
     if code == 2026 or "CERTIFICATE_VERIFY_FAILED" in detail:
         return Mendable(
             f"{where}: no connection with TLS: {detail}; ssl_ca=FILE names the CA of the server's certificate, and "
-            "ssl_verify_identity=off takes one that was made out to another host"
+            "ssl_verify_identity=off accepts a certificate for another host"
         )
     return ServerAway(f"{where}: no connection: {detail}")
 

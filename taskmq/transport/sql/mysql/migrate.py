@@ -78,8 +78,8 @@ class MysqlBackend:
                     raise
                 time.sleep(0 if number(error) == _DEADLOCK else LOCK)
         raise TransportUnavailable(
-            f"a table was in use for {TRIES * 2 * LOCK:.0f} s: some transaction is open for long (taskmq doctor names "
-            "it); try again, what has been done is not done twice"
+            f"a table was in use for {TRIES * 2 * LOCK:.0f} s: a long transaction is open (taskmq doctor names "
+            "it); try again, completed steps are kept"
         )
 
 

@@ -115,7 +115,7 @@ class Pool(Generic[C]):
             self._waiting.remove(turn)
         raise TransportUnavailable(
             f"all {self._size} connections of this process have been busy for {self._patience:g} s; "
-            "nothing was stored (more of them: ?pool= in the URL)"
+            "nothing was stored (raise ?pool= in the URL for more connections)"
         )
 
     def _end_turn(self) -> None:

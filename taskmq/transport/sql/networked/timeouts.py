@@ -22,7 +22,7 @@ HUSH, HEARD = 1.0, 1.5
 
 A server that is merely slow responds to the probe immediately.
 """
-OPTIONS = "pool is a number of connections from 1, timeout and read_timeout are seconds above 0"
+OPTIONS = "pool is a number of connections from 1 to 1000; timeout and read_timeout are seconds above 0"
 LONG = 20
 """The factor by which the read timeout is extended for operator queries and bulk deletes."""
 RESTED, ASKED = 10.0, 3.0

@@ -144,4 +144,4 @@ def own_beside(connection: object, own: Own) -> Own:
 
 def no_transaction(what: str) -> InvalidArgument:
     """Return the error for a connection in autocommit mode."""
-    return InvalidArgument(f"the connection is in autocommit: {what} first, or the task would not be bound to anything")
+    return InvalidArgument(f"the connection is in autocommit: {what} first, so that the task commits with your changes")

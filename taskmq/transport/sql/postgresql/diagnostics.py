@@ -83,7 +83,7 @@ def replica(connection: Connection) -> Iterator[Finding]:
             check="replica",
             level="error",
             text="the server is a read-only replica",
-            fix="let the URL point to the primary, e.g. ?target_session_attrs=read-write with several hosts",
+            fix="point the URL to the primary, e.g. ?target_session_attrs=read-write with several hosts",
         )
 
 
@@ -123,7 +123,7 @@ def pooler(connection: Connection, settings: Settings) -> Iterator[Finding]:
         yield Finding(
             check="pooler",
             level="warning",
-            text="a pooler is in between (pgbouncer?): in transaction mode it loses prepared statements and notices",
+            text="a pooler is in between (pgbouncer?): transaction mode breaks prepared statements and LISTEN",
             fix="add ?prepared=off to the URL, or connect to the server itself",
         )
 
@@ -138,7 +138,7 @@ def old_transactions(connection: Connection) -> Iterator[Finding]:
             check="snapshot",
             level="warning",
             text=f"a transaction has been open for {seconds // 60:,} minutes ({session}, {state}): nothing that was "
-            "deleted since can be cleaned away, and claims get slower and slower",
+            "deleted since can be cleaned away, and claims keep getting slower",
             fix=f"end it: SELECT pg_terminate_backend({pid}); and set idle_in_transaction_session_timeout",
         )
 
@@ -172,6 +172,6 @@ def promotion(connection: Connection, namespace: str) -> Iterator[Finding]:
         yield Finding(
             check="housekeeping",
             level="warning",
-            text=f"{counted(row[0], 'task')} fell due up to {row[1]:,.0f} s ago without getting in line",
-            fix="look at the workers' logs for errors of maintenance, and whether a queue has a worker at all",
+            text=f"{counted(row[0], 'task')} fell due up to {row[1]:,.0f} s ago and did not become ready",
+            fix="check the workers' logs for maintenance errors, and that every queue has a worker",
         )

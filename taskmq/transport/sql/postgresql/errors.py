@@ -58,15 +58,15 @@ def translate_for_guest(error: psycopg.Error) -> TaskMQError:
     detail = _said(error)
     if error.sqlstate == "25P02":
         return TransportError(
-            "a statement of your transaction has failed before, and the server takes no more of it: "
+            "a statement of your transaction has failed before, so the server rejects further statements: "
             "roll it back, and run that transaction again"
         )
     if error.sqlstate in CONFLICTS:
         return TransportUnavailable(
-            f"your transaction met another one ({detail}): roll it back, and run that transaction again"
+            f"your transaction conflicted with another one ({detail}): roll it back, and run that transaction again"
         )
     if error.sqlstate == "23505":
-        return InvalidArgument("a message of this publish is in your transaction already: make one for each task")
+        return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
     return translate(error)
 
 
@@ -87,11 +87,11 @@ def translate(error: psycopg.Error) -> TaskMQError:
             "CREATE SCHEMA, or GRANT USAGE, CREATE ON SCHEMA to this user"
         )
     if state == "42703":
-        return Mendable(f"the database has the schema of another taskmq ({detail}): run taskmq migrate up")
+        return Mendable(f"the database has another taskmq version's schema ({detail}): run taskmq migrate up")
     if state in (READ_ONLY, "25P02"):
         return TransportError(
-            "the server takes no writes: it is a replica, or default_transaction_read_only is on; "
-            "let the URL point to the primary (?target_session_attrs=read-write)"
+            "the server is read-only: it is a replica, or default_transaction_read_only is on; "
+            "point the URL to the primary (?target_session_attrs=read-write)"
         )
     if state in _FULL or detail.startswith(_CANNOT_GROW):
         return StoreFull(f"the database cannot grow: {detail}; nothing was stored")
@@ -115,7 +115,7 @@ def refused(error: psycopg.Error, where: str) -> TaskMQError:
     if "password authentication failed" in low or "no password supplied" in low or "pg_hba.conf" in low:
         return Mendable(f"{where}: the server refuses this user: {detail}; check user, password and pg_hba.conf")
     if "certificate" in low:
-        hint = "sslmode=verify-ca takes one of another host" if "host name" in low else "sslrootcert=FILE names its CA"
+        hint = "sslmode=verify-ca skips the host name check" if "host name" in low else "sslrootcert=FILE names its CA"
         return Mendable(f"{where}: no connection with TLS: {detail}; {hint}")
     if "does not support ssl" in low:
         return Mendable(f"{where}: no connection with TLS: {detail}; set ssl=on at the server, or change sslmode")

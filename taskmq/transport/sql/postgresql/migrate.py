@@ -18,7 +18,7 @@ from taskmq.transport.sql.schema.migrations import LOCK, TRIES, Fill, MakePlan, 
 from taskmq.transport.sql.schema.plan import store_plan
 
 PASSES, PAUSE = 2400, 0.05
-_LEFT_OPEN = "some transaction is open for long (taskmq doctor names it); try again, what is done stays done"
+_LEFT_OPEN = "a long transaction is open (taskmq doctor names it); try again, completed steps are kept"
 _ONE_AT_A_TIME = "SELECT pg_try_advisory_lock(hashtextextended('taskmq migrate', 0))"
 
 
@@ -33,7 +33,7 @@ class PgBackend:
         """Poll for the migration lock. CREATE INDEX CONCURRENTLY would wait for a statement that blocked on it."""
         if is_pooled(self._connection):
             raise ConfigError(
-                f"{self._where} is a pooler: a migration wants the server itself, for it keeps a lock and settings on "
+                f"{self._where} is a pooler: connect directly, because a migration keeps a lock and settings in "
                 "its session"
             )
         while not self.ask(_ONE_AT_A_TIME):

@@ -84,7 +84,7 @@ class GuestSession(PgSession):
 
         waiting = count(self, " FOR SHARE")
         if waiting < self.own.look(lambda session: count(cast(PgSession, session))):
-            raise psycopg.errors.SerializationFailure("others have published since its first read")
+            raise psycopg.errors.SerializationFailure("tasks were enqueued after this transaction's snapshot")
         return waiting
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:

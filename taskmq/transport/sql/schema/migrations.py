@@ -252,7 +252,7 @@ class Migrator:
         for step in plan.above(found):
             script += [f"-- {step.version}: {step.title}", *plan.make(step.tables), *step.statements]
             for fill in step.fills:
-                script.append(f"-- along {fill.key}, some thousand rows at a time:")
+                script.append(f"-- along {fill.key}, a few thousand rows at a time:")
                 script.append(f"UPDATE {fill.table} SET {fill.assignments} WHERE {fill.missing}")
             for statement in step.alone:
                 script += ["-- outside of a transaction:", statement]

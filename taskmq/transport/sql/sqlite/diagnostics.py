@@ -77,14 +77,14 @@ def durability(connection: sqlite3.Connection) -> Iterator[Finding]:
             check="durability",
             level="warning",
             text="synchronous=normal: a power cut may lose the last moments of what was published and settled",
-            fix="leave ?synchronous=normal out of the URL, if that is not meant",
+            fix="remove ?synchronous=normal from the URL, unless it is intended",
         )
     elif level == 0:
         yield Finding(
             check="durability",
             level="error",
             text="synchronous=off: a power cut may lose everything, and leave a damaged database",
-            fix="leave ?synchronous=off out of the URL",
+            fix="remove ?synchronous=off from the URL",
         )
 
 
@@ -95,7 +95,7 @@ def journal(connection: sqlite3.Connection) -> Iterator[Finding]:
         yield Finding(
             check="journal",
             level="error",
-            text=f"the database is in journal mode {mode} although WAL was asked for: its file system cannot do it",
+            text=f"the database is in journal mode {mode} instead of WAL, which its file system does not support",
             fix="put the database on a local disk",
         )
 
@@ -108,7 +108,7 @@ def writable(path: str) -> Iterator[Finding]:
                 check="permissions",
                 level="error",
                 text=f"{what} cannot be written by this user",
-                fix="give it to the user that the workers run as; the directory too, for the log and the lock file",
+                fix="make it writable for the workers' user, including the directory for the log and lock file",
             )
 
 
@@ -204,9 +204,9 @@ def content(connection: sqlite3.Connection) -> Iterator[Finding]:
             level="error",
             text=(
                 f"{row[0]:,} unfinished tasks have been changed by another program, e.g. {row[1]!r}; "
-                "what cannot be read of them counts as absent"
+                "their unreadable fields are ignored"
             ),
-            fix="mend the rows of taskmq_tasks; one without readable arguments is dead at its first claim",
+            fix="repair the rows of taskmq_tasks; a task with unreadable arguments fails at its first claim",
         )
 
 
@@ -233,6 +233,6 @@ def promotion(connection: sqlite3.Connection, namespace: str) -> Iterator[Findin
         yield Finding(
             check="housekeeping",
             level="warning",
-            text=f"{counted(count, 'task')} fell due up to {(now - first) / 1e6:,.0f} s ago without getting in line",
-            fix="look at the workers' logs for errors of maintenance, and whether a queue has a worker at all",
+            text=f"{counted(count, 'task')} fell due up to {(now - first) / 1e6:,.0f} s ago and did not become ready",
+            fix="check the workers' logs for maintenance errors, and that every queue has a worker",
         )

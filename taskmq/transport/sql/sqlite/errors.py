@@ -27,7 +27,7 @@ def translate(error: sqlite3.Error) -> TaskMQError:
     if code == sqlite3.SQLITE_BUSY_SNAPSHOT:
         return TransportUnavailable(
             "others have written since your transaction first read, so it cannot write any more: roll it back, and "
-            "run that transaction again; one that begins with BEGIN IMMEDIATE never meets this"
+            "run that transaction again; one that begins with BEGIN IMMEDIATE avoids this error"
         )
     if primary in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
         return TransportUnavailable("the database is locked by another program; nothing was stored, try again")
@@ -42,5 +42,5 @@ def translate(error: sqlite3.Error) -> TaskMQError:
     if primary == sqlite3.SQLITE_IOERR:
         return TransportError(f"the disk failed ({error}); nothing was stored")
     if "no such table" in str(error):
-        return ConfigError(f"the database has not all tables of this taskmq ({error}): run taskmq migrate up")
+        return ConfigError(f"the database lacks tables that this taskmq needs ({error}): run taskmq migrate up")
     return TransportError(f"SQLite: {error}")

@@ -25,7 +25,7 @@ class Holder(NamedTuple):
     def __str__(self) -> str:
         subject = "this process" if self.pid == os.getpid() else f"process {self.pid} ({self.command})"
         if self.stopped:
-            return f"{subject} holds it and is stopped: let it go on (fg, or kill -CONT {self.pid}) or end it."
+            return f"{subject} holds it and is stopped: resume it (fg, or kill -CONT {self.pid}) or end it."
         return f"{subject} holds it."
 
 

@@ -1,7 +1,7 @@
 -- The last step of every writing script: turn the changes in all tables into commands, whose replies are not used.
 --
 -- wake:<q>  LIST of at most WAKES tokens. Each wakes one worker that waits for the queue (BLPOP)
--- waiting   in a cluster, where the wake lists have their own slot: exists while a worker waits for this queue
+-- waiting   exists while a worker waits for this queue; only in a cluster, where the wake lists have their own slot
 
 local commit, collect, in_pieces, to_wake, sets
 do
