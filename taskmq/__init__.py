@@ -1,4 +1,6 @@
-"""taskmq: one task queue with priority, fairness and order, the same on every store.
+"""taskmq: a task queue with priority, fairness and ordering that behave the same on every store.
+
+Define a handler and enqueue a task::
 
     from taskmq import App
 
@@ -9,7 +11,7 @@
 
     handle = send.enqueue("a@example.org", n=2)
 
-A worker runs it: ``taskmq worker module:app``, or ``with app.worker(): …`` inside this process.
+Run a worker with ``taskmq worker module:app``, or in the same process with ``with app.worker(): …``.
 """
 
 from __future__ import annotations
@@ -114,7 +116,7 @@ _MODULES = (
 
 
 def __getattr__(name: str) -> Any:
-    """Import what is asked for, when it is asked for: a container's probe needs nothing of all this."""
+    """Import public names on first use, so that commands such as ``taskmq health`` start quickly."""
     if name in __all__:
         modules = (import_module(f"taskmq.{module}") for module in _MODULES)
         found = globals()[name] = next(getattr(module, name) for module in modules if hasattr(module, name))

@@ -1,7 +1,7 @@
-"""How schedules are read from a store, decided and written back.
+"""Read schedules from a store, process their ticks and write them back.
 
-The rules are those of ``policy/schedule.py``. Whoever changes a schedule reads it, works out what it is to be, and
-writes that with the revision that it has read; if somebody was faster, it begins again.
+The rules are in ``policy/schedule.py``. Every change is a compare-and-swap: read the schedule, compute its new state,
+and write that with the revision that was read. If another process wrote first, start again.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, 
 log = logging.getLogger("taskmq.schedule")
 
 BATCH = 500
-"""Schedules that are decided in one transaction."""
+"""The maximum number of schedules that are processed in one transaction."""
 TRIES = 50
-"""How often a change is tried again that others come before."""
+"""How often a change is retried when other writers keep winning."""
 AGAIN = 1_000_000
-"""Microseconds until a tick is tried again whose queue was full."""
+"""Microseconds before retrying a tick whose queue was full."""
 _HORIZON = policy.HOUR + policy.MINUTE
 
 _encode = msgspec.json.Encoder().encode
@@ -54,11 +54,11 @@ class Stored(NamedTuple):
 
 
 def read(row: ScheduleRow) -> Stored:
-    """The schedule of a row; raises InvalidArgument for a damaged one."""
+    """Decode a schedule from its row. Raise InvalidArgument if the row is damaged."""
     try:
         return Stored(row, policy.Schedule(row.name, _decode_versions(row.versions), _read_state(row.state)))
     except (msgspec.DecodeError, ValueError) as error:
-        text = f"schedule {row.name} is damaged ({error}) and does not run: delete it and make it again"
+        text = f"schedule {row.name} is damaged ({error}) and does not run: delete it and create it again"
         raise InvalidArgument(text) from error
 
 
@@ -68,12 +68,12 @@ def _read_state(text: str) -> State:
 
 
 def _state_text(state: State) -> str:
-    """The history goes first: PyMySQL's way through a text is a hundred times as long from the first quote on."""
+    """Encode the state with the history first: PyMySQL is a hundred times slower on text after the first quote."""
     return state.history + _encode(replace(state, history="")).decode()
 
 
 def read_all(store: Store, names: Sequence[str] = ()) -> list[Stored]:
-    """The schedules of these names, or all, ordered by name; what is damaged is left out."""
+    """Return the named schedules, or all of them, ordered by name. Damaged ones are logged and omitted."""
     return [stored for row in scheduling(store).schedules(names) if (stored := _read_or_tell(row)) is not None]
 
 
@@ -97,7 +97,7 @@ def declared_by(workers: Iterable[WorkerInfo]) -> dict[str, set[str]]:
 def writing(
     seen: Stored | None, name: str, schedule: policy.Schedule | None, due_at: int | None, messages: Sequence[Message]
 ) -> WriteSchedule:
-    """``schedule`` instead of what was seen."""
+    """Build the write that replaces ``seen`` with ``schedule``, or deletes it if ``schedule`` is None."""
     revision, queue = (None, "") if seen is None else (seen.row.revision, seen.row.queue)
     if schedule is None:
         return WriteSchedule(name=name, seen=revision, queue=queue, row=None)
@@ -114,41 +114,41 @@ def writing(
 
 
 Change = Callable[[policy.Schedule | None, int], policy.Schedule | None]
-"""What a schedule is to be, given what it is and the time; None: as it is."""
+"""A function from the current schedule and time to the new schedule, or to None for no change."""
 
 
 def change(store: Store, name: str, wanted: Change) -> policy.Schedule | None:
-    """Change a schedule, whoever else does; the next who looks at it works out its next tick. What it is now.
+    """Change a schedule, retrying on conflicts, and return it. The next poll computes its next tick.
 
-    Raises InvalidArgument for a damaged one.
+    Raise InvalidArgument if the stored schedule is damaged.
     """
-    keeper = scheduling(store)
+    schedules = scheduling(store)
     for _ in range(TRIES):
-        stored = next(map(read, keeper.schedules([name])), None)
+        stored = next(map(read, schedules.schedules([name])), None)
         now = store.now()
         schedule = None if stored is None else stored.schedule
         changed = wanted(schedule, now)
         if changed is None:
             return schedule
-        if keeper.write_schedules([writing(stored, name, changed, now, ())]) == [True]:
+        if schedules.write_schedules([writing(stored, name, changed, now, ())]) == [True]:
             return changed
-    raise TransportUnavailable(f"schedule {name} is changed by others all the time; nothing was stored, try again")
+    raise TransportUnavailable(f"schedule {name} keeps being changed by others; nothing was stored, try again")
 
 
 def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None = None) -> bool:
-    """Forget a schedule; False if there is none. ``check`` may raise what forbids it."""
-    keeper = scheduling(store)
-    while rows := keeper.schedules([name]):
+    """Delete a schedule. Return False if it does not exist. ``check`` may raise to prevent the deletion."""
+    schedules = scheduling(store)
+    while rows := schedules.schedules([name]):
         if check is not None:
             check(rows[0])
         gone = WriteSchedule(name=name, seen=rows[0].revision, queue=rows[0].queue, row=None)
-        if keeper.write_schedules([gone]) == [True]:
+        if schedules.write_schedules([gone]) == [True]:
             return True
     return False
 
 
 def declare(store: Store, definitions: Mapping[str, Definition]) -> None:
-    """Add what a worker declares, where it is new. Its row must be written before: only what is declared runs."""
+    """Store a worker's new declarations. Register the worker first, since only live declarations run."""
     rows = {row.name: row for row in scheduling(store).schedules(list(definitions))}
     workers, began = store.workers(), store.now()
     declared = declared_by(workers)
@@ -160,7 +160,7 @@ def declare(store: Store, definitions: Mapping[str, Definition]) -> None:
                 known = change(store, name, wanted)
             if known is not None:
                 _warn_about_declaration(known, workers)
-        except InvalidArgument as error:  # this one is damaged: the others run
+        except InvalidArgument as error:  # one damaged schedule must not stop the others
             log.error("%s", error)
 
 
@@ -197,10 +197,10 @@ def _declare(
 
 
 class Looked(NamedTuple):
-    """What a look at due schedules came to.
+    """The result of one poll for due schedules.
 
-    ``more``: there may be further ones. ``fired``: so many tasks were published. ``pause``: microseconds until the next
-    one falls due; None: none will.
+    ``more`` says that further schedules may be due, and ``fired`` is the number of tasks enqueued. ``pause`` is the
+    microseconds until the next schedule is due, or None if none will be.
     """
 
     more: bool
@@ -209,9 +209,9 @@ class Looked(NamedTuple):
 
 
 def decide_due(store: Store, late: int = 0) -> Looked:
-    """Decide the ticks of schedules that are due since ``late`` microseconds, one batch, and publish their tasks."""
-    keeper = scheduling(store)
-    due = keeper.due_schedules(LookForDue(late=late, horizon=_HORIZON, limit=BATCH))
+    """Process one batch of schedules that have been due for at least ``late`` microseconds, and enqueue their tasks."""
+    schedules = scheduling(store)
+    due = schedules.due_schedules(LookForDue(late=late, horizon=_HORIZON, limit=BATCH))
     writes = _decided(store, due.rows, due.now) if due.rows else []
     fired = _write_each(store, writes, due.now) if writes else 0
     more = len(due.rows) >= BATCH and bool(writes)
@@ -228,7 +228,7 @@ def _decided(
     declared = declared_by(workers)
     writes: list[tuple[Stored | None, WriteSchedule]] = []
     for row, stored in found:
-        if stored is None:  # not each second again
+        if stored is None:  # damaged, so postpone it instead of retrying every second
             later = replace(row, due_at=now + policy.HOUR, revision=random.getrandbits(53))
             writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=later)))
             continue
@@ -289,7 +289,7 @@ def _may_overlap(schedule: policy.Schedule) -> bool:
 
 
 def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedule]], now: int) -> int:
-    """All in one go, or half by half where they are too many tasks for that or a queue is full. How many fired."""
+    """Write in one call, splitting in half if the batch is too large or a queue is full. Return the task count."""
     half = len(writes) // 2
     if not half or batching.fits(store, [message for _, write in writes for message in write.messages]):
         try:
@@ -304,41 +304,44 @@ def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedul
 
 
 def _write_what_fits(store: Store, stored: Stored, count: int, now: int, full: QueueFull) -> int:
-    """The oldest of a schedule's ``count`` ticks; those that its queue has no room for stay undecided for a second."""
-    schedule, keeper = stored.schedule, scheduling(store)
+    """Enqueue as many of the oldest ``count`` ticks as the queue accepts. The rest are retried in a second."""
+    schedule, schedules = stored.schedule, scheduling(store)
     if schedule.state.refused_at is None:
-        log.warning("schedule %s: its tick waits, and is tried each second: %s", schedule.name, full)
+        log.warning("schedule %s: its tick waits, and is retried every second: %s", schedule.name, full)
         schedule = schedule._replace(state=replace(schedule.state, refused_at=now))
     while count := count // 2:
         ((_, write),) = _decided(store, [stored.row], now, count)
         try:
-            return len(write.messages) if keeper.write_schedules([write]) == [True] else 0
+            return len(write.messages) if schedules.write_schedules([write]) == [True] else 0
         except QueueFull:
             pass
-    keeper.write_schedules([writing(stored, schedule.name, schedule, now + AGAIN, ())])
+    schedules.write_schedules([writing(stored, schedule.name, schedule, now + AGAIN, ())])
     return 0
 
 
 def made_by_hand(name: str, version: Version, now: int, at: int | None = None, generation: int = 0) -> Message:
-    """A task of it for now, or for the past tick ``at``, of which there is one; raises InvalidArgument."""
+    """Return the message for a manual run now, or for the past tick ``at``, whose key allows only one task.
+
+    Raise InvalidArgument if ``at`` is in the future.
+    """
     if at is None:
         return policy.message(name, version, now, now, now, new_id(), generation)
     if at > now:
         when = as_datetime(at, version.definition.zone).isoformat()
-        raise InvalidArgument(f"at {when} is in the future: the schedule sees to that by itself")
+        raise InvalidArgument(f"at {when} is in the future: the schedule runs future ticks by itself")
     key = f"schedule:{name}:{at}"
     return replace(policy.message(name, version, at, now, now, new_id(), generation), key=key, content=key)
 
 
 def task_of(schedule: policy.Schedule, tick: int) -> str | None:
-    """The task that was made for this tick, as far as the history goes back."""
+    """Return the id of the task that was created for this tick, if it is still in the history."""
     return next((one.task for one in schedule.state.decisions if one.tick == tick and one.task is not None), None)
 
 
 def note_run(store: Store, message: Message) -> None:
-    """Add a task that was made by hand to the history of its schedule, if that is still there.
+    """Add a manual run to its schedule's history, if the schedule still exists.
 
-    The task is published whatever becomes of this, so a failure is only logged.
+    The task has already been enqueued, so a failure is only logged.
     """
     tick = envelope.decode(message.body).tick
     assert tick is not None

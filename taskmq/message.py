@@ -1,4 +1,4 @@
-"""The two values that travel between app, store and worker: Message (published) and Delivery (claimed)."""
+"""The two values that pass between app, store and worker: Message (enqueued) and Delivery (claimed)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DEFAULT_MAX_ATTEMPTS = 3
 
 
 class Labels(NamedTuple):
-    """What goes with a task and does not count for its idempotency key."""
+    """The parts of a task that do not count as content for its idempotency key."""
 
     headers: Mapping[str, str]
     tags: Sequence[str]
@@ -30,10 +30,10 @@ NO_LABELS = Labels({}, (), None)
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a task brings along that has moved here from another store.
+    """The history of a task that was moved here from another store.
 
-    ``created_at``  its acceptance there. ``run_after`` is the time that it has in its line, however long ago
-    ``digest``      what was kept there with its key
+    ``created_at`` is when the old store accepted the task, and ``digest`` is what that store kept with its key. The
+    message's ``run_after`` determines its position in the queue, even if it is in the past.
     """
 
     created_at: int
@@ -43,14 +43,14 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 HERE = Origin(created_at=0)
-"""That of a task which was accepted where it is: its time is the acceptance."""
+"""The origin of a task that was not moved. Its creation time is the time at which this store accepts it."""
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A task to be published. Built and checked by the app; a store takes it as it is.
+    """A task that is ready to be enqueued. Create one with ``task.message(...)``.
 
-    ``body`` is the encoded Envelope (_utils/envelope.py): opaque to stores. ``version`` belongs to the handler's name
-    where claims name what they can run. Durations are microseconds.
+    The app validates a message, and stores accept it unchecked. ``body`` is the encoded envelope, which is opaque to
+    stores. ``version`` qualifies the handler's name for claims that list what they can run. Durations are microseconds.
     """
 
     id: str
@@ -71,18 +71,18 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     retention: int | None = None
     tags: tuple[str, ...] = ()
     content: str | None = None
-    """Another word for "same content", of who publishes for others; compared instead of all that follows here."""
+    """A replacement for the fields that ``digest`` hashes, set by code that enqueues on behalf of others."""
     bare_content: str | None = None
-    """The same without labels, where ``content`` has any."""
+    """The same without labels, if ``content`` includes any."""
     same: tuple[str, ...] = ()
-    """More digests that mean the same content, see transport/idempotency.py."""
+    """Further digests that count as the same content. See transport/idempotency.py."""
     origin: Origin | None = None
 
     def digests(self) -> tuple[str, ...]:
-        """The digest that a store keeps with the key, and others that mean the same content when it finds them there.
+        """Return the digest to store with the key, followed by other digests that count as the same content.
 
-        Labels do not count. They are in what is kept all the same: publishers of earlier versions compare nothing else.
-        Only a key that may outlive its task's record, where labels can be looked up, is kept without them.
+        Labels do not count as content, but the stored digest includes them because earlier releases compare nothing
+        else. The exception is a key that may outlive its task's record, from which the labels would have to be read.
         """
         whole = self.digest()
         if not self.may_have_labels:
@@ -94,19 +94,19 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
 
     @property
     def may_have_labels(self) -> bool:
-        """Whether a look for labels is worth while; nearly always it is not."""
+        """Whether the message may have labels. This is a cheap test that is almost always false."""
         if self.content is not None:
             return self.bare_content is not None
         return bool(self.tags) or b'"headers":' in self.body or b'"timeout":' in self.body
 
     def bare_digest(self) -> str:
-        """The digest that it would have without labels."""
+        """Return the digest that the message would have without labels."""
         if not self.may_have_labels:
             return self.digest()
         return self.digest_with(NO_LABELS) if self.bare_content is None else _hash(self.bare_content.encode())
 
     def digest_with(self, labels: Labels) -> str:
-        """The digest that it would have with these labels instead of its own."""
+        """Return the digest that the message would have with these labels instead of its own."""
         headers, tags, timeout = labels
         envelope = msgspec.structs.replace(
             codec.decode(self.body), headers=dict(headers), tags=list(tags), timeout=timeout
@@ -114,7 +114,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         return msgspec.structs.replace(self, body=codec.encode(envelope), tags=tuple(tags), origin=None).digest()
 
     def digest(self) -> str:
-        """A hash of everything but id and key; a default counts as absent."""
+        """Return a hash of the message's content, excluding its id and key. A default value counts as absent."""
         if self.origin is not None and self.origin.digest is not None:
             return self.origin.digest
         if self.content is not None:
@@ -147,22 +147,24 @@ def _terms(limit: Limit) -> tuple[object, ...]:
 
 
 def available_at(message: Message, now: int) -> int:
-    """The earliest start of a message that is accepted now."""
+    """Return the earliest start of a message that is accepted at ``now``."""
     if message.run_after is None:
         return now
     return message.run_after.at(now) if message.origin is not None else max(now, message.run_after.at(now))
 
 
 class Delivery(msgspec.Struct):
-    """A leased task in a worker's hands.
+    """A task that a worker has claimed and holds a lease on.
 
-    ``attempt``      the number this execution has if it is started
-    ``epoch``        the fencing token: a settle is applied only while the store still knows this epoch
-    ``lease_until``  store time, microseconds; the worker renews by its own monotonic clock
-    ``aging``        the task's queue is an aging one: it keeps claim order whatever its priority
-    ``token``        the store's own handle; opaque
+    * ``attempt``: The attempt number that this execution gets if it starts.
+    * ``epoch``: The fencing token. A settle takes effect only while this is the task's current epoch.
+    * ``lease_until``: The end of the lease by the store's clock, in microseconds. The worker renews by its own
+      monotonic clock.
+    * ``aging``: Whether the task's queue is an aging one, in which case it keeps its claim order regardless of
+      priority.
+    * ``token``: An opaque handle for the store's own use.
 
-    Some stores make it by position: a new field goes to the end.
+    Some stores construct it positionally, so add new fields at the end.
     """
 
     id: str
@@ -187,5 +189,5 @@ class Delivery(msgspec.Struct):
 
     @property
     def ordered(self) -> bool:
-        """Whether it belongs to an ordered partition."""
+        """Whether the task belongs to an ordered partition."""
         return self.partition is not None and self.partition.startswith("!")

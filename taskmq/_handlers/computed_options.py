@@ -1,7 +1,7 @@
-"""Options that are made of a task's arguments: ``@app.task(limit=lambda account, **_: Limit(account, 1))``.
+"""Options computed from a task's arguments, as in ``@app.task(limit=lambda account, **_: Limit(account, 1))``.
 
-The function names those of the handler's parameters that it needs, or ``**_`` for the others, and gets what the handler
-will get: converted, and defaults included.
+The function declares the handler parameters that it needs, and may absorb the rest with ``**_``. It receives the same
+values as the handler will: converted, and with defaults applied.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
 
 DERIVED = ("key", "limit", "partition")
-"""What may be given as a function."""
+"""The options that may be given as functions."""
 
 
 class Derived:
-    """One option as a function; raises InvalidArgument if it names a parameter that the handler lacks."""
+    """An option that is given as a function. Raises InvalidArgument if it names a parameter that the handler lacks."""
 
     def __init__(self, option: str, function: Callable[..., Any], name: str, handler: Callable[..., Any]) -> None:
         self._option = option
@@ -26,30 +26,33 @@ class Derived:
         self._where = f"{option} of {name}"
         parameters = _parameters(function)
         if parameters is None or inspect.iscoroutinefunction(function):
-            raise InvalidArgument(f"{self._where} is no plain function of the handler's arguments, e.g. lambda to: …")
+            raise InvalidArgument(f"{self._where} must be a synchronous function of the arguments, e.g. lambda to: …")
         self._takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
         self._names = frozenset(_names(self._where, parameters))
         known = _parameters(handler)
         if known is None or any(parameter.kind is parameter.VAR_KEYWORD for parameter in known):
-            return  # the handler takes whatever there is
+            return  # the handler accepts any keyword
         lacking = {p.name for p in parameters if p.name in self._names and p.default is p.empty} - {
             p.name for p in known
         }
         if lacking:
             raise InvalidArgument(
-                f"{self._where} takes {', '.join(sorted(lacking))}, which is no parameter of the handler; it has "
+                f"{self._where} takes {', '.join(sorted(lacking))}, which is not a parameter of the handler; it has "
                 f"{', '.join(p.name for p in known) or 'none'}"
             )
 
     def make(self, arguments: Mapping[str, Any]) -> Any:
-        """The option for these arguments; raises InvalidArgument if there is none, or it is outside its range."""
+        """Compute the option from the arguments.
+
+        Raise InvalidArgument if the function fails or its result is invalid.
+        """
         taken = arguments if self._takes_all else {name: arguments[name] for name in self._names if name in arguments}
         try:
             value = self._function(**taken)
         except Exception as error:
             raise InvalidArgument(
-                f"{self._where} cannot be made of these arguments: {type(error).__name__}: {error}; "
-                f"give it by using({self._option}=…)"
+                f"{self._where} cannot be computed from these arguments: {type(error).__name__}: {error}; "
+                f"set it with using({self._option}=…)"
             ) from error
         try:
             return check_options({self._option: value}).message[self._option]
@@ -60,13 +63,13 @@ class Derived:
 def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter] | None:
     try:
         return list(inspect.signature(function).parameters.values())
-    except (TypeError, ValueError):  # some callables in C tell nothing about themselves
+    except (TypeError, ValueError):  # some callables written in C have no signature
         return None
 
 
 def _names(where: str, parameters: list[inspect.Parameter]) -> Iterator[str]:
     for parameter in parameters:
         if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
-            raise InvalidArgument(f"{where} gets its arguments by name: {parameter} is none")
+            raise InvalidArgument(f"{where} gets its arguments by name, so it cannot have the parameter {parameter}")
         if parameter.kind is not parameter.VAR_KEYWORD:
             yield parameter.name

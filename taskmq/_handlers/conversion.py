@@ -1,12 +1,11 @@
-"""Values on their way to JSON and back, by what a handler's annotations say.
+"""Convert values to and from JSON according to a handler's annotations.
 
-msgspec does the work. Added to its types are pydantic models, and classes whose text says all of them: paths, IP
-addresses, fractions, time zones. Subclasses of str, int, float and bytes and Django's lazy strings are sent as their
-base type.
+msgspec does the conversion. This module adds pydantic models and classes that can be rebuilt from a string: paths, IP
+addresses, fractions and time zones. Subclasses of str, int, float and bytes, and Django's lazy strings, are sent as
+their base type.
 
-Where msgspec has no decoder for an annotation, because JSON cannot tell the members of a union apart (``UUID | str``,
-two dataclasses), JSON data arrives as it is, and any other value travels under the name of its class:
-``{"$UUID": "018f…"}``.
+msgspec has no decoder for a union whose members look alike in JSON, such as ``UUID | str`` or two dataclasses. For such
+an annotation, JSON data is sent unchanged and any other value is tagged with its class name: ``{"$UUID": "018f…"}``.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ import msgspec
 from taskmq._utils.validation import short
 
 _FROM_TEXT = frozenset({"pathlib", "ipaddress", "fractions", "zoneinfo"})
-"""Modules whose classes are built from their own text."""
+"""Modules whose classes can be rebuilt from their string form."""
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 _BASE_TYPES: dict[type, Callable[[Any], Any]] = {
     str: str.__str__,  # not str(): a subclass may override __str__
@@ -36,9 +35,9 @@ _COLLECTIONS: dict[str, Callable[[Iterable[Any]], Any]] = {"$tuple": tuple, "$se
 
 
 class Converter:
-    """One annotation, in both directions.
+    """The encoder and decoder for one annotation.
 
-    ``typed``  it says something · ``named``  what JSON alone cannot say, if that is so
+    ``typed`` is False for ``Any`` and ``object``. ``named`` is set if values have to be tagged with their class.
     """
 
     __slots__ = ("decode", "encode", "named", "typed")
@@ -51,19 +50,19 @@ class Converter:
         if self.typed:
             try:
                 self.decode = msgspec.json.Decoder(annotation, dec_hook=from_data).decode
-            except Exception:  # whatever an annotation's classes raise when they are looked at
+            except Exception:  # inspecting an annotation's classes may raise anything
                 self.named = Named(annotation)
                 self.encode, self.decode = self.named.encode, self.named.decode
 
 
-# ── what msgspec does not know ───────────────────────────────────────────────────────────────────────────────────────
+# ── types that msgspec does not support ──────────────────────────────────────────────────────────────────────────────
 
 
 def _to_data(value: Any) -> Any:
     kind: Any = type(value)
     if _is_pydantic(kind):
         return msgspec.Raw(_adapter(kind).dump_json(value, by_alias=True, round_trip=True))
-    if _is_from_text(kind) or kind is str:  # msgspec before 0.22 asks about the value of an enum that is a key
+    if _is_from_text(kind) or kind is str:  # msgspec before 0.22 also passes the value of an enum key
         return str(value)
     if (base := base_value(value)) is not value:
         return base
@@ -83,11 +82,11 @@ def base_value(value: Any) -> Any:
 
 
 def from_data(kind: Any, data: Any) -> Any:
-    """An instance of a class that msgspec does not know; what it is not, msgspec refuses."""
+    """Build an instance of a class that msgspec does not support. msgspec rejects a result of the wrong type."""
     if _is_pydantic(kind):
         try:
             return _adapter(kind).validate_json(encode(data))
-        except Exception as error:  # whatever its validators raise
+        except Exception as error:  # validators may raise anything
             raise ValueError(_in_one_line(error)) from None
     if isinstance(kind, type) and type(data) in (str, int, float) and issubclass(kind, (str, int, float)):
         base = next(base for base in _BASE_TYPES if issubclass(kind, base))
@@ -100,7 +99,7 @@ decode_any = msgspec.json.Decoder().decode
 
 
 def to_builtins(value: Any) -> Any:
-    """What JSON has of a value, but for numbers that it does not have."""
+    """Convert a value to JSON-like builtins, keeping NaN and infinity."""
     return msgspec.to_builtins(value, str_keys=True, enc_hook=_to_builtin)
 
 
@@ -109,26 +108,26 @@ def _to_builtin(value: Any) -> Any:
 
 
 def changes(value: Any, classes: Collection[type]) -> str | None:
-    """Why a pydantic value would arrive as another one, if it would: a secret is sent as stars, for example."""
+    """Describe how a pydantic value would change in transit, or return None. A secret, for example, is masked."""
     kind: Any = type(value)
     if not _is_pydantic(kind) or isinstance(value, msgspec.Struct):
         return None
     if kind not in classes:
-        return f"{kind.__name__} would arrive as a class that it is derived from"
+        return f"{kind.__name__} would arrive as one of its base classes"
     adapter = _adapter(kind)
     try:
         arrived = adapter.validate_json(adapter.dump_json(value, by_alias=True, round_trip=True))
-    except Exception as error:  # whatever its validators raise
-        return f"this {kind.__name__} does not pass its own checks: {_in_one_line(error)}"
+    except Exception as error:  # validators may raise anything
+        return f"this {kind.__name__} fails its own validation: {_in_one_line(error)}"
     before, after = adapter.dump_python(value, round_trip=True), adapter.dump_python(arrived, round_trip=True)
     if before == after:
         return None
     fields = [name for name in before if before[name] != after.get(name)] if isinstance(before, dict) else []
-    return f"this {kind.__name__} would not arrive as it is" + (f", for its {', '.join(fields)}" if fields else "")
+    return f"this {kind.__name__} would arrive changed" + (f" in {', '.join(fields)}" if fields else "")
 
 
 def schema_of(kind: Any) -> Any:
-    """The JSON schema of a pydantic class; raises NotImplementedError for others."""
+    """Return the JSON schema of a pydantic class. Raise NotImplementedError for other classes."""
     if not _is_pydantic(kind):
         raise NotImplementedError
     return _adapter(kind).json_schema()
@@ -140,21 +139,21 @@ def _is_pydantic(kind: Any) -> bool:
 
 @cache
 def _adapter(kind: Any) -> Any:
-    from pydantic import TypeAdapter  # who has such a class has pydantic
+    from pydantic import TypeAdapter  # installed if such a class exists
 
     return TypeAdapter(kind)
 
 
 def _in_one_line(error: Exception) -> str:
-    """The faults of a pydantic ValidationError, each with its place; of another error what it is."""
+    """Format a pydantic ValidationError, with the location of each problem, or any other error on one line."""
     if not hasattr(error, "errors"):
         return f"a validator raised {error!r}"
-    faults = [(".".join(map(str, fault["loc"])), fault["msg"]) for fault in error.errors()]
-    return "; ".join(f"{place}: {text}" if place else text for place, text in faults)
+    errors = [(".".join(map(str, detail["loc"])), detail["msg"]) for detail in error.errors()]
+    return "; ".join(f"{location}: {text}" if location else text for location, text in errors)
 
 
 def lower_first(error: Exception) -> str:
-    """What an error says, to go on after a colon."""
+    """Return an error's message with its first letter in lowercase, for use after a colon."""
     text = str(error)
     return text[:1].lower() + text[1:]
 
@@ -163,11 +162,11 @@ def _is_from_text(kind: Any) -> bool:
     return any(base.__module__.partition(".")[0] in _FROM_TEXT for base in getattr(kind, "__mro__", ()))
 
 
-# ── what JSON cannot tell apart ──────────────────────────────────────────────────────────────────────────────────────
+# ── unions that are ambiguous in JSON ────────────────────────────────────────────────────────────────────────────────
 
 
 class Named:
-    """An annotation for which msgspec has no decoder: whatever is no JSON data is sent under the name of its class."""
+    """The codec for an annotation that msgspec cannot decode. It tags non-JSON values with their class name."""
 
     def __init__(self, annotation: Any) -> None:
         self._names: dict[type, str] = {}
@@ -182,26 +181,26 @@ class Named:
                 self._names[kind] = "$tuple"
 
     def encode(self, value: Any) -> bytes:
-        """The value as JSON, with names."""
+        """Encode the value as JSON, with class tags."""
         return encode(self._name(value))
 
     def misfit(self, value: Any, data: bytes, *, plain: bool) -> str | None:
-        """Why a value does not fit, or would not arrive as it is. ``plain``: it is JSON data."""
+        """Describe why a value does not match or would change in transit, or return None. ``plain`` means JSON data."""
         if not plain:
-            arrived = self.decode(data)  # its class may not say what is equal, and a set has no order
+            arrived = self.decode(data)  # compare both ways: a class may lack __eq__, and sets are unordered
             return None if arrived == value or self.encode(arrived) == data else f"{short(value)} would arrive changed"
-        faults = []
+        errors = []
         for decode in self._members:
             try:
                 decode(data)
-            except Exception as error:  # whatever a class raises that checks itself
-                faults.append(lower_first(error))
+            except Exception as error:  # a class that validates itself may raise anything
+                errors.append(lower_first(error))
             else:
                 return None
-        return "; or ".join(dict.fromkeys(faults)) or None
+        return "; or ".join(dict.fromkeys(errors)) or None
 
     def decode(self, data: msgspec.Raw | bytes) -> Any:
-        """What was sent."""
+        """Decode JSON with class tags."""
         found = decode_any(data)
         return self._build(found) if b'"$' in bytes(data) else found
 
@@ -210,7 +209,7 @@ class Named:
         if kind is dict:
             for key in value:
                 if not isinstance(key, str):
-                    raise TypeError(f"the key {short(key)} would arrive as text")
+                    raise TypeError(f"the key {short(key)} would arrive as a string")
             return {key: self._name(item) for key, item in value.items()}
         if kind is list or (kind is tuple and kind not in self._names):
             return [self._name(item) for item in value]
@@ -233,7 +232,7 @@ class Named:
 
 
 def _members(annotation: Any) -> list[Callable[[bytes], Any]]:
-    """The decoders of a union's members; none if it is no union, or msgspec does not know one of them."""
+    """Return the decoders of a union's members, or [] if it is not a union or msgspec cannot decode a member."""
     if typing.get_origin(annotation) is typing.Annotated:
         return _members(typing.get_args(annotation)[0])
     if typing.get_origin(annotation) not in (typing.Union, types.UnionType):
@@ -248,7 +247,7 @@ def _decoder(annotation: Any) -> Callable[[bytes], Any]:
     try:
         return msgspec.json.Decoder(annotation, dec_hook=from_data).decode
     except Exception as error:
-        why = f"nothing can read {short(annotation)} back from JSON: {error}".replace("\n", " ")
+        why = f"{short(annotation)} cannot be decoded from JSON: {error}".replace("\n", " ")
 
         def refuse(_: bytes) -> Any:
             raise TypeError(why)
@@ -257,7 +256,7 @@ def _decoder(annotation: Any) -> Callable[[bytes], Any]:
 
 
 def parts(annotation: Any, seen: dict[int, Any] | None = None) -> Iterator[tuple[type, Any]]:
-    """The classes in an annotation, each with the part that speaks of it."""
+    """Yield each class in an annotation, together with the part of the annotation that names it."""
     seen = {} if seen is None else seen
     if id(annotation) in seen:
         return

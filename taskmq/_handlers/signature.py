@@ -1,10 +1,11 @@
-"""A handler's arguments and result on the wire, checked against its signature where they are published.
+"""Encode a handler's arguments and result, and check the arguments against its signature at enqueue time.
 
-Python binds names, msgspec encodes, and decoding the encoded value by the annotation is the type check: what a handler
-will get is what was tested. So a wrong argument fails at the enqueue, and never in a worker an hour later.
+Python binds the names and msgspec encodes the values. The type check decodes each encoded value by its annotation, so
+it tests exactly what the handler will receive. An invalid argument therefore fails at enqueue time and not later in a
+worker.
 
-The wire keeps positional arguments as a list and named ones as an object, just as the caller gave them: renaming or
-reordering parameters follows the same rules as for any Python function, and no signature is needed to read a task.
+Positional arguments are stored as a list and keyword arguments as an object, as the caller passed them. Renaming or
+reordering parameters thus follows the usual Python rules, and a task can be read without its signature.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ _ANYTHING = inspect.signature(lambda *args, **kwargs: None)
 
 
 class Parameter:
-    """One parameter of a handler: what may be sent for it, and what comes out on the other side.
+    """The encoder, decoder and validator for one parameter of a handler.
 
-    ``decode``  JSON to the annotated type, without a word about where it failed; ``explain`` has the words
-    ``atoms``   types whose values need no look: what is sent of them is what arrives
+    * ``decode``: Converts JSON to the annotated type. Its errors do not name the parameter; those of ``explain`` do.
+    * ``atoms``: The types whose values need no check, because they arrive unchanged.
     """
 
     __slots__ = ("_classes", "_encode", "_named", "_way_out", "_where", "atoms", "decode")
@@ -59,46 +60,47 @@ class Parameter:
             self._classes: tuple[type, ...] = ()
         else:
             self._where = f"argument '{name}: {inspect.formatannotation(annotation)}' of {handler}"
-            self._way_out = "give what the annotation says"
+            self._way_out = "pass a value of the annotated type"
             self.atoms = frozenset(one for one in _alternatives(annotation) if any(one is atom for atom in _ATOMS))
             self._classes = tuple(set(_named_classes(annotation)))
 
     def encode(self, value: Any) -> bytes:
-        """The value as JSON; raises InvalidArgument when it does not fit the annotation or is not JSON data."""
+        """Encode a value as JSON. Raise InvalidArgument if it does not match the annotation or cannot be encoded."""
         try:
             data = self._encode(value)
         except _ENCODE_ERRORS as error:
             raise InvalidArgument(f"{self._where} cannot be sent as JSON: {error}") from error
-        if type(value) not in self.atoms:  # else there is nothing that could be wrong with it
+        if type(value) not in self.atoms:  # atoms are always valid
             self._check(value, data)
         return data
 
     def explain(self, data: msgspec.Raw | bytes) -> None:
-        """Raise InvalidArgument, with the parameter's name, if this JSON does not fit."""
+        """Raise InvalidArgument, naming the parameter, if this JSON does not match the annotation."""
         try:
             self.decode(data)
-        except Exception as error:  # a class may check itself when it is built, and raise what it likes
+        except Exception as error:  # a class that validates itself may raise anything
             raise InvalidArgument(f"{self._where}: {lower_first(error)}") from error
 
     def _check(self, value: Any, data: bytes) -> None:
         try:
-            fault = _fault(value, self._classes)
-            if fault is None and self._classes and b"null" in data:
-                fault = _not_finite(value)
+            problem = _fault(value, self._classes)
+            if problem is None and self._classes and b"null" in data:
+                problem = _not_finite(value)
         except RecursionError:
-            fault = "it is nested too deeply"
-        if fault is not None:
-            raise InvalidArgument(f"{self._where}: {fault}; {self._way_out}")
+            problem = "it is nested too deeply"
+        if problem is not None:
+            raise InvalidArgument(f"{self._where}: {problem}; {self._way_out}")
         self.explain(data)
-        fault = self._named.misfit(value, data, plain=_fault(value, ()) is None) if self._named else None
-        if fault is not None:
-            raise InvalidArgument(f"{self._where}: {fault}")
+        problem = self._named.misfit(value, data, plain=_fault(value, ()) is None) if self._named else None
+        if problem is not None:
+            raise InvalidArgument(f"{self._where}: {problem}")
 
 
 class _Movable:
-    """A parameter in a call to which a decorator adds arguments: these may come first, and then it is another one.
+    """A positional parameter in a call to which a decorator adds arguments.
 
-    So it takes what fits the parameter, and JSON data.
+    If the added arguments come first, the value goes to a different parameter. It may therefore be any JSON data, as
+    well as a value that matches this parameter.
     """
 
     def __init__(self, parameter: Parameter) -> None:
@@ -110,22 +112,22 @@ class _Movable:
         except InvalidArgument as error:
             if _fault(value, ()) is None:
                 return _encode(value)
-            raise InvalidArgument(f"{error}; if a decorator puts its own arguments first, give it by name") from error
+            raise InvalidArgument(f"{error}; if a decorator puts its own arguments first, pass it by name") from error
 
     def decode(self, data: msgspec.Raw | bytes) -> Any:
         try:
             return self._parameter.decode(data)
-        except Exception:  # as for explain
+        except Exception:  # see Parameter.explain
             return _decode_any(data)
 
     def explain(self, data: msgspec.Raw | bytes) -> None:
-        """It takes all that encode lets through."""
+        """Accept everything, since ``decode`` falls back to plain JSON."""
 
 
 class Signature:
-    """The compiled signature of one handler. All that does not fit raises InvalidArgument with the handler's name.
+    """The compiled signature of one handler. Any mismatch raises InvalidArgument with the handler's name.
 
-    ``function`` None: nothing is known about the handler, so any JSON data is accepted.
+    If ``function`` is None, the handler is unknown and any JSON data is accepted.
     """
 
     def __init__(self, handler: str, function: Callable[..., Any] | None) -> None:
@@ -157,7 +159,7 @@ class Signature:
         self._result = Converter(hints.get("return", Any))
 
     def _make_decoders(self, hints: Mapping[str, Any]) -> None:
-        """For calls that give all arguments by position: to decode these in one step, alone or with their envelope."""
+        """Build one-step decoders, with and without the envelope, for calls that pass every argument by position."""
         named = [hints.get(name, Any) for name in self._signature.parameters][: len(self._positional)]
         row: Any = tuple[*[Any if hint is object else hint for hint in named]]  # type: ignore[misc]
         together = Converter(row)
@@ -170,7 +172,7 @@ class Signature:
 
     @cached_property
     def mark(self) -> str:
-        """Six digits that tell it from others: by its parameters, their types, and which of them must be given."""
+        """A six-digit hash of the parameters' names, kinds and types, and of which are required."""
         hints = {} if self._function is None else _hints(self._function)
         parameters = [
             (name, parameter.kind.name, parameter.default is parameter.empty, _schema(hints.get(name, Any)))
@@ -179,21 +181,21 @@ class Signature:
         return hashlib.blake2b(repr(parameters).encode("utf-8", "replace"), digest_size=3).hexdigest()
 
     def body(self, args: Sequence[Any]) -> bytes | None:
-        """The body of a task for a call with these arguments alone; None: only ``encode`` can tell whether they fit."""
+        """Return the body for a simple positional call, or None if the arguments need the full checks of ``encode``."""
         if not self._complete <= len(args) <= len(self._atoms):
             return None
         at = 0
         for value in args:
             if type(value) not in self._atoms[at]:
                 return None
-            at += 1  # noqa: SIM113  # to make an enumerate or a zip takes longer than the rest
+            at += 1  # noqa: SIM113  # enumerate or zip would double the cost of this loop
         try:
             return _encode({"args": args}) if args else b"{}"
-        except _ENCODE_ERRORS:  # a text may have no UTF-8 form
+        except _ENCODE_ERRORS:  # a string may not be encodable as UTF-8
             return None
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[msgspec.Raw, msgspec.Raw]:
-        """The arguments of a call as a JSON array and a JSON object."""
+        """Encode the arguments of a call as a JSON array and a JSON object."""
         shown = self._bind(args, kwargs)
         wire_args, wire_kwargs = EMPTY_ARGS, EMPTY_KWARGS
         if args:
@@ -205,9 +207,9 @@ class Signature:
     def encode_with_gaps(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], gaps: Collection[int | str]
     ) -> tuple[msgspec.Raw, msgspec.Raw]:
-        """The same where some arguments, by position or name, have gaps; these are checked once they are filled."""
+        """Encode a call whose ``gaps`` (positions or names) await step results. They are checked once filled in."""
         shown = self._bind(args, kwargs)
-        by_place = [
+        by_position = [
             _encode_open(self._handler, value) if at in gaps else parameter.encode(value)
             for at, (parameter, value) in enumerate(self._pairs(args, shown))
         ]
@@ -215,24 +217,24 @@ class Signature:
             b"%b:%b" % (_encode(name), _encode_open(self._handler, value)) if name in gaps else self._item(name, value)
             for name, value in kwargs.items()
         ]
-        return msgspec.Raw(b"[%b]" % b",".join(by_place)), msgspec.Raw(b"{%b}" % b",".join(by_name))
+        return msgspec.Raw(b"[%b]" % b",".join(by_position)), msgspec.Raw(b"{%b}" % b",".join(by_name))
 
     def plain_args(self, body: bytes) -> tuple[Any, ...] | None:
-        """The arguments in a body that has all of them by position, and nothing else; None: ask ``decode``."""
-        # To fail at another field would cost an error, and build the arguments twice.
+        """Decode a body that has only a full set of positional arguments. Return None if ``decode`` is needed."""
+        # Rule out other fields first: failing on one would cost an exception and decode the arguments twice.
         if self._decode_plain is None or body[-2:] not in (b"]}", b"{}") or body.find(b'],"') >= 0:
             return None
         try:
             return self._decode_plain(body).args  # type: ignore[no-any-return]
-        except Exception:  # the longer way has words for it
+        except Exception:  # the slow path produces a proper error
             return None
 
     def decode(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        """What to call the handler with."""
+        """Decode the positional and keyword arguments for the handler."""
         if self._decode_all is not None and kwargs is EMPTY_KWARGS:
             try:
                 return list(self._decode_all(args)), {}
-            except Exception:  # one by one there are words for it
+            except Exception:  # decode them one by one to get a proper error
                 return self._decode_each(args, kwargs)
         return self._decode_each(args, kwargs)
 
@@ -252,17 +254,17 @@ class Signature:
             raise
 
     def named(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """The arguments of a call by the names of their parameters, defaults included."""
+        """Return the arguments of a call by parameter name, including defaults."""
         self._bind(args, kwargs)
         try:
             bound = self._signature.bind_partial(*args, **kwargs)
-        except TypeError:  # only a decorator can tell what the others are
+        except TypeError:  # a decorator determines where the positional ones go
             return dict(kwargs)
         bound.apply_defaults()
         return dict(bound.arguments)
 
     def by_name(self, args: msgspec.Raw, kwargs: msgspec.Raw, gaps: Collection[int | str] = ()) -> dict[str, Any]:
-        """The same of arguments as they are sent, without those that have gaps; ``**kwargs`` are among the others."""
+        """Decode arguments by parameter name, omitting those with gaps and flattening ``**kwargs``."""
         raw_args, raw_kwargs = self._parts(args, kwargs)
         pairs = enumerate(self._pairs(raw_args, self._bind(raw_args, raw_kwargs)))
         values = [_GAP if at in gaps else parameter.decode(raw) for at, (parameter, raw) in pairs]
@@ -285,29 +287,29 @@ class Signature:
             raise InvalidArgument(f"the stored arguments of {self._handler} are damaged: {error}") from error
 
     def encode_result(self, value: Any) -> bytes | None:
-        """What the handler returned, as JSON; None for None. An annotation that is not true does not fail the task."""
+        """Encode a handler's result as JSON, or return None for None. A wrong return annotation is not an error."""
         if value is None:
             return None
         try:
             data = self._result.encode(value)
         except _ENCODE_ERRORS as error:
             raise InvalidArgument(f"the result of {self._handler} cannot be sent as JSON: {error}") from error
-        fault = _not_finite(value) if b"null" in data else None
-        if fault is not None:
-            raise InvalidArgument(f"the result of {self._handler} cannot be sent as JSON: {fault}")
+        problem = _not_finite(value) if b"null" in data else None
+        if problem is not None:
+            raise InvalidArgument(f"the result of {self._handler} cannot be sent as JSON: {problem}")
         return data
 
     def decode_result(self, value: Any) -> Any:
-        """A stored result in the type of the return annotation, or as it is where that does not fit."""
+        """Convert a stored result to the annotated return type, or return it unchanged if it does not match."""
         try:
             return self._result.decode(_encode(value))
-        except Exception:  # a class may check itself when it is built, and raise what it likes
+        except Exception:  # a class that validates itself may raise anything
             return value
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
-        """Refuse what Python would refuse. False: it is right if a decorator of the handler's brings what it lacks.
+        """Reject a call that Python would reject. Return False if it is valid only with a decorator's extra arguments.
 
-        The common call is decided by two set comparisons: ``bind`` takes 3 µs.
+        The common case needs only two set comparisons, whereas ``bind`` takes 3 µs.
         """
         if len(args) < len(self._after) or self._rest is not None:
             required, possible = self._after[min(len(args), len(self._positional))]
@@ -318,7 +320,7 @@ class Signature:
         except TypeError as error:
             if self._function is not None and may_fit(self._function, args, kwargs):
                 return False
-            raise InvalidArgument(f"{self._handler}{self._signature} cannot be called so: {error}") from None
+            raise InvalidArgument(f"{self._handler}{self._signature} cannot be called this way: {error}") from None
         return True
 
     def _pairs(self, args: Sequence[Any], shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:
@@ -338,7 +340,7 @@ class Signature:
         try:
             return b"%b:%b" % (_encode(name), data)
         except UnicodeEncodeError as error:
-            raise InvalidArgument(f"the name {name!r} of an argument of {self._handler} is not text: {error}") from None
+            raise InvalidArgument(f"argument name {name!r} of {self._handler} is not valid Unicode: {error}") from None
 
 
 def _encode_open(handler: str, value: Any) -> bytes:
@@ -354,12 +356,12 @@ def _encode_open(handler: str, value: Any) -> bytes:
 def _signature(function: Callable[..., Any] | None) -> inspect.Signature:
     try:
         return inspect.signature(function) if function is not None else _ANYTHING
-    except (TypeError, ValueError):  # some callables in C tell nothing about themselves
+    except (TypeError, ValueError):  # some callables written in C have no signature
         return _ANYTHING
 
 
 def _hints(function: Callable[..., Any]) -> dict[str, Any]:
-    """The annotations that can be resolved; one that cannot (imported for type checkers only) leaves the others."""
+    """Resolve each annotation separately, so that one imported only for type checkers does not affect the others."""
     function = _innermost(function)
     scope = getattr(function, "__globals__", {})
     hints: dict[str, Any] = {}
@@ -373,7 +375,7 @@ def _hints(function: Callable[..., Any]) -> dict[str, Any]:
 
 
 def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
-    """The function that has the annotations: without decorators and partials; of an object, what calling it calls."""
+    """Return the annotated function behind decorators, partials and callable objects."""
     function = inspect.unwrap(function)
     if isinstance(function, partial):
         return _innermost(function.func)
@@ -381,19 +383,19 @@ def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _names_after(signature: inspect.Signature, positional: int) -> list[tuple[frozenset[str], frozenset[str]]]:
-    """For n positional arguments, n from 0 to all: the names that must still be given, and those that may be."""
+    """Return the required and the allowed keyword names after each possible number of positional arguments."""
     named = [p for p in signature.parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
-    by_place, only_named = named[:positional], named[positional:]
+    by_position, only_named = named[:positional], named[positional:]
     table = []
     for n in range(positional + 1):
-        left = by_place[n:] + only_named
+        left = by_position[n:] + only_named
         required = frozenset(p.name for p in left if p.default is p.empty)
         table.append((required, frozenset(p.name for p in left if p.kind is not p.POSITIONAL_ONLY)))
     return table
 
 
 def _schema(annotation: Any) -> str:
-    """A type in words, with all that it consists of as far as that can be told."""
+    """Describe a type as a string, including its components where possible."""
     try:
         return repr(msgspec.json.schema(annotation, schema_hook=schema_of))
     except Exception:
@@ -407,7 +409,7 @@ def _alternatives(annotation: Any) -> tuple[Any, ...]:
 
 
 def _named_classes(annotation: Any) -> Iterator[type]:
-    """The classes, other than those of JSON data itself, whose instances an annotation lets through."""
+    """Yield the classes, other than JSON types, whose instances an annotation accepts."""
     for kind, part in parts(annotation):
         if not typing.is_typeddict(kind) and not _is_json(kind):
             yield kind
@@ -419,7 +421,7 @@ def _named_classes(annotation: Any) -> Iterator[type]:
 def _is_json(candidate: type) -> bool:
     try:
         return any(issubclass(json, candidate) for json in _JSON)
-    except TypeError:  # a Protocol that cannot be asked; isinstance could not ask it, either
+    except TypeError:  # a Protocol that is not runtime-checkable, so isinstance would fail too
         return True
 
 
@@ -427,7 +429,7 @@ def _is_json(candidate: type) -> bool:
 
 
 def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
-    """Why a value would not arrive as it is: msgspec turns many objects into text, and NaN into null."""
+    """Describe how a value would change in transit, or return None. msgspec turns objects into strings, NaN to null."""
     kind = type(value)
     if kind in _ATOMS:
         return None
@@ -442,19 +444,19 @@ def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
     elif isinstance(value, dict):
         for key in value:
             if not isinstance(base_value(key), str) and not isinstance(key, classes):
-                return f"the key {short(key)} is not text"
+                return f"the key {short(key)} is not a string"
         items = value.values()
     elif type(base_value(value)) is str:  # a lazy string
         return None
     else:
-        return f"{kind.__name__} would not arrive as one"
+        return f"{kind.__name__} would not keep its type"
     for item in items:
-        fault = _fault(item, classes)
-        if fault is not None:
-            return fault
+        problem = _fault(item, classes)
+        if problem is not None:
+            return problem
     return None
 
 
 def _not_finite(value: Any) -> str | None:
-    """The fault of a NaN or Infinity anywhere in a value, dataclasses and Structs included."""
+    """Describe a NaN or infinity anywhere in a value, including dataclasses and Structs, or return None."""
     return _fault(to_builtins(value), ())

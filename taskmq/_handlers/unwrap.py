@@ -1,8 +1,8 @@
-"""What a decorated handler takes.
+"""Determine which calls a decorated handler accepts.
 
-``functools.wraps`` shows the parameters of the function inside. But a decorator may bring some of them itself, a
-database session, say, or what ``mock.patch`` puts there. So a call that does not fit those parameters may be right. It
-is wrong if every decorator only hands on what it gets; most do, and their code shows it.
+``functools.wraps`` exposes the parameters of the inner function, but a decorator may supply some of them itself, such
+as a database session or a ``mock.patch`` object. A call that does not match those parameters may therefore still be
+valid. It is certainly invalid if every decorator only forwards its arguments. Most do, and their bytecode shows it.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Any
 _CHANGE = re.compile(
     r"LOAD \*args\nLIST_EXTEND|LOAD \*\*kwargs\n(DICT_|LOAD (update|setdefault)\b|.*\nSTORE_SUBSCR)|STORE \*"
 )
-"""Arguments of a decorator's own: put beside those that it gets, or among them."""
+"""Bytecode patterns in which a decorator adds arguments to the ones that it receives, or changes them."""
 
 
 def may_fit(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
-    """Whether a call may be right that does not fit the parameters which ``inspect.signature`` shows."""
+    """Return whether a call may be valid although it does not match the parameters that ``inspect.signature`` shows."""
     while hasattr(function, "__wrapped__"):
         called = function if isinstance(function, FunctionType) else getattr(type(function), "__call__", None)  # noqa: B004
         if isinstance(called, FunctionType) and not _hands_on(called, function.__wrapped__):
@@ -35,9 +35,9 @@ def may_fit(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[s
 
 
 def _hands_on(function: FunctionType, wrapped: Any) -> bool:
-    """Whether a decorator's function calls ``f(*args, **kwargs)``, or has ``run(wrapped, *args, **kwargs)`` do so.
+    """Return whether a wrapper only forwards its arguments, directly or as ``run(wrapped, *args, **kwargs)``.
 
-    Its code is compared with what this Python makes of such calls.
+    Its bytecode is compared with what this Python version generates for such calls.
     """
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     names = {name: "wrapped" for name, cell in cells.items() if _content(cell) is wrapped}
@@ -51,7 +51,7 @@ def _hands_on(function: FunctionType, wrapped: Any) -> bool:
 def _content(cell: Any) -> Any:
     try:
         return cell.cell_contents
-    except ValueError:  # nothing is in it yet
+    except ValueError:  # the cell is still empty
         return None
 
 
@@ -62,7 +62,7 @@ def _example(wrapped: Any, run: Any, *args: Any, **kwargs: Any) -> None:
 
 @cache
 def _calls() -> tuple[str, str]:
-    """The two calls, the longer one first; both from their first argument on."""
+    """Return the bytecode patterns of the two calls in ``_example``, each starting at its first argument."""
     steps = list(_steps(_example.__code__, {"wrapped": "wrapped", **_starred(_example.__code__)}))
     ends = [at + 1 for at, step in enumerate(steps) if step.startswith("CALL_FUNCTION_EX")]
     starts = [next(at for at, step in enumerate(steps[: ends[0]]) if step == "LOAD wrapped")]
@@ -71,15 +71,15 @@ def _calls() -> tuple[str, str]:
 
 
 def _starred(code: CodeType) -> dict[str, str]:
-    """What ``*args`` and ``**kwargs`` are called there."""
+    """Map the code's names for ``*args`` and ``**kwargs`` to those labels."""
     names = list(code.co_varnames[code.co_argcount + code.co_kwonlyargcount :])
     flags = {"*args": inspect.CO_VARARGS, "**kwargs": inspect.CO_VARKEYWORDS}
     return {names.pop(0): label for label, flag in flags.items() if code.co_flags & flag}
 
 
 def _steps(code: CodeType, names: Mapping[str, str]) -> Iterator[str]:
-    """What a function does, and the functions inside it, in words that are the same for all kinds of variables."""
-    import dis  # only who decorates handlers, and calls one in a way that seems wrong, pays for it
+    """Yield the instructions of a function and its nested functions, ignoring the scope of each variable."""
+    import dis  # imported lazily: only needed when a call to a decorated handler looks wrong
 
     for step in dis.get_instructions(code):
         if step.opname in ("PUSH_NULL", "PRECALL", "CACHE", "MAKE_CELL", "LOAD_CLOSURE", "COPY_FREE_VARS"):

@@ -1,8 +1,11 @@
-"""Numbers with words that agree with them."""
+"""Format counts with singular or plural nouns."""
 
 from __future__ import annotations
 
 
 def counted(value: int, one: str, many: str | None = None) -> str:
-    """``1 task``, ``1,204 tasks``; with a verb, ``counted(n, "task waits", "tasks wait")``."""
+    """Return ``1 task`` or ``1,204 tasks``.
+
+    With a verb, pass both forms: ``counted(n, "task waits", "tasks wait")``.
+    """
     return f"{value:,} {one if value == 1 else many or one + 's'}"

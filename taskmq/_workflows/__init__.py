@@ -1,1 +1,1 @@
-"""How workflows are built, started and purged."""
+"""Build, start and purge workflows."""

@@ -1,14 +1,16 @@
-"""Steps of a workflow as users write them: calls whose results are not known yet.
+"""Build workflows from steps, which are handler calls whose results are not known yet.
+
+For example::
 
     total = add_up.step([resize.step(photo) for photo in photos])
     print(app.start(total).result())
 
-``step`` is typed as what the handler returns. So a type checker takes a step where another handler wants that value,
-and nowhere else, and nobody writes the graph down a second time. What Python sees is a ``Step``, which knows its
-``Call`` and refuses to be used as the value that it only stands for.
+``step`` is typed as the handler's return value. A type checker therefore accepts a step exactly where another handler
+expects that value, and the graph needs no separate declaration. At run time it is a ``Step``, which refers to its
+``Call`` and raises if it is used as the real value.
 
-``Plan`` numbers the calls that a value needs, so that each comes after those that it waits for, and turns them into
-messages. They are stored from the last to the first: whatever starts finds its followers there.
+``Plan`` numbers the calls that a value needs, each after its dependencies, and converts them to messages. They are
+stored from last to first, so the dependents of any step that starts already exist.
 """
 
 from __future__ import annotations
@@ -48,9 +50,9 @@ T = TypeVar("T")
 MAX_STEPS = 1_000_000
 MAX_FOLLOWERS = 1000
 KEEP = round(TEN_YEARS * 1e6)
-"""Microseconds that a step's record is kept: it goes with the workflow's."""
+"""The retention of a step, in microseconds. Its record is deleted together with the workflow's."""
 ROOT_ATTEMPTS = 10
-"""Of a root, which runs no code of a user's: only dead workers use them up."""
+"""The retry budget of a root. It runs no user code, so only worker crashes consume attempts."""
 _OF_ROOT = frozenset(
     ("queue", "priority", "key", "key_ttl", "key_until", "deadline", "retention", "headers", "tags", "connection")
 )
@@ -63,12 +65,13 @@ NO_HEADERS: Mapping[str, str] = {}
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """A handler's call in a workflow that is being written.
+    """A handler call in a workflow that is being built.
 
-    ``gaps``    where results of others belong in the arguments
-    ``edges``   what it waits for
-    ``depth``   of the longest way to it; ``order`` that of its making
-    ``number``  in its ``workflow``, once it is in one
+    * ``gaps``: The positions in the arguments that receive other steps' results.
+    * ``edges``: The steps that it waits for, each with its condition.
+    * ``depth``: The length of the longest chain of dependencies.
+    * ``order``: Its position in the order of creation.
+    * ``number``: Its number in ``workflow``, once it belongs to one.
     """
 
     name: str
@@ -93,13 +96,13 @@ class Call:
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
     ) -> Call:
-        """The call of this handler with these arguments; raises InvalidArgument for what cannot be one."""
+        """Create a call of this handler. Raise InvalidArgument if the arguments or options are invalid for a step."""
         for option in _NOT_OF_STEPS:
             if options.get(option) is not None:
-                raise InvalidArgument(f"a step takes no {option}: give it to app.start")
+                raise InvalidArgument(f"a step takes no {option}: pass it to app.start")
         run_after = fields.message.get("run_after")
         if run_after is not None and not run_after.relative:
-            raise InvalidArgument("a step takes no moment as run_after: give delay, which counts from its turn")
+            raise InvalidArgument("a step takes no datetime as run_after: use delay, which counts from its turn")
         gaps: list[Gap] = []
         plain_args = [_cut(value, (at,), gaps) for at, value in enumerate(args)]
         plain_kwargs = {at: _cut(value, (at,), gaps) for at, value in kwargs.items()}
@@ -128,7 +131,7 @@ class Call:
 
 
 class Step:
-    """Stands for what a handler will return."""
+    """A placeholder for the value that a handler will return."""
 
     __slots__ = ("_call", "_optional")
     __hash__ = object.__hash__
@@ -148,7 +151,7 @@ class Step:
 
 def _refuse(step: Step, *_: Any) -> NoReturn:
     raise TypeError(
-        f"the result of {step._call.name} is not known yet: give the step to another one, or return steps from a "
+        f"the result of {step._call.name} is not known yet: pass the step to another step, or return steps from a "
         "handler that takes it"
     )
 
@@ -160,11 +163,11 @@ for _name in (
     setattr(Step, f"__{_name}__", _refuse)
 
 
-# ── what it waits for ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── dependencies ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class After(NamedTuple):
-    """What ``using(after=…)`` asks of these steps."""
+    """A condition on some steps, for ``using(after=…)``."""
 
     when: When
     calls: tuple[Call, ...]
@@ -173,7 +176,12 @@ class After(NamedTuple):
 def ended(*steps: object) -> After:
     """Make a step run once these steps have finished or can no longer run: ``using(after=ended(a, b))``.
 
-    With no steps, or an empty list of them, there is nothing to wait for. Raises InvalidArgument for other values.
+    Args:
+        *steps: Steps or lists of steps. If there are none, there is nothing to wait for.
+
+    Raises:
+        InvalidArgument: An argument is not a step or a list of steps.
+
     """
     return After("ended", tuple(call for step in steps for call in _calls("ended", step)))
 
@@ -181,19 +189,25 @@ def ended(*steps: object) -> After:
 def failed(step: object, /) -> After:
     """Make a step run only if this step does not succeed, or is blocked by a failure: ``using(after=failed(a))``.
 
-    Raises InvalidArgument if ``step`` is not a step.
+    Raises:
+        InvalidArgument: ``step`` is not a step.
+
     """
     calls = _calls("failed", step)
     if not calls:
-        raise InvalidArgument(f"failed takes a step, as shop.fetch.step(7) makes them, not {short(step)}")
+        raise InvalidArgument(f"failed takes a step, such as shop.fetch.step(7), not {short(step)}")
     return After("failed", calls)
 
 
 def optional(step: T, /) -> T | None:
-    """Stand for the result of a step, or for None if the step does not succeed.
+    """Return a placeholder for a step's result that becomes None if the step does not succeed.
 
-    ``merge.step([optional(part) for part in parts])`` runs when all parts have finished, and receives the results that
-    exist. Raises InvalidArgument if ``step`` is not a single step.
+    ``merge.step([optional(part) for part in parts])`` runs when all parts have finished, and receives None for each
+    part that failed.
+
+    Raises:
+        InvalidArgument: ``step`` is not a single step.
+
     """
     if not isinstance(step, Step):
         raise InvalidArgument(f"optional takes one step, not {short(step)}: write [optional(one) for one in steps]")
@@ -204,7 +218,7 @@ def _calls(what: str, value: object) -> tuple[Call, ...]:
     gaps: list[Gap] = []
     _cut(value, (), gaps)
     if not gaps and not _has_empty_group(value):
-        raise InvalidArgument(f"{what} takes steps, as shop.fetch.step(7) makes them, not {short(value)}")
+        raise InvalidArgument(f"{what} takes steps, such as shop.fetch.step(7), not {short(value)}")
     return tuple(call for gap in gaps for call in gap.calls)
 
 
@@ -230,7 +244,7 @@ def _wishes(after: object) -> Iterator[tuple[When, Call]]:
 
 
 class Gap(NamedTuple):
-    """Where a value had a step; or, ``whole``, a list of nothing but steps."""
+    """The position of a step in a value or, if ``whole`` is set, of a list that consists only of steps."""
 
     path: tuple[int | str, ...]
     calls: Sequence[Call]
@@ -239,7 +253,7 @@ class Gap(NamedTuple):
 
 
 def _cut(value: Any, path: tuple[int | str, ...], gaps: list[Gap]) -> Any:
-    """The value without its steps, which are noted in ``gaps``."""
+    """Return the value with its steps removed, and append their positions to ``gaps``."""
     kind = type(value)
     if kind is Step:
         gaps.append(Gap(path, [value._call], whole=False, optional=value._optional))
@@ -265,7 +279,7 @@ def _optional(gaps: Sequence[Gap]) -> list[int]:
 
 
 def _places(gaps: Sequence[Gap]) -> list[Place]:
-    """The gaps by numbers; what follows one another takes no more room however much it is."""
+    """Convert gaps to places, storing consecutive step numbers as ranges."""
     places = []
     for path, calls, whole, _ in gaps:
         steps: list[int] = []
@@ -279,23 +293,23 @@ def _places(gaps: Sequence[Gap]) -> list[Place]:
 
 
 def has_steps(value: Any) -> bool:
-    """Whether a value has steps in it."""
+    """Return whether a value contains steps."""
     gaps: list[Gap] = []
     try:
         _cut(value, (), gaps)
-    except RecursionError:  # who encodes it says so
+    except RecursionError:  # the encoder reports this
         return False
     return bool(gaps)
 
 
 def refuse_steps(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-    """Raise InvalidArgument if steps are among the arguments of a plain task."""
+    """Raise InvalidArgument if the arguments of an ordinary task contain steps."""
     if has_steps([*args, kwargs]):
-        raise InvalidArgument(f"a step is no argument of enqueue: {name}.step(…) and app.start")
+        raise InvalidArgument(f"a step cannot be an argument of enqueue: pass {name}.step(…) to app.start")
 
 
 def decoder(value: Any) -> Callable[[Any], Any]:
-    """What turns a stored value into the types that the handlers of its steps return."""
+    """Return a function that converts a stored value to the return types of the handlers of its steps."""
     if type(value) is Step:
         decode = value._call.signature.decode_result
         return (lambda found: None if found is None else decode(found)) if value._optional else decode
@@ -312,10 +326,10 @@ def decoder(value: Any) -> Callable[[Any], Any]:
 
 
 class Plan:
-    """A workflow that is not stored yet: what a value and some other steps need, numbered.
+    """A workflow that is not stored yet: the numbered steps that ``value`` and ``also`` depend on.
 
-    ``queue`` is where the root goes if there are no steps. Raises InvalidArgument for a value that has neither steps
-    nor an empty group, for a step that was started before, and for too many steps.
+    ``queue`` is the root's queue if there are no steps. Raises InvalidArgument for a value that has neither steps nor
+    an empty group, for a step that was started before, and for too many steps.
     """
 
     def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default") -> None:
@@ -325,13 +339,13 @@ class Plan:
         self._value = msgspec.Raw(msgspec.json.encode(_cut(value, (), gaps)))
         self._gaps = gaps
         if not gaps and not _has_empty_group(value):
-            raise InvalidArgument(f"start takes a step, as shop.fetch.step(7) makes them, not {short(value)}")
+            raise InvalidArgument(f"start takes a step, such as shop.fetch.step(7), not {short(value)}")
         wanted = [call for gap in gaps for call in gap.calls]
         for other in also:
             wanted += _calls("start", other)
         self.calls = _with_all_before(wanted)
         if len(self.calls) > MAX_STEPS:
-            raise InvalidArgument(f"{len(self.calls):,} steps are more than {MAX_STEPS:,}")
+            raise InvalidArgument(f"a workflow can have at most {MAX_STEPS:,} steps, not {len(self.calls):,}")
         for number, call in enumerate(self.calls, 1):
             if call.workflow is not None:
                 raise InvalidArgument(f"this step of {call.name} was started before, in {call.workflow}")
@@ -345,10 +359,10 @@ class Plan:
         carriers: Sequence[Carrier] = (),
         workflow: str | None = None,
     ) -> tuple[Receipt, str]:
-        """Store it with a root that has these options; the root's receipt and queue.
+        """Store the workflow with a root that has these options. Return the root's receipt and queue.
 
-        The hook ``before_enqueue`` and the carriers are called for the root alone; what they carry goes with all steps.
-        ``workflow`` is the id to use, if the caller has already handed it out.
+        The ``before_enqueue`` hooks and the carriers are called for the root only, and the carriers' headers are added
+        to all steps. ``workflow`` is the id to use, if the caller has already handed it out.
         """
         workflow, connection = workflow or new_workflow(), options.get("connection")
         root = self._root(workflow, options)
@@ -366,7 +380,7 @@ class Plan:
         found: Receipt | None = None
         began = monotonic()
         pieces: Iterable[Start] = self._own_pieces(workflow, root, headers)
-        if connection is not None:  # one refusal must undo all of it, and nothing else of the transaction
+        if connection is not None:  # a rejection must undo all pieces and nothing else in the transaction
             first, *more = pieces
             pieces = [msgspec.structs.replace(first, more=more)]
         try:
@@ -381,7 +395,7 @@ class Plan:
         except QueueFull:
             if connection is None:
                 stored = workflow if found is None else workflow_of(found.id)
-                withdraw(store, stored, with_root=root.key_ttl is None)  # such a key would outlive it
+                withdraw(store, stored, with_root=root.key_ttl is None)  # such a key would outlive the deleted root
             raise
         assert found is not None
         if connection is None and (monotonic() - began) * SECOND > STALLED_AFTER:  # maintenance may have given up on it
@@ -413,7 +427,7 @@ class Plan:
         return {call.fields.message["queue"] for call in self.calls}
 
     def returned(self, workflow: str, replays: int = 0) -> Returned:
-        """The value, to be filled when its steps have ended."""
+        """Return the workflow's value, to be filled in when its steps have finished."""
         return Returned(workflow, self._value, _places(self._gaps), replays, _optional(self._gaps))
 
     def pieces(
@@ -426,9 +440,10 @@ class Plan:
         headers: Mapping[str, str] = NO_HEADERS,
         guards: Sequence[str] = (),
     ) -> Iterator[Start]:
-        """All of it in pieces, the last steps first. ``root``: the task that ends with it; ``first``: if it is new.
+        """Yield the workflow in batches for the store, last steps first.
 
-        ``gated``: nothing starts before the root has begun to wait. ``headers``: what goes along with all of them.
+        ``root`` is the id of the task that finishes with the workflow, and ``first`` is its message if it is new. With
+        ``gated``, no step starts before the root has begun to wait. ``headers`` are added to every message.
         """
         zero, *stages = arrange([_edges(call) for call in self.calls], root)
         for stage in stages:
@@ -457,7 +472,7 @@ class Plan:
         fields = check_options(options)
         for name, value in options.items():
             if name not in _OF_ROOT and value is not None:
-                raise InvalidArgument(f"start takes no {name}: give it to a step, shop.ship.using({name}=…).step(…)")
+                raise InvalidArgument(f"start takes no {name}: set it on a step, shop.ship.using({name}=…).step(…)")
         calls = self._gaps[0].calls if self._gaps else self.calls
         first = calls[0].fields.message if calls else {"queue": self._queue}
         message = fields.over({"queue": first["queue"], "priority": first.get("priority", 0)}).message
@@ -480,14 +495,14 @@ class Plan:
         return msgspec.structs.replace(root, content=whole.hexdigest(), bare_content=bare.hexdigest())
 
     def _contents(self, root: Message) -> Iterator[Message]:
-        """What "the same workflow" means for a key: the root and the steps, without the name of this one."""
+        """Yield the content that an idempotency key compares: the root and the steps, without the workflow's id."""
         envelope = msgspec.structs.replace(codec.decode(root.body), returned=self.returned(""))
         yield msgspec.structs.replace(root, body=codec.encode(envelope), content=None, bare_content=None)
         for call in self.calls:
             yield call.message("", gated=False)
 
     def _digest_like(self, store: Store, root: Message, task: TaskInfo) -> str | None:
-        """The digest that this workflow would have with the labels of the one that has its key."""
+        """Return the digest that this workflow would have with the labels of the workflow that holds its key."""
         if task.returned is None or not is_step(task.id):
             return None
         try:
@@ -505,7 +520,7 @@ def _send(workflows: Workflows, piece: Start, connection: Any, messages: Sequenc
 
 
 def _with_all_before(calls: Sequence[Call]) -> list[Call]:
-    """These and all that they wait for, each behind those; what was written down together stays together."""
+    """Return these calls and all their dependencies, ordered by depth and then by creation."""
     found: set[Call] = set()
     left = list(calls)
     while left:
@@ -521,9 +536,9 @@ def _edges(call: Call) -> tuple[Edge, ...]:
 
 
 def refuse_old_workers(store: Store) -> None:
-    """Raise ConfigError if a live worker would end steps without telling those that wait for them.
+    """Raise ConfigError if a live worker is too old to start the dependents of the steps that it finishes.
 
-    Of whatever queues it is: its maintenance ends tasks in all.
+    Every worker counts, whichever queues it serves, because its maintenance finishes tasks in all queues.
     """
     for worker in until_back(store.workers, RESTART):
         if ROOT not in worker.handlers and not _is_behind_server(worker):

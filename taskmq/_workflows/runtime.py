@@ -1,4 +1,4 @@
-"""Workflows that are in the store: their steps, the values that steps make, and what a step waits for."""
+"""Operations on stored workflows: read steps and results, cancel, recover, and explain what a step is waiting for."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from taskmq.transport.base import Inspect, Store, Unblocking, Workflows
 log = logging.getLogger("taskmq")
 
 ROOT = "taskmq.workflow"
-"""The handler of a root, which workers have built in; so their rows say that they can advance workflows."""
+"""The built-in handler of workflow roots. A worker that lists it in its record can advance workflows."""
 PAGE = 1000
 ID_LENGTH = 32
 STEPS, START, DEADLOCK = "steps", "start", "deadlock"
@@ -38,11 +38,11 @@ STALLED_AFTER = 30_000_000
 
 
 def workflows_in(store: Inspect) -> Workflows:
-    """The store as one that has workflows; raises ConfigError if it was written before there were any."""
+    """Return the store's workflow interface. Raise ConfigError if it does not support workflows."""
     if not isinstance(store, Workflows):
         name = getattr(store, "name", type(store).__name__)
         why = getattr(store, "limitations", {}).get("workflows", "it was written for an earlier taskmq, upgrade it")
-        raise ConfigError(f"the store {name} knows no workflows: {why}")
+        raise ConfigError(f"the store {name} does not support workflows: {why}")
     return store
 
 
@@ -50,14 +50,14 @@ def workflows_in(store: Inspect) -> Workflows:
 
 
 def filled(store: Inspect, task: TaskInfo) -> TaskInfo:
-    """The task, with the value that its steps make if it ended with one; raises TaskNotFound if a step is gone."""
+    """Return the task with its result built from its steps, if it has any. Raise TaskNotFound for a missing step."""
     if task.returned is None or task.state is not TaskState.SUCCEEDED:
         return task
     return msgspec.structs.replace(task, result=value_of(store, task.returned))
 
 
 def value_of(store: Inspect, returned: Returned) -> Any:
-    """A value with the results of its steps."""
+    """Return a value with the results of its steps filled in."""
     return fill(msgspec.json.decode(returned.value), returned.places, store, returned.workflow, returned.optional)
 
 
@@ -105,7 +105,7 @@ def _missing(workflow: str, number: int) -> TaskNotFound:
 
 
 def tasks_of(store: Inspect, workflow: str, numbers: Sequence[int]) -> Iterator[TaskInfo]:
-    """These steps, in order; raises TaskNotFound if one is gone."""
+    """Yield these steps in order. Raise TaskNotFound if one is missing."""
     for start in range(0, len(numbers), PAGE):
         page = numbers[start : start + PAGE]
         for number, task in zip(page, store.get([step_id(workflow, number) for number in page]), strict=True):
@@ -114,13 +114,13 @@ def tasks_of(store: Inspect, workflow: str, numbers: Sequence[int]) -> Iterator[
             yield task
 
 
-# ── the whole ──
+# ── whole workflows ──
 
 
 def root_of(store: Inspect, task: TaskInfo) -> TaskInfo:
-    """The task that ends with the steps of which this is one; itself, if it waits for steps, or is none.
+    """Return the task that waits for this step's workflow, or the task itself if it has steps or is not a step.
 
-    Raises TaskNotFound if it is gone.
+    Raise TaskNotFound if that task is missing.
     """
     if task.returned is not None or not is_step(task.id):
         return task
@@ -132,7 +132,7 @@ def root_of(store: Inspect, task: TaskInfo) -> TaskInfo:
 
 
 def steps_of(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
-    """The steps that a task has returned or is the root of, in order."""
+    """Yield, in order, the steps that a task has returned or is the root of."""
     if task.returned is not None:
         workflow = task.returned.workflow
         stages = workflows_in(store).stages(workflow)
@@ -191,12 +191,12 @@ def cancel(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
 
 
 def cancel_waiting(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
-    """Cancel the steps whose turn will never come."""
+    """Cancel the steps that can no longer start."""
     cancel(store, workflow, [stage for stage in stages if stage.waits and stage.size])
 
 
 def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
-    """Delete what was stored of a workflow before a queue was full."""
+    """Delete the part of a workflow that was stored before a full queue rejected the rest."""
     workflows = workflows_in(store)
     stages = workflows.stages(workflow)
     if stages:
@@ -207,11 +207,11 @@ def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
         _delete(store, workflows, workflow, stages[-1].last)
 
 
-# ── what somebody has left ──
+# ── recovery ──
 
 
 def look_after(store: Inspect) -> None:
-    """Finish what was broken off in workflows; for whoever does maintenance, every now and then."""
+    """Complete interrupted workflow operations. Maintenance calls this periodically."""
     if isinstance(store, Workflows):
         for workflow in store.stale_workflows(PAGE):
             _finish(store, store, workflow)
@@ -269,14 +269,14 @@ def is_stalled(store: Inspect, root: TaskInfo, view: WorkflowView) -> bool:
 
 
 def _is_nobodys(root: TaskInfo, workflow: str) -> bool:
-    """Whether a worker died after it had stored the steps of a task, and before that began to wait for them."""
+    """Return whether the steps are orphaned: a worker stored them and died before their task began to wait."""
     if root.id == step_id(workflow, 0) or (root.returned is not None and root.returned.workflow == workflow):
         return False
     return root.state.terminal or root.returned is not None
 
 
 def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> None:
-    """Delete the records of all steps; what still runs is asked to stop, and deleted the next time."""
+    """Delete the records of all steps. Steps that are still running are deleted in a later round."""
     left = False
     for start in range(1, last + 1, PAGE):
         ids = [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))]
@@ -294,7 +294,7 @@ def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> N
 
 
 def culprit(view: WorkflowView, task: TaskInfo) -> Blocker:
-    """Return the step to blame for a step that has not succeeded: the step itself, or the one that blocks it."""
+    """Return the cause of a step's failure to succeed: the step itself, or the step that blocks it."""
     number = number_of(task.id)
     return (view.origin(number) if task.state is TaskState.WAITING else None) or Blocker(number, task)
 
@@ -316,9 +316,9 @@ def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) 
     root, stage = view.stages[0].root, view.stage_of(number)
     before = view.blocker(number) if stage.waits else None
     if before is None and (number <= view.stages[0].size or not view.is_started()):
-        return f"it waits until task {root} has stored all its steps: ask why of that one"
+        return f"it waits until task {root} has stored all its steps: run why on that task"
     if before is None:
-        return "the steps that it waited for have ended: it is its turn"
+        return "the steps that it waited for have finished, so it is about to become ready"
     if before.task is None or before.task.state.terminal:
         return f"it waits for {_finished(before, root)}"
     others = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""

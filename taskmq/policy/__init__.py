@@ -1,6 +1,8 @@
-"""The rules of the queue as pure decisions: no clock, no randomness, no lock, no I/O.
+"""The queue's rules as pure functions, without clocks, randomness, locks or I/O.
 
-``order``  who is first inside one line           ``turns``  whose turn it is between partitions
-``claim``  what one reserve takes, over all queues ``lease``  what an ended lease does to a task
-``retry``  what a failure does to it
+* ``order``: The order of tasks within one ready list.
+* ``partition_fairness``: Which partition of a queue goes next.
+* ``claim``: Which tasks one claim takes, across all queues.
+* ``lease``: What happens to a task when its lease expires.
+* ``retry``: What happens to a task when an attempt fails.
 """

@@ -1,44 +1,42 @@
-"""What one reserve takes: the claim rule, once (model.md §5, §6, §11).
+"""The claim rule, which decides which tasks one claim takes (model.md §5, §6, §11).
 
-``choose`` is given the candidate queues with their flows and says which tasks to take, in order. Memory, SQL and
-Redis Cluster call it; the single-Redis script is its twin and runs the same vectors.
+``choose`` takes the candidate queues and returns the tasks to claim, in order. The memory, SQL and Redis Cluster stores
+call it. The single-Redis script is a Lua port that runs the same test vectors. A *flow* is one partition, or all
+unpartitioned tasks of a queue together.
 
 Between queues
-    *band* = the highest priority among the queues' heads (an aging queue counts as band 0). In the band the smallest
-    ``F = served / weight`` goes next, ties by name. ``served`` lives in the store, so it is fair across processes.
-    The plain rule has a hole: a queue that was idle, new or unsubscribed has a small F and would own the workers
-    until it has caught up. So each candidate competes with ``max(F, top - 10)``, ``top`` the largest F in the band,
-    and the raised value is what is written back. Two queues that are both backlogged never differ by more than one
-    turn, far less than 10, so they never notice.
-    The write-back is ``served + 1`` or ``(top - 10) * weight + 1``, in doubles, and not ``E * weight + 1`` in both
-    cases: ``29 / 7 * 7`` is not 29.
+    Only the queues whose heads have the highest priority compete (the *band*; an aging queue counts as priority 0).
+    The one with the smallest ``F = served / weight`` goes next, with ties broken by name. ``served`` is kept in the
+    store, so the rule is fair across processes.
 
-Between flows of a queue
-    Highest head priority, then smallest tag (partition_fairness.py), then the unpartitioned flow, then the code. In an
-    aging queue the heads compete by their own keys: waiting is already the fairness there.
+    A queue that was idle, new or unsubscribed has a small F, and would monopolize the workers until it had caught up.
+    Each candidate therefore competes with ``max(F, top - 10)``, where ``top`` is the largest F in the band, and the
+    raised value is written back. Two backlogged queues never differ by more than one turn, so this never affects them.
+    The value written is ``served + 1`` or ``(top - 10) * weight + 1``, as a double. It is not recomputed from F in the
+    first case, because ``29 / 7 * 7`` is not 29.
 
-A batch is n singles
-    ``choose(queues, n)`` gives what n calls with 1 would give at this instant: after each pick the flow's key and the
-    queue's ``served`` are what that single claim would have left. An ordered partition gives its head and is out.
-    Only when nothing else is eligible and places are left, *followers* fill them: the next task of each ordered
-    partition claimed in this batch, one each in turn. They take no turn, but count as served.
+Between the flows of a queue
+    The highest head priority goes first, then the smallest tag (partition_fairness.py), then the unpartitioned flow,
+    then the smallest code. In an aging queue the heads compete by their own sort keys, which are already fair.
 
-Reading little
-    With a million partitions nobody may read them all. Flows and lines come lazily, in order, through ``read``
-    callables; a flow that has not been read sorts after every flow that has (a turn only makes a flow's key larger),
-    so the best of what was read is the best of all unless its key has grown past the last one read. For n picks at
+A batch equals n single claims
+    ``choose(queues, n)`` returns what n calls with 1 would return at the same instant. An ordered partition contributes
+    its head and then drops out. Only if nothing else is eligible are the remaining slots filled with *followers*: the
+    next tasks of the ordered partitions claimed in this batch, one from each in rotation. Followers take no turn, but
+    count as served.
+
+Lazy reads
+    A queue may have a million partitions, so flows and their keys are read lazily, in order, through ``read``
+    callables. An unread flow sorts after every flow that has been read, and a turn only increases a flow's key. The
+    best flow read so far is therefore the best overall, unless its key has passed the last one read. For n picks, at
     most n flows and n + 1 keys of each are read.
 
-Gates
-    A queue's ``room`` (``max_running``, ``rate``) and a flow's (``Partition(max_running=)``) are numbers. What depends
-    on the single task is asked of the queue's ``gate``: a head that this claim cannot run *hides* its partition; a
-    head whose limit's key is full is *parked* – it leaves its line and takes no turn. Two queues may share a key, so
-    with gates every candidate's head is looked at again before each pick. At most so many are parked as the gate
-    allows, then the claim stops where it is.
-
-Rejected: *each worker claims optimistically and repairs* – measured at 13 picks lost for each won, and 4 turns of
-unfairness where 1 is allowed; *random pick by weight* – exceeds one turn soon; *band counters in the store* – state
-that must be repaired after each crash.
+Eligibility
+    The ``room`` of a queue (``max_running``, ``rate``) or of a flow (``Partition(max_running=)``) is a plain number.
+    Conditions on individual tasks go through the queue's ``gate``. A head that this claim cannot run *hides* its
+    partition. A head whose limit key is full is *parked*: it leaves its ready list and takes no turn. Two queues may
+    share a key, so with gates every candidate's head is checked again before each pick. Once the gate allows no more
+    parking, the claim stops.
 """
 
 from __future__ import annotations
@@ -56,39 +54,40 @@ if TYPE_CHECKING:
     from taskmq.policy.queue_ranking import Line
 
 CATCH_UP = 10.0
-"""Most turns that a queue may be behind the leader of its band and still catch up (defaults.md)."""
+"""The maximum number of turns that a queue may catch up on the leader of its priority level (defaults.md)."""
 
 UNPARTITIONED = ""
-"""The code of the flow of all unpartitioned tasks; it sorts before every real code."""
+"""The code of the flow of all unpartitioned tasks. It sorts before every real code."""
 
 
 class Gate(Protocol):
-    """What stands between the head of a line and this claim, beside its turn (model.md §8)."""
+    """The conditions, other than its turn, that the head of a ready list must meet to be claimed (model.md §8)."""
 
     def hides(self, key: Key) -> bool:
-        """Whether this claim cannot run the task, so its partition is hidden from it."""
+        """Return whether this claim cannot run the task, which hides the task's partition from the claim."""
         ...
 
     def full(self, key: Key) -> bool:
-        """Whether the task's limit has no slot left."""
+        """Return whether the task's limit has no free slot."""
         ...
 
     def start(self, key: Key) -> None:
-        """The task is picked: it takes a slot of its limit, if it has one."""
+        """Take a slot of the picked task's limit, if it has one."""
         ...
 
     def may_park(self) -> bool:
-        """Whether one more task may be parked in this claim; counts it."""
+        """Count one more parked task, and return whether this claim may still park it."""
         ...
 
 
 class Flow:
-    """One flow during one claim.
+    """The state of one flow during one claim.
 
-    ``keys`` are the first keys of its line that were read; ``read(k)`` appends up to k more and is None at the end.
-    ``room``: how many more of its tasks may run, None for no limit.
-    After ``choose``: ``taken`` tasks were picked, ``tag`` is what must be stored, and ``keys`` from ``position`` on are
-    what is left of its line.
+    ``keys`` are the first keys of its ready list, as far as they have been read. ``read(k)`` returns up to k more, and
+    becomes None at the end. ``room`` is how many more of its tasks may run, or None for no limit.
+
+    After ``choose``, ``taken`` is the number of picked tasks, ``tag`` is the value to store, and ``keys[position:]``
+    are the keys that remain.
     """
 
     __slots__ = ("code", "keys", "ordered", "position", "read", "ref", "room", "tag", "taken", "weight")
@@ -117,7 +116,7 @@ class Flow:
         self.position = 0
 
     def head(self) -> Key | None:
-        """The next key that was neither taken nor parked, read if need be."""
+        """Return the next key that has been neither taken nor parked, reading more keys if necessary."""
         if self.position == len(self.keys) and self.read is not None:
             more = self.read(len(self.keys) + 1)
             self.keys += more
@@ -130,14 +129,16 @@ _HeapKey = tuple[int, int, int, str]
 
 
 class Queue:
-    """One candidate queue during one claim.
+    """The state of one candidate queue during one claim.
 
-    ``flows``   eligible flows in turn order, as far as they were read; ``read(k)`` gives up to k more, or [] at the end
-    ``turns``   whether virtual time counts: a strict queue that knows partitions
-    ``room``    how many more of its tasks may start, None for no limit
-    ``gate``    asked about every head, if there is anything to ask
-    After ``choose``: ``served`` and ``v`` are what must be stored; ``taken`` tasks were picked; ``parked`` are to be
-    parked, in this order.
+    * ``flows``: The eligible flows that have been read, in turn order. ``read(k)`` returns up to k more, or [] at the
+      end.
+    * ``turns``: Whether virtual time applies, which it does in a strict queue that has partitions.
+    * ``room``: How many more of its tasks may start, or None for no limit.
+    * ``gate``: The check for each head, or None if no check is needed.
+
+    After ``choose``, ``served`` and ``v`` are the values to store, ``taken`` is the number of picked tasks, and
+    ``parked`` lists the tasks to park, in order.
     """
 
     __slots__ = (
@@ -204,13 +205,13 @@ class Queue:
         return (key[0], key[1], key[2], flow.code) if self.aging else (key[0], flow.tag, 0, flow.code)
 
     def _stand(self, flow: Flow) -> None:
-        """The flow competes with its next key, if it has one that this claim may take."""
+        """Push the flow onto the heap with its next key, if it has one that this claim may take."""
         key = flow.head()
         if key is not None and flow.room != 0 and (self.gate is None or not self.gate.hides(key)):
             heappush(self._heap, (self._key(flow), flow))
 
     def _admit(self) -> None:
-        """Let flows that were read compete."""
+        """Push the newly read flows onto the heap."""
         for flow in self.flows[self._unread :]:
             flow.head()
             self._last_read = self._key(flow)
@@ -218,7 +219,7 @@ class Queue:
         self._unread = len(self.flows)
 
     def best(self) -> Flow | None:
-        """The flow whose turn it is, or None when nothing is eligible; parks what its limit does not let start."""
+        """Return the flow whose turn it is, or None if none is eligible. Park heads whose limit is full."""
         flow = self._last
         if flow is not None:
             self._last = None
@@ -232,7 +233,7 @@ class Queue:
         return flow
 
     def _first(self) -> Flow | None:
-        """The first in line, reading on as far as that depends on it."""
+        """Return the best flow, reading more flows while an unread one could be better."""
         while self.read is not None and (
             not self._heap or self._last_read is None or self._heap[0][0] > self._last_read
         ):
@@ -244,22 +245,22 @@ class Queue:
         return self._heap[0][1] if self._heap else None
 
     def _park(self, flow: Flow) -> None:
-        """Its head leaves the line without a turn; an ordered partition waits with its head."""
+        """Park the flow's head without taking a turn. An ordered partition waits with its head."""
         self.parked.append((flow, flow.keys[flow.position]))
         flow.position += 1
         if not flow.ordered:
             self._stand(flow)
 
     def band(self) -> int:
-        """The priority with which the queue competes; only while ``best`` is not None.
+        """Return the priority with which the queue competes. Valid only while ``best`` is not None.
 
-        A task whose publish overlapped the change to strict may have an aging key: that is band 0, too.
+        A task that was enqueued during a change to strict order may have an aging key, which also counts as 0.
         """
         first = self._heap[0][0][0]
         return 0 if self.aging or is_aging(first) else MAX_PRIORITY - first
 
     def take(self) -> tuple[Flow, Key]:
-        """Take the best flow's head and its turn; only while ``best`` is not None."""
+        """Take the best flow's head and charge its turn. Valid only while ``best`` is not None."""
         flow = heappop(self._heap)[1]
         key = flow.keys[flow.position]
         self._count(flow, key)
@@ -270,11 +271,11 @@ class Queue:
         return flow, key
 
     def is_line(self) -> bool:
-        """Whether it knows no partition and asks nothing: then its line is the answer."""
+        """Return whether the queue has no partitions and no gate, so that its ready list alone gives the order."""
         return not self.turns and self.read is None and not self.flows and self.gate is None
 
     def take_line(self, n: int) -> list[Pick]:
-        """Take n tasks of a queue that stands alone and knows no partition: its line is the answer."""
+        """Take up to n tasks from the only candidate queue, for which ``is_line`` must be true."""
         plain = self.plain
         if plain is None:
             return []
@@ -288,7 +289,7 @@ class Queue:
         return [(self, plain, key) for key in keys]
 
     def follow(self, flow: Flow) -> Key | None:
-        """Take a follower of a claimed ordered partition: no turn, no tag. One that may not start ends the run."""
+        """Take a follower of a claimed ordered partition, without charging a turn. Return None to end the run."""
         key = flow.head()
         if key is None or (self.gate is not None and (self.gate.hides(key) or self.gate.full(key))):
             return None
@@ -309,7 +310,7 @@ class Queue:
 
 
 class _Enough(Exception):
-    """The claim ends with what it has: so many tasks have been parked, or it is the turn of a closed queue."""
+    """The claim must stop early, because it reached the parking limit or an unopened queue is next."""
 
 
 Pick = tuple[Queue, Flow, Key]
@@ -324,10 +325,10 @@ def choose(
     runs: bool = True,
     rival: Line | None = None,
 ) -> list[Pick]:
-    """The next ``n`` tasks of these queues, in order; updates the queues' and flows' state to what must be stored.
+    """Return the next ``n`` tasks in order, and update the queues and flows to the state that must be stored.
 
-    ``prefetch(flows, k)`` may read k more keys of each flow in one exchange before followers are taken; without
-    ``runs`` none are. ``rival``: queues of the same claim that are closed; it ends where it is the turn of one.
+    Followers are taken only if ``runs`` is true. Before that, ``prefetch(flows, k)`` may read k more keys of each flow
+    in one round trip. ``rival`` is the best unopened queue of the claim, which stops when that queue's turn comes.
     """
     if n < 1:
         return []
@@ -342,7 +343,7 @@ def choose(
 
 
 def _take_heads(picks: list[Pick], queues: Sequence[Queue], n: int, rival: Line | None) -> list[tuple[Queue, Flow]]:
-    """Pick by pick in turn, until there are n or nothing is eligible; returns the ordered partitions among them."""
+    """Pick tasks in turn until there are n or none is eligible. Return the ordered partitions that were claimed."""
     claimed: list[tuple[Queue, Flow]] = []
     gated = any(queue.gate is not None for queue in queues)
     candidates = [queue for queue in queues if queue.room != 0 and queue.best() is not None]
@@ -357,7 +358,7 @@ def _take_heads(picks: list[Pick], queues: Sequence[Queue], n: int, rival: Line 
             claimed.append((queue, flow))
         if len(picks) == n:
             break
-        if gated:  # a limit's key may be shared: what was first elsewhere may not start any more
+        if gated:  # queues may share a limit key, so another queue's head may now be blocked
             candidates = [queue for queue in candidates if queue.room != 0 and queue.best() is not None]
         elif queue.room == 0 or queue.best() is None:
             candidates.remove(queue)
@@ -365,12 +366,14 @@ def _take_heads(picks: list[Pick], queues: Sequence[Queue], n: int, rival: Line 
 
 
 def _next_queue(candidates: Sequence[Queue], rival: Line | None) -> Queue:
-    """Whose turn it is between queues, with its service counted."""
+    """Return the queue whose turn it is, and add the turn to its ``served``."""
     bands = [queue.band() for queue in candidates]
     band = max(bands)
     if rival is not None and rival.band < band:
         rival = None
-    own = [(queue.served / queue.weight, queue) for queue, its in zip(candidates, bands, strict=True) if its == band]
+    own = [
+        (queue.served / queue.weight, queue) for queue, level in zip(candidates, bands, strict=True) if level == band
+    ]
     top = max(f for f, _ in own)
     floor = (top if rival is None else max(top, rival.top)) - CATCH_UP
     f, queue = min(own, key=lambda one: (max(one[0], floor), one[1].name))
@@ -383,7 +386,7 @@ def _next_queue(candidates: Sequence[Queue], rival: Line | None) -> Queue:
 def _take_followers(
     picks: list[Pick], claimed: list[tuple[Queue, Flow]], n: int, prefetch: PrefetchFollowers | None
 ) -> None:
-    """Fill the places that are left with runs: one more task of each claimed ordered partition, round after round."""
+    """Fill the remaining slots with runs, taking one more task from each claimed ordered partition per round."""
     while claimed and len(picks) < n:
         if prefetch is not None:
             prefetch([pair for pair in claimed if pair[0].room != 0], -(-(n - len(picks)) // len(claimed)))

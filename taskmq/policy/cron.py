@@ -1,9 +1,9 @@
-"""When a cron expression fires in a time zone (model.md §12).
+"""Compute when a cron expression fires in a time zone (model.md §12).
 
-cronsim reads the expression and walks wall times, which know no zone. What a wall time means in a zone is decided here,
-as Debian's cron decides it. An expression is *fixed* when neither its minute nor its hour begins with a star: a time
-that the clocks skip fires at the first minute after the gap, once for all that were skipped, and one that comes twice
-fires the first time. The others are *running*: they fire whenever the clock shows a match.
+cronsim parses the expression and iterates over naive wall times. This module maps them to instants, following Debian's
+cron. An expression is *fixed* if neither its minute nor its hour begins with a star. For a fixed expression, all times
+that a clock change skips fire once, at the first minute after the gap, and a time that occurs twice fires only the
+first time. Other expressions fire whenever the clock shows a match.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ _MINUTE, _DAY = timedelta(minutes=1), timedelta(hours=25)
 
 
 def check_cron(expression: object) -> str:
-    """The expression with its five fields; raises InvalidArgument for one that is wrong or never fires."""
+    """Return the normalized five-field expression. Raise InvalidArgument if it is invalid or never fires."""
     if not isinstance(expression, str):
-        raise InvalidArgument(f"cron {short(expression)} is not text like '0 3 * * *'")
+        raise InvalidArgument(f"cron {short(expression)} is not a string such as '0 3 * * *'")
     if len(expression) > MAX_LENGTH:
         raise InvalidArgument(f"cron is {len(expression):,} characters long; {MAX_LENGTH} are allowed")
     known = ALIASES.get(expression.strip().lower(), expression)
@@ -54,11 +54,11 @@ def check_cron(expression: object) -> str:
 
 
 def check_zone(name: object) -> str:
-    """The name of a time zone; raises InvalidArgument where this machine knows none of that name."""
+    """Return a time zone's name. Raise InvalidArgument if this machine does not know the zone."""
     try:
         if isinstance(name, str) and name:
             return ZoneInfo(name).key
-    except (LookupError, ValueError, OSError):  # also what is a folder of zones, and a path out of it
+    except (LookupError, ValueError, OSError):  # also raised for a directory of zones, or a path outside the database
         pass
     raise InvalidArgument(
         f"there is no time zone {short(name)}: give one like 'Europe/Warsaw' (on slim images: pip install tzdata)"
@@ -66,9 +66,9 @@ def check_zone(name: object) -> str:
 
 
 def zone(name: str) -> ZoneInfo:
-    """The zone of this name; raises InvalidArgument where this machine knows none of that name.
+    """Return a time zone. Raise InvalidArgument if this machine does not know it.
 
-    It is read anew each hour, so that a change of its rules needs no restart.
+    The zone is reloaded every hour, so that a change to its rules needs no restart.
     """
     return _zone(name, int(time.monotonic() // 3600))
 
@@ -79,20 +79,20 @@ def _zone(name: str, _hour: int) -> ZoneInfo:
 
 
 def ticks(expression: str, place: ZoneInfo, after: datetime) -> Iterator[datetime]:
-    """The instants behind ``after`` at which a checked expression fires, in order."""
+    """Yield, in order, the instants after ``after`` at which a validated expression fires."""
     minute, hour = expression.split()[:2]
     fixed = not minute.startswith("*") and not hour.startswith("*")
     offsets = [(after + by).astimezone(place).utcoffset() or timedelta() for by in (-_DAY, timedelta(), _DAY)]
     change = max(offsets) - min(offsets)
     start = after.astimezone(place).replace(tzinfo=None) - (change + _MINUTE if change else change)
-    last, second_comings = after, set[datetime]()
+    last, repeats = after, set[datetime]()
     for wall in CronSim(expression, start):
         while fixed and not _shown(wall, place):
             wall += _MINUTE
         first = wall.replace(tzinfo=place).astimezone(UTC)
-        # No later wall time is earlier than this one's first coming; the second ones of earlier ones may be.
-        ready = sorted(at for at in second_comings if at < first)
-        second_comings.difference_update(ready)
+        # First occurrences are in order, but the second occurrence of an earlier wall time may precede this one.
+        ready = sorted(at for at in repeats if at < first)
+        repeats.difference_update(ready)
         yield from ready
         if fixed or _shown(wall, place):
             if first > last:
@@ -100,12 +100,12 @@ def ticks(expression: str, place: ZoneInfo, after: datetime) -> Iterator[datetim
                 yield first
             again = first if fixed else wall.replace(tzinfo=place, fold=1).astimezone(UTC)
             if again > max(first, after):
-                second_comings.add(again)
-    yield from sorted(second_comings)
+                repeats.add(again)
+    yield from sorted(repeats)
 
 
 def _shown(wall: datetime, place: ZoneInfo) -> bool:
-    """Whether the clocks show this time at all."""
+    """Return whether this wall time exists in the zone, that is, whether no clock change skips it."""
     return wall.replace(tzinfo=place).astimezone(UTC).astimezone(place).replace(tzinfo=None) == wall
 
 

@@ -1,19 +1,16 @@
-"""How many tasks of a key a rate lets start now (model.md §8): a token bucket in one number that all rates share.
+"""Rate limits by key (model.md §8): a token bucket, stored as one timestamp that all of the key's rates share.
 
-Each start *books* the key for the time that a token takes to come, ``per / count``, behind what is booked already. A
-task may start while fewer than ``burst`` such times are booked ahead. With one rate this is its token bucket to the
-microsecond: a full one has nothing booked, an empty one ``burst`` times ``per / count``.
+Each start *books* the key for one token interval, ``per / count``, after any existing bookings. A task may start while
+fewer than ``burst`` intervals are booked ahead. For a single rate this is exactly a token bucket: a full bucket has
+nothing booked, and an empty one has ``burst`` intervals booked.
 
-Tasks of one key may have different rates: each books what it costs by its own, and looks at what all have booked. So
-their starts never cost more time than has passed and the largest bucket holds, and a rate that is changed while old
-tasks wait is not added to theirs.
+Tasks with the same key may have different rates. Each books its own interval and sees all bookings. Together they never
+book more than the elapsed time plus the largest bucket, so a changed rate is not added to that of older waiting tasks.
 
-A token takes a whole number of microseconds, rounded up. So it is integer arithmetic, the same in Python and Lua.
+The interval is rounded up to whole microseconds, so the arithmetic uses integers and is the same in Python and Lua.
 
-A rate that is a sliding window books in the same way, and also counts its own starts in a ``Window`` of the key.
-
-Rejected: *a bucket for each rate of a key*. To lower a rate would let old tasks and new ones start side by side, more
-than before. (The bucket of a queue, which has one rate, is queue_rate.py.)
+A sliding-window rate books in the same way, and also counts its own starts in a ``Window`` of the key. A queue has only
+one rate, and uses the bucket in queue_rate.py.
 """
 
 from __future__ import annotations
@@ -25,22 +22,23 @@ from taskmq.queue import Rate
 
 
 def _cost(rate: Rate) -> int:
-    """Microseconds that a token takes to come."""
+    """Return the token interval in microseconds."""
     return -(-rate.period_us // rate.count)
 
 
 def burst(rate: Rate) -> int:
-    """Most tokens that there are at once."""
+    """Return the bucket's capacity."""
     return rate.burst or rate.count
 
 
 def tokens(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) -> int:
-    """How many tasks may start, where the key is booked until then; below 0 if others have booked more than fits."""
+    """Return how many tasks may start if the key is booked until ``booked``. Other rates can make this negative."""
     in_bucket = burst(rate) - -(-max(0, booked - now) // _cost(rate))
     if not rate.is_window:
         return in_bucket
     window = _window(rate, windows)
-    return min(in_bucket, window.tokens(now) if now >= window.last else 0)  # a window does not know its past
+    # a window cannot be evaluated for an earlier time
+    return min(in_bucket, window.tokens(now) if now >= window.last else 0)
 
 
 def _window(rate: Rate, windows: Sequence[Window]) -> Window:
@@ -55,12 +53,12 @@ def count_start(rate: Rate, windows: Sequence[Window], now: int) -> list[Window]
 
 
 def book(rate: Rate, booked: int, now: int, count: int = 1) -> int:
-    """Until when the key is booked after so many more starts."""
+    """Return the time until which the key is booked after ``count`` more starts."""
     return max(booked, now) + count * _cost(rate)
 
 
 def room_at(rate: Rate, booked: int, count: int) -> int:
-    """When so many may start at once, at most ``burst``."""
+    """Return when ``count`` tasks may start at once. ``count`` must not exceed ``burst``."""
     return booked - (burst(rate) - count) * _cost(rate)
 
 

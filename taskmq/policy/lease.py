@@ -1,19 +1,20 @@
-"""What an ended lease does to a task (model.md §2). Essay: leases, fencing and blame.
+"""What happens to a task when its lease expires (model.md §2).
 
-A lease is the right to execute until a deadline. The store grants it with a new *epoch*, and every settle or extend
-names that epoch: a worker that was thought dead and comes back finds its settle refused, because the epoch has moved
-on. So two deliveries of one task never both settle, whatever the clocks of the workers say; only the store's clock
-decides when a lease is over, and a lease that is over but not yet reaped may still be settled or renewed – nobody
-else has the task, and refusing would only repeat work.
+Fencing. A lease is the right to run a task until a deadline. The store grants it with a new *epoch*, which every settle
+and extend must present. If a worker that was presumed dead comes back, its settle is rejected because the epoch has
+changed. Two deliveries of one task therefore never both settle, regardless of the workers' clocks. A lease that has
+expired by the store's clock but has not been reaped can still be settled or renewed: no other worker has the task, so
+rejecting it would only repeat work.
 
-*Blame.* When a worker dies, some of its tasks were running and others were waiting in its memory. Heartbeats name
-the started ones; between two heartbeats the store can only guess, and guesses that the first unsettled task of each
-batch, and of each run, was started. These consume an attempt. The rest go back unblamed, so a task that kills its
-worker does not burn the attempts of its neighbours. Nobody guesses about a last attempt: workers have it marked before
-it starts, so one that is not marked has not been started, and a guess would kill what never ran.
+Blame. When a worker dies, some of its tasks were running and others were only prefetched. Heartbeats report which have
+started. Between heartbeats, the store assumes that the first unsettled task of each batch and of each run has started.
+Those tasks consume an attempt and the rest do not, so a task that kills its worker does not use up the attempts of
+others. A last attempt is never assumed to have started. Workers mark it in the store before they start it, so an
+unmarked one has not run.
 
-*Poison.* The retry budget binds. With a budget above ten, ten blamed expiries are enough, and so are a hundred
-expiries of any kind: a task that kills its worker before anybody can say so cannot go round for ever.
+Poison. A task normally fails when its retry budget is used up. With a budget above ten, it also fails after ten
+expiries that consumed an attempt, or after a hundred expiries of any kind. A task that kills its worker before being
+reported as started therefore cannot loop forever.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ MAX_FREE_CLAIMS = 25
 POISON = "poison"
 MAX_ATTEMPTS = "max_attempts"
 DIED = "the worker died or froze: its lease ended"
-"""The error of a task that is dead because its leases ended."""
+"""The error recorded for a task that failed because its leases expired."""
 
 
 def consumes_attempt(*, marked: bool, guessed: bool, attempts: int, max_attempts: int) -> bool:
-    """Whether a task whose lease has ended counts as started: it was marked so, or that is guessed."""
+    """Return whether a task with an expired lease counts as started, because it was marked or assumed to be."""
     return marked or (guessed and attempts + 1 < max_attempts)
 
 
@@ -46,14 +47,14 @@ def shutdown_is_free(*, attempt: int, max_attempts: int, epoch: int) -> bool:
 
 
 def reason_of_death(*, attempts: int, max_attempts: int, blamed: int, expiries: int) -> str | None:
-    """Why a task is dead once these were counted, or None while it may go back in line."""
+    """Return the reason that a task with these counters fails, or None if it may return to its queue."""
     if attempts >= max_attempts:
         return MAX_ATTEMPTS
     return POISON if blamed >= MAX_BLAMED or expiries >= MAX_EXPIRIES else None
 
 
 def forced_state(*, cancel_requested: bool, deadline_at: int | None, now: int) -> TaskState | None:
-    """How a task ends that comes back without success, if it was cancelled or its deadline is over."""
+    """Return the final state of an unsuccessful task that was cancelled or is past its deadline, or None."""
     if cancel_requested:
         return TaskState.CANCELLED
     return TaskState.EXPIRED if deadline_at is not None and deadline_at <= now else None

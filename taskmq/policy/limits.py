@@ -1,36 +1,34 @@
-"""Concurrency limits by key (model.md §8). Essay: parking.
+"""Concurrency limits by key, and the parking of tasks whose key is full (model.md §8).
 
-A claim that meets a task whose key is full cannot just pass it by: behind a million such tasks every claim would walk a
-million. So the task is *parked*: it leaves its line and waits with its key, in a line of (handler, limit) – the limit
-because each task has its own, the handler because a claim may not be able to run another one's. When a slot frees, each
-such line is *owed* the return of one task; the next claim of its queue puts it back in its place, and the claim rule
-decides as ever. So for each handler there stand in line at least as many of the best tasks of a key as it has free
-slots, and that is all a claim needs.
+A claim cannot simply skip a task whose key is full, or every claim might scan a million such tasks. The task is
+*parked* instead: it moves from its ready list to a list that belongs to its key. There is one such list per (handler,
+limit), because tasks with the same key may have different limits, and a claim may be unable to run some handlers.
 
-* Owed, not returned at once: only a claim of that queue holds what is needed to change its lines, and a queue that
-  nobody claims from must not fill its lines for nothing. Never more than n are owed, nor more than slots are free.
-* A limit with a rate is full without a token, too, and a token that comes is a slot that frees (key_rate.py). Nobody is
-  there when it does: a line knows the moment, and the first claim of its queue after that counts what has come since
-  it was last ``seen``. While n is reached the line knows no moment: whoever frees a slot sees to it.
-* What was returned may not start after all: it is cancelled, its partition is paused, blocked or full, or something
-  more urgent came before it in its ordered partition. Then another one is owed, or the slot would stay idle.
-* A task that would enter the line of a full key is parked at once: a million published behind a full key cost claims
-  nothing. (Not in an ordered partition: there it stands behind its head.)
-* An ordered partition waits with its parked head, unless something more urgent comes before it; a parked task of a
-  parallel one lets the next go.
+When a slot is freed, each parked list is *owed* the return of one task. The next claim on its queue moves that task
+back to its original position, and the claim rule then applies as usual. For each handler, the ready lists thus hold at
+least as many of a key's best tasks as the key has free slots, which is all that a claim needs.
 
-Who returns first
-    Partitions that share a key take turns at its slots as they do at workers (partition_fairness.py): otherwise the
-    tenant that published most before the others would have every slot of the key until it is done. Each task gets a
-    *tag* when it is parked – its partition's last one plus a turn, or, if none of it is parked here, the line's join
-    counter – and the highest priority, then the smallest tag returns. So no partition's tag ever changes while it
-    waits. A tag belongs to a partition's turn and not to the task that brought it: what returns is that partition's
-    first task. In an aging queue waiting is the fairness, and there are no tags.
+* A task is owed instead of being returned immediately, because only a claim on its queue holds the locks for that
+  queue's ready lists, and a queue without workers should not refill them. The number owed never exceeds n or the
+  number of free slots.
+* A limit with a rate is also full when it has no token, and a new token frees a slot (key_rate.py). No process is
+  involved at that instant, so the list records when the token is due. The first later claim on its queue counts the
+  tokens that arrived since ``seen``. While n is reached, no time is recorded; it is set again when a slot is freed.
+* A returned task may be unable to start after all: it was cancelled, its partition is paused, blocked or full, or a
+  more urgent task entered its ordered partition. Another return is then owed, or the slot would stay idle.
+* A task whose key is already full is parked as soon as it would enter a ready list, so it costs claims nothing. In an
+  ordered partition it waits behind the head instead.
+* An ordered partition waits with its parked head, unless a more urgent task enters it. In a parallel partition, the
+  next task can proceed.
 
-Stores keep the parked tasks themselves, in the order of their lines; here is only the arithmetic.
+Order of return
+    Partitions that share a key take turns at its slots, as they do for workers (partition_fairness.py). Otherwise the
+    tenant that enqueued first would occupy every slot until it was done. Each task gets a *tag* when it is parked: its
+    partition's last tag plus one turn, or the list's join counter if the partition has no task in the list. The highest
+    priority returns first, then the smallest tag, so tags never change while tasks wait. A tag represents a turn of the
+    partition, and the task that returns is that partition's first. An aging queue is already fair and uses no tags.
 
-Rejected: *return all when a slot frees* (a million), *a line per key in each queue* (a claim would merge as many lines
-as there are keys), *pass by and remember nothing* (every claim walks), *first parked, first returned* (no turns).
+Stores keep the parked tasks, in the order of their lists. This module contains only the arithmetic.
 """
 
 from __future__ import annotations
@@ -43,19 +41,20 @@ from taskmq.policy.window import Window
 from taskmq.queue import Limit
 
 L = TypeVar("L")
-"""How the store names a handler of a queue."""
+"""The type with which a store identifies a handler of a queue."""
 
 LOOK = 100
-"""How far into the line of a partition that stopped one looks for tasks with a limit."""
+"""How many tasks of a stopped partition are scanned for limits."""
 PARK = 100
-"""Most tasks that one claim parks, and most that it puts back into the lines of a queue."""
+"""The maximum number of tasks that one claim parks, and that it returns to the ready lists of one queue."""
 
 
 class ParkedLine:
-    """The parked tasks of one key, handler and limit: how many, how many of them are owed their return, their turns.
+    """The counters of the parked tasks for one key, handler and limit.
 
-    ``v`` and ``j``: virtual time and join counter, as those of a queue. ``seen``: of a limit with a rate, until when
-    the tokens that came are among what is owed.
+    ``parked`` is their number, and ``owed`` how many are due to return. ``v`` and ``j`` are the virtual time and join
+    counter, as for a queue. For a limit with a rate, ``seen`` is the time up to which new tokens have been added to
+    ``owed``.
     """
 
     __slots__ = ("j", "owed", "parked", "seen", "v")
@@ -68,7 +67,7 @@ class ParkedLine:
         self.seen = seen
 
     def tag(self, last: int | None, weight: int) -> int:
-        """The tag of a task that is parked now; ``last``: the greatest of its partition's in this line, if any."""
+        """Return the tag for a newly parked task. ``last`` is its partition's largest tag in this list, if any."""
         if last is not None:
             return last + round(U / weight)
         self.j = max(self.j + 1, self.v)
@@ -76,10 +75,10 @@ class ParkedLine:
 
 
 class LimitedKey(Generic[L]):
-    """One key: its tasks in workers' hands, what their rates have booked, and its parked ones by (handler, limit).
+    """The state of one limit key: its claimed tasks, its rate bookings, and its parked lists by (handler, limit).
 
-    ``booked``  until when, by ``key_rate.py`` · ``windows``  the recent starts of its rates that are sliding windows
-    ``now``     the time of whoever looks
+    ``booked`` is the time until which the key is booked (``key_rate.py``), ``windows`` holds the recent starts of its
+    sliding-window rates, and ``now`` is the caller's current time.
     """
 
     __slots__ = ("booked", "lines", "now", "running", "windows")
@@ -92,7 +91,7 @@ class LimitedKey(Generic[L]):
         self.lines: dict[tuple[L, Limit], ParkedLine] = {}
 
     def free(self, limit: Limit) -> int:
-        """How many tasks with this limit may start; 0 or less: none."""
+        """Return how many tasks with this limit may start. The result may be negative."""
         rate = limit.pace
         if rate is None:
             return (limit.n or 0) - self.running
@@ -105,38 +104,39 @@ class LimitedKey(Generic[L]):
         return max([self.booked, *(window.end for window in self.windows)])
 
     def empty(self) -> bool:
-        """Whether nothing keeps it."""
+        """Return whether the key has no state left and can be deleted."""
         return not self.running and not self.lines and self.kept_until <= self.now
 
     def start(self, limit: Limit) -> None:
-        """A slot is taken, and a token."""
+        """Take a slot and, if the limit has a rate, a token."""
         self.running += 1
         if limit.pace is not None:
             self.booked = key_rate.book(limit.pace, self.booked, self.now)
             if limit.pace.is_window:
-                needed = [one for one in self.windows if self.lines or one.end > self.now]  # lines count from the past
+                # parked lists still count from earlier times
+                needed = [one for one in self.windows if self.lines or one.end > self.now]
                 self.windows = key_rate.count_start(limit.pace, needed, self.now)
 
     def release(self) -> None:
-        """A slot is given back; every line that can use it is owed a return."""
+        """Free a slot. Every parked list that can use it is owed a return."""
         self.running -= 1
         for handler, limit in self.lines:
             self.missed(handler, limit)
 
     def missed(self, handler: L, limit: Limit) -> None:
-        """A task that stood in line for a free slot cannot take it: another one may."""
+        """Owe this list another return, if a slot is free, because the task that could have used it cannot start."""
         line = self.lines.get((handler, limit))
         if line is not None and line.owed < _most(limit) and self.free(limit) > 0:
             line.owed += 1
 
     def opens_at(self, handler: L, limit: Limit) -> int | None:
-        """When the next token comes for which this line is owed a return; None: none comes, or no slot is free."""
+        """Return when the next token for this list arrives, or None if none is pending or no slot is free."""
         if limit.pace is None or (limit.n is not None and self.running >= limit.n):
             return None
         return key_rate.next_token_at(limit.pace, self.booked, self.lines[handler, limit].seen, self.windows)
 
     def open(self, handler: L, limit: Limit) -> None:
-        """Tokens have come: so many more tasks of this line are owed their return."""
+        """Add one owed return to this list for each token that has arrived since it was last checked."""
         line = self.lines.get((handler, limit))
         if line is not None and limit.pace is not None:
             came = key_rate.came(limit.pace, self.booked, line.seen, self.now, self.windows)
@@ -144,13 +144,13 @@ class LimitedKey(Generic[L]):
             line.seen = self.now
 
     def park(self, handler: L, limit: Limit) -> ParkedLine:
-        """A task waits for a slot, in this line."""
+        """Count a newly parked task and return its list."""
         line = self.lines.setdefault((handler, limit), ParkedLine(seen=self.now))
         line.parked += 1
         return line
 
     def unpark(self, handler: L, limit: Limit, tag: int) -> None:
-        """One waits no more: it returns, or it has ended."""
+        """Remove a parked task from the counters, because it has returned or finished."""
         line = self.lines[handler, limit]
         line.parked -= 1
         line.v = max(line.v, tag)
@@ -158,7 +158,7 @@ class LimitedKey(Generic[L]):
             del self.lines[handler, limit]
 
     def owed(self, handler: L, limit: Limit) -> int:
-        """How many tasks are to return to this line's queue now."""
+        """Return how many of this list's tasks should return to their queue now."""
         line = self.lines.get((handler, limit))
         if line is None:
             return 0
@@ -166,29 +166,29 @@ class LimitedKey(Generic[L]):
         return min(line.owed, line.parked)
 
     def returned(self, handler: L, limit: Limit) -> None:
-        """One that was owed stands in line and can start."""
+        """Record that an owed task is back in its ready list and can start."""
         line = self.lines.get((handler, limit))
         if line is not None:
             line.owed -= 1
 
 
 def _most(limit: Limit) -> int:
-    """Most tasks with this limit that may ever start at once."""
+    """Return the maximum number of tasks with this limit that can ever start at once."""
     return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else 0
 
 
 class Parking:
-    """How many tasks one claim has parked, over all its queues; ``over``: it would have been more than it may."""
+    """The number of tasks that one claim has parked, across all its queues."""
 
     def __init__(self) -> None:
         self._parked = 0
 
     @property
     def over(self) -> bool:
-        """Whether the claim stopped early."""
+        """Whether the claim stopped early because it reached the parking limit."""
         return self._parked > PARK
 
     def may_park(self) -> bool:
-        """Whether one more may be parked; counts it."""
+        """Count one more parked task, and return whether it is within the limit."""
         self._parked += 1
         return self._parked <= PARK

@@ -1,12 +1,12 @@
-"""Who is first in a line of one queue (model.md §4).
+"""The order of tasks within a ready list (model.md §4).
 
-A key is three integers, and the smaller key goes first:
+A sort key is three integers, and the smallest key goes first:
 
-    strict   (9 - priority, 0, seq)                larger priority first, then first accepted
+    strict   (9 - priority, 0, seq)                higher priority first, then in order of acceptance
     aging    (dispatch_at, priority, seq)          dispatch_at = available_at - priority * step
 
-In an aging queue, at equal ``dispatch_at`` the smaller priority has the earlier ``available_at``, so
-``(dispatch_at, priority)`` is the order ``(dispatch_at, available_at)`` in fewer bits.
+In an aging queue, the lower priority has the earlier ``available_at`` when ``dispatch_at`` is equal.
+``(dispatch_at, priority)`` therefore gives the same order as ``(dispatch_at, available_at)`` in fewer bits.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from __future__ import annotations
 from taskmq._utils.validation import MAX_PRIORITY
 
 Key = tuple[int, ...]
-"""Those three integers; a store may append what it wants to know of the task, for ``seq`` settles every comparison."""
+"""A sort key. A store may append its own fields, since ``seq`` is unique and decides every comparison."""
 
 
 def sort_key(aging_us: int, priority: int, available_at: int, seq: int) -> tuple[int, int, int]:
-    """A task's key in its line; ``aging_us`` is what a priority level is worth, 0 for a strict queue."""
+    """Return a task's sort key. ``aging_us`` is the aging step, or 0 for a strict queue."""
     if aging_us:
         return (available_at - priority * aging_us, priority, seq)
     return (MAX_PRIORITY - priority, 0, seq)
 
 
 def is_aging(first: int) -> bool:
-    """Whether a key that begins like this is one of an aging queue."""
+    """Return whether a key with this first element belongs to an aging queue."""
     return not 0 <= first <= MAX_PRIORITY
 
 
 def priority_of(key: Key) -> int:
-    """The priority of the task that has this key; of both policies, for a queue's may have been changed meanwhile."""
+    """Return the priority in a key of either kind, since the queue's order may have changed since it was created."""
     return key[1] if is_aging(key[0]) else MAX_PRIORITY - key[0]

@@ -1,14 +1,14 @@
-"""Claims from very many queues: which of them to open, and when those that stay closed have their turn.
+"""Rank the queues of a claim that covers very many, to decide which to open and when an unopened one is next.
 
-To open a queue costs a lock and some reads, and a claim of ten takes from ten queues at most. The priority of its head
-and its service tell all that the rule of claim.py asks of a queue, as long as it has no limit and no rate. So those
-that come first by these are opened, and the next one stands for all others, as their ``rival``: where it would be the
-turn of one of them, the claim ends, and the next one opens that queue.
+Opening a queue costs a lock and several reads, and a claim for ten tasks uses at most ten queues. For a queue without a
+limit or rate, the claim rule (claim.py) needs only its head's priority and its service. The queues that rank first by
+those values are opened. The best unopened queue, the ``rival``, represents the rest: when its turn comes, the claim
+ends, and the next claim opens it.
 
-To open the first n of the order is nearly always enough, because a pick makes only the key of its own queue larger.
-Only a queue that comes down from a higher band, or one in which something has fallen due, may raise the catch-up's
-floor, and so change the order of the others: then the claim gives fewer tasks, in the right order, and says ``more``.
-Where that may go on – a queue leads the band that has a limit, and one is far behind –, all queues are opened.
+Opening the first n queues is almost always enough, because a pick increases only the key of its own queue. The catch-up
+floor, and with it the order of the others, changes only when a queue drops from a higher priority level or one of its
+tasks falls due. The claim then returns fewer tasks, still in the right order, and sets ``more``. If that could keep
+happening, because the level's leader has a limit and another queue is far behind, all queues are opened.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ from taskmq.policy.claim import CATCH_UP
 
 
 class Line(NamedTuple):
-    """A queue that has a head: its band, its service over its weight, and the most of these in the band."""
+    """A non-empty queue's rank: its priority level, its ``served / weight``, and the largest such value at that
+    level.
+    """
 
     band: int
     service: float
@@ -28,17 +30,18 @@ class Line(NamedTuple):
     top: float
 
     def is_in_doubt(self, leader: float, late: bool) -> bool:
-        """Whether its place depends on who leads the band, and only a claim can tell who does.
+        """Return whether the queue's rank depends on the level's leader, which only a claim can determine.
 
-        ``leader``: the most that one was served that may not be able to start anything; ``late``: some tasks are about
-        to expire, and may be the last ones of their queues.
+        ``leader`` is the largest service of any queue that may be unable to start a task. ``late`` says that some tasks
+        are about to expire, which may empty their queues.
         """
         return (late or leader > self.top) and self.service < max(leader, self.top) - CATCH_UP
 
     def key(self, floor: float) -> tuple[float, str]:
-        """With what the first of the closed ones competes, if this is it and who was served less has this ``floor``.
+        """Return the key with which the unopened queues compete, if this is the best of them and ``floor`` applies.
 
-        With another floor than that of their order, and somebody below it, it may be any of them.
+        If ``floor`` differs from the one used for the ranking and this queue is below either, any unopened queue could
+        be first, so the smallest possible key is returned.
         """
         known = self.top - CATCH_UP
         if floor == known or self.service >= max(floor, known):
@@ -47,7 +50,7 @@ class Line(NamedTuple):
 
 
 def in_turn(lines: Iterable[tuple[int, float, str]]) -> list[Line]:
-    """Queues, given by band, service and name, in the order of their next turns."""
+    """Sort queues, given as (priority level, service, name), by their next turn."""
     given, tops = [*lines], dict[int, float]()
     for band, service, _ in given:
         tops[band] = max(service, tops.get(band, 0.0))

@@ -1,11 +1,11 @@
-"""How many tasks a queue's ``rate`` lets start now (model.md §8): a token bucket in integers.
+"""A queue's rate limit (model.md §8), as a token bucket in integer arithmetic.
 
-A bucket holds at most ``burst`` tokens and gains ``count`` of them in ``per``; each claimed task takes one and never
-gives it back. The level is kept in units of which ``count`` flow in per microsecond and a token costs ``per``
-microseconds' worth, so filling and taking are integer arithmetic, the same in Python, Lua and SQL, and no fraction of
-a token is ever lost or made. A bucket that nobody has touched is full: None.
+A bucket holds at most ``burst`` tokens and gains ``count`` of them every ``per``. Each claimed task takes a token,
+which is never returned. The level is scaled so that it grows by ``count`` units per microsecond and a token costs
+``per`` (in microseconds) units. The arithmetic is thus exact, and the same in Python, Lua and SQL. A level of None
+means an unused, full bucket.
 
-For a rate that is a sliding window, the level and its time are the two integers of ``window.py``.
+For a sliding-window rate, the level and its time are the two integers of ``window.py``.
 """
 
 from __future__ import annotations

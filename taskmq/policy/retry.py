@@ -1,4 +1,4 @@
-"""Whether a failed attempt is tried again, and how long after. Pure: time and randomness come in as arguments."""
+"""Decide whether and when a failed attempt is retried. Randomness is passed in, so the functions are pure."""
 
 from __future__ import annotations
 
@@ -17,23 +17,32 @@ Backoff = Literal["exponential", "fixed", "linear"]
 
 MAX_ATTEMPTS = 1000
 MAX_DELAY = 86400.0
-_ENOUGH_DOUBLINGS = 60  # a microsecond doubled so often is 36,000 years: the cap has long been reached
+_ENOUGH_DOUBLINGS = 60  # 2**60 microseconds is 36,000 years, far above any cap
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retry:
-    """When a failed attempt is tried again.
+    """A retry policy, which decides whether and when a failed attempt is retried.
 
-    ``max_attempts``  executions in all, the first included (1 to 1000)
-    ``backoff``       how the delay grows: ``"exponential"`` (base, 2·base, 4·base …), ``"linear"`` (base, 2·base,
-                      3·base …) or ``"fixed"``
-    ``base``, ``cap`` the first delay and the longest one: seconds, ``"5m"`` or timedelta, at most 24 h
-    ``jitter``        full jitter: the delay is drawn evenly from 0 to the computed one, so that tasks which failed
-                      together do not come back together
-    ``on``            exception classes that are tried again
-    ``never``         exception classes that are not, even where ``on`` names a base class of theirs
+    For example::
 
-    Raises InvalidArgument for values outside these ranges.
+        @app.task(retry=Retry(max_attempts=5, base="10s", never=(ValueError,)))
+        def charge(order: int) -> None: ...
+
+    Args:
+        max_attempts: The total number of attempts, including the first, from 1 to 1,000.
+        backoff: How the delay grows: ``"exponential"`` (base, 2·base, 4·base, …), ``"linear"`` (base, 2·base, 3·base,
+            …) or ``"fixed"``.
+        base: The first delay, as seconds, a string such as ``"5m"``, or a timedelta. At most 24 hours.
+        cap: The longest delay, in the same form and range.
+        jitter: Whether to draw each delay uniformly between 0 and its computed value, so that tasks that failed
+            together are not retried together.
+        on: The exception classes that are retried.
+        never: The exception classes that are not retried, even if ``on`` includes one of their base classes.
+
+    Raises:
+        InvalidArgument: An argument is out of range.
+
     """
 
     max_attempts: int = DEFAULT_MAX_ATTEMPTS
@@ -47,7 +56,7 @@ class Retry:
     def __post_init__(self) -> None:
         check_int("max_attempts", self.max_attempts, 1, MAX_ATTEMPTS)
         if self.backoff not in get_args(Backoff):
-            raise InvalidArgument(f'backoff {self.backoff!r} is none of "exponential", "linear", "fixed"')
+            raise InvalidArgument(f'backoff {self.backoff!r} is not one of "exponential", "linear", "fixed"')
         seconds("retry base", self.base, 0.0, MAX_DELAY)
         seconds("retry cap", self.cap, 0.0, MAX_DELAY)
         if not isinstance(self.jitter, bool):
@@ -66,12 +75,15 @@ class Retry:
         return seconds("retry cap", self.cap, 0.0, MAX_DELAY)
 
     def delay(self, attempt: int, rng: Random) -> int:
-        """Microseconds from when the store records this failure to the next attempt. The first attempt is 1."""
+        """Return the microseconds between the store recording this failure and the next attempt.
+
+        Attempts count from 1.
+        """
         longest = min(self.base_s * self._growth(attempt), self.cap_s)
         return round(longest * (rng.random() if self.jitter else 1.0) * 1e6)
 
     def retries(self, error: BaseException) -> bool:
-        """Whether an attempt that ended in this error may be tried again; ``never`` wins over ``on``."""
+        """Return whether an attempt that raised this error may be retried. ``never`` takes precedence over ``on``."""
         return _is_one_of(error, self.on) and not _is_one_of(error, self.never)
 
     def _growth(self, attempt: int) -> int:
@@ -81,14 +93,16 @@ class Retry:
 
 
 def _is_one_of(error: BaseException, classes: tuple[type[BaseException], ...]) -> bool:
-    """Whether a class covers the error. ``asyncio.CancelledError`` counts as an ``Exception``: it is one of a handler
-    whose helper was cancelled, and a BaseException only so that coroutines let it pass.
+    """Return whether the error is an instance of one of the classes.
+
+    ``asyncio.CancelledError`` counts as an ``Exception``. Here it means that something the handler awaited was
+    cancelled, and it is a BaseException only so that coroutines let it propagate.
     """
     if isinstance(error, classes):
         return True
     if isinstance(error, Exception) or Exception not in classes:
         return False
-    from asyncio import CancelledError  # 35 ms for a rare error, and for nothing else
+    from asyncio import CancelledError  # imported lazily: it takes 35 ms, and this case is rare
 
     return isinstance(error, CancelledError)
 

@@ -1,8 +1,8 @@
-"""What becomes of a schedule's ticks (model.md §12): decisions on a schedule as it stands.
+"""Pure functions that decide the outcome of a schedule's ticks (model.md §12).
 
-A schedule has *versions*, which say what to run and when and never change, and a *state*, which says how far its ticks
-are decided. Everybody may decide: what is decided here takes effect only if the schedule is still the one that was
-read (``write_schedules`` of a store).
+A schedule has immutable *versions*, which say what to run and when, and a *state*, which records the last decided tick.
+Any process may decide ticks, because a decision takes effect only if the schedule is unchanged since it was read (the
+store's ``write_schedules``).
 
 Times and durations are microseconds.
 """
@@ -33,40 +33,40 @@ Outcome = Literal["fired", "overlap", "missed"]
 MINUTE, HOUR, DAY = 60_000_000, 3_600_000_000, 86_400_000_000
 GRACE = MINUTE
 MOST = 1000
-"""Ticks that are made up at once."""
+"""The maximum number of missed ticks that are run at once."""
 KEPT_VERSIONS, KEPT_DECISIONS = 20, 100
 FORGET = 7 * DAY
-"""How long a schedule rests that no worker declares any more, before it is forgotten."""
+"""How long a schedule that no worker declares is kept before it is deleted."""
 PENDING = 10_000_000
-"""A tick not older than this is just being decided: it outlives a change of its schedule."""
+"""A tick at most this old counts as being in progress, and survives a change to its schedule."""
 _UNFINISHED = {"skip": 1, "queue": 2, "allow": MOST}
-"""So many of the last two tasks must be unfinished for a tick to be left out."""
+"""How many of the last two tasks must be unfinished for a tick to be skipped."""
 _COMPARED_TICKS = 1000
 """Number of upcoming ticks that must be equal for two definitions to have the same times."""
 
 
 class Cron(msgspec.Struct, frozen=True, tag="cron"):
-    """Fires when a checked expression does, in this zone."""
+    """A trigger that fires on a validated cron expression in a time zone."""
 
     expression: str
     zone: str = "UTC"
 
 
 class Interval(msgspec.Struct, frozen=True, tag="interval"):
-    """Fires at ``anchor`` and every so often before and after it."""
+    """A trigger that fires at ``anchor`` plus any positive or negative multiple of ``every``."""
 
     every: int
     anchor: int = 0
 
 
 class Once(msgspec.Struct, frozen=True, tag="once"):
-    """Fires at one moment."""
+    """A trigger that fires once."""
 
     at: int
 
 
 class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a version says. ``task`` is the message of each tick, without an id; ticks are in [start_at, end_at]."""
+    """The content of a version. ``task`` is each tick's message, without an id. Ticks lie in [start_at, end_at]."""
 
     task: Message
     trigger: Cron | Interval | Once
@@ -79,14 +79,14 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     end_at: int | None = None
 
     def digest(self) -> str:
-        """What "same content" means; a default counts as absent."""
+        """Return a hash of the content. A default value counts as absent."""
         given = [(one.name, value) for one in _OPTIONS if (value := getattr(self, one.name)) != one.default]
         content = (self.task.queue, self.task.digest(), self.trigger, given)
         return hashlib.blake2b(msgspec.msgpack.encode(content), digest_size=8).hexdigest()
 
     @property
     def zone(self) -> str:
-        """The time zone that it thinks in."""
+        """The trigger's time zone."""
         return self.trigger.zone if isinstance(self.trigger, Cron) else "UTC"
 
 
@@ -94,7 +94,7 @@ _OPTIONS = fields(Definition)[2:]
 
 
 class Version(msgspec.Struct, frozen=True):
-    """A definition with its number, from 1 up; it never changes."""
+    """An immutable definition with its version number, starting at 1."""
 
     number: int
     digest: str
@@ -103,10 +103,10 @@ class Version(msgspec.Struct, frozen=True):
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """What became of a tick, or of all from ``tick`` to ``last``.
+    """The outcome of one tick, or of all ticks from ``tick`` to ``last``.
 
-    ``fired``: it made ``task``; ``overlap``: the task of the tick before was unfinished; ``missed``: nobody decided it
-    in time. ``by_hand``: somebody asked for it.
+    The outcome is ``fired`` if the tick created ``task``, ``overlap`` if the previous task was unfinished, and
+    ``missed`` if the tick was not processed in time. ``by_hand`` marks a manual run.
     """
 
     outcome: Outcome
@@ -118,19 +118,19 @@ class Decision(msgspec.Struct, frozen=True):
     by_hand: bool = False
 
     def line(self) -> str:
-        """It as a short line, for each writing of a schedule writes a hundred of them."""
+        """Encode the decision compactly, since every write of a schedule includes up to a hundred."""
         last = "" if self.last is None else self.last - self.tick
-        hand = "!" if self.by_hand else ""
+        manual = "!" if self.by_hand else ""
         late = self.decided_at - self.tick
-        return f"{self.outcome[0]}{self.tick},{late},{self.version},{self.task or ''},{last},{hand}"
+        return f"{self.outcome[0]}{self.tick},{late},{self.version},{self.task or ''},{last},{manual}"
 
     @staticmethod
     def of_line(line: str) -> Decision:
-        """What a line says."""
-        tick, late, version, task, last, hand = line[1:].split(",")
+        """Decode the output of ``line``."""
+        tick, late, version, task, last, manual = line[1:].split(",")
         at = int(tick)
         until = at + int(last) if last else None
-        return Decision(_OUTCOMES[line[0]], at, at + int(late), int(version), task or None, until, bool(hand))
+        return Decision(_OUTCOMES[line[0]], at, at + int(late), int(version), task or None, until, bool(manual))
 
 
 _OUTCOMES: dict[str, Outcome] = {outcome[0]: outcome for outcome in get_args(Outcome)}
@@ -148,20 +148,21 @@ class Moved(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How a schedule stands.
+    """The mutable state of a schedule.
 
-    ``at``          the last tick that is decided: nothing up to it is ever decided again
-    ``version``     number of the version that was in force when it was written
-    ``declared``    the code of workers declares it; else it was made by hand and stays until it is deleted
-    ``revision``    how often somebody has changed it, from 1 up
-    ``resting_at``  since then no live worker declares it
-    ``refused_at``  since then a tick is due whose queue is full
-    ``tasks``       the last two tasks of its ticks
-    ``history``     lines of the last decisions, the oldest first
-    ``warned_at``   when the current block was last logged
-    ``generation``  suffix of the partition for ``overlap="queue"``; changes when an abandoned task blocks the old one
-    ``moved``       set while the schedule is paused because another store runs it
-    ``created_on_import``  a worker's code has created the schedule with ``app.schedule`` at module level
+    * ``at``: The last decided tick. No tick up to this time is decided again.
+    * ``version``: The number of the version that was in force at the last write.
+    * ``declared``: Whether workers declare it in code. Otherwise it stays until it is deleted.
+    * ``revision``: A counter that starts at 1 and increases with every change.
+    * ``resting_at``: Since when no live worker has declared it.
+    * ``refused_at``: Since when a due tick has been waiting for room in its queue.
+    * ``tasks``: The ids of the last two tasks that its ticks created.
+    * ``history``: The encoded recent decisions, oldest first.
+    * ``warned_at``: When the current block was last logged.
+    * ``generation``: The partition suffix for ``overlap="queue"``. It changes when an abandoned task blocks the old
+      partition.
+    * ``moved``: Set while the schedule is paused because another store runs it.
+    * ``created_on_import``: Whether a worker's code created it with ``app.schedule`` at module level.
     """
 
     at: int
@@ -184,12 +185,12 @@ class State(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def decisions(self) -> list[Decision]:
-        """What became of its last ticks, the oldest first."""
+        """The outcomes of recent ticks, oldest first."""
         return [Decision.of_line(line) for line in self.history.split()]
 
 
 class Schedule(NamedTuple):
-    """A schedule as it was read; versions are in order, the newest last."""
+    """A schedule as read from the store. Its versions are in order, newest last."""
 
     name: str
     versions: tuple[Version, ...]
@@ -197,24 +198,25 @@ class Schedule(NamedTuple):
 
     @property
     def queue(self) -> str:
-        """Where the tasks go of the version that was in force when it was written."""
+        """The queue of the version that was in force at the last write."""
         number = self.state.version
         found = next((version for version in self.versions if version.number == number), self.versions[-1])
         return found.definition.task.queue
 
     def in_force(self, declared: Collection[str]) -> Version | None:
-        """The newest version that a live worker declares, or simply the newest; None: it rests.
+        """Return the newest version that a live worker declares, or None if there is none.
 
-        ``declared``: the digests of what live workers declare under its name.
+        ``declared`` has the digests that live workers declare under this name. A schedule that is not declared in code
+        always uses its newest version.
         """
         wanted = (version for version in reversed(self.versions) if version.digest in declared)
         return next(wanted, None) if self.state.declared else self.versions[-1]
 
 
 class Decided(NamedTuple):
-    """A schedule as it is to be written, when to look at it next, and the tasks to publish with it.
+    """The schedule to write, when to check it next, and the tasks to enqueue with the write.
 
-    ``schedule`` None: it is to be forgotten. ``due_at`` None: it need not be looked at.
+    A ``schedule`` of None deletes it. A ``due_at`` of None means that it needs no further check.
     """
 
     schedule: Schedule | None
@@ -226,7 +228,7 @@ class Decided(NamedTuple):
 
 
 def ticks(definition: Definition, after: int) -> Iterator[int]:
-    """Its ticks behind ``after``, in order."""
+    """Return the definition's ticks after ``after``, in order."""
     start = after if definition.start_at is None else max(after, definition.start_at - 1)
     found = fires(definition.trigger, start)
     end = definition.end_at
@@ -234,7 +236,7 @@ def ticks(definition: Definition, after: int) -> Iterator[int]:
 
 
 def fires(trigger: Cron | Interval | Once, after: int) -> Iterator[int]:
-    """When it fires behind ``after``, in order."""
+    """Yield the trigger's times after ``after``, in order."""
     if isinstance(trigger, Once):
         yield from [trigger.at] if trigger.at > after else []
     elif isinstance(trigger, Interval):
@@ -243,17 +245,17 @@ def fires(trigger: Cron | Interval | Once, after: int) -> Iterator[int]:
             tick += trigger.every
             yield tick
     else:
-        from taskmq.policy import cron  # who has no such schedule never pays for it
+        from taskmq.policy import cron  # imported lazily to keep startup fast
 
         for at in cron.ticks(trigger.expression, cron.zone(trigger.zone), datetime.fromtimestamp(after // 1e6, UTC)):
             yield int(at.timestamp()) * 1_000_000
 
 
 def newest(definition: Definition, after: int, until: int, most: int) -> list[int]:
-    """Its last ticks in (after, until], at most so many, the oldest first."""
+    """Return up to ``most`` of the latest ticks in (after, until], oldest first."""
     found = list(islice(takewhile(lambda tick: tick <= until, ticks(definition, after)), most + 1))
     span = max(MINUTE, found[-1] - found[0]) if len(found) > most else 0
-    while span:  # there are more: look back from the end, further each time
+    while span:  # there are more, so search backwards from the end in growing spans
         begin = max(after, until - span)
         found = list(takewhile(lambda tick: tick <= until, ticks(definition, begin)))
         span = 0 if len(found) >= most or begin == after else span * 4
@@ -261,7 +263,7 @@ def newest(definition: Definition, after: int, until: int, most: int) -> list[in
 
 
 def delay(name: str, tick: int, jitter: int) -> int:
-    """How long after a tick its task may start: the same for everybody, below ``jitter``."""
+    """Return a tick's jitter delay, which is below ``jitter`` and the same in every process."""
     return _chance(f"{name}:{tick}") % jitter if jitter else 0
 
 
@@ -270,27 +272,27 @@ def _chance(text: str) -> int:
 
 
 def next_starts(schedule: Schedule, version: Version, now: int, count: int) -> list[int]:
-    """When the tasks of its next ticks may start, beginning from now."""
+    """Return the earliest start times of the next ``count`` ticks."""
     after = max(now, _trusted(schedule.state.at, now))
     found = islice(ticks(version.definition, after), count)
     return [tick + delay(schedule.name, tick, version.definition.jitter) for tick in found]
 
 
 def _trusted(at: int, now: int) -> int:
-    """The last decided tick; one far ahead was decided by a clock that was wrong."""
+    """Return the last decided tick, or ``now`` if it is so far ahead that a wrong clock must have decided it."""
     return at if at <= now + HOUR else now
 
 
 def overdue(schedule: Schedule, version: Version, now: int) -> bool:
-    """Whether a tick should have been decided a while ago."""
+    """Return whether a tick has been due for longer than ``PENDING`` without being decided."""
     tick = next(ticks(version.definition, _trusted(schedule.state.at, now)), None)
     return tick is not None and tick < now - PENDING
 
 
 def look_at(schedule: Schedule, tick: int | None, now: int) -> int | None:
-    """When somebody must look at it: at its next tick, and hourly, each schedule at a minute of its own.
+    """Return when to check the schedule next: at its next tick, or within an hour at an offset derived from its name.
 
-    So rules of time zones may change, and what nobody declares any more is noticed.
+    The hourly check picks up changed time zone rules, and detects schedules that are no longer declared.
     """
     if tick is None and not schedule.state.declared:
         return None
@@ -298,7 +300,7 @@ def look_at(schedule: Schedule, tick: int | None, now: int) -> int | None:
     return hourly if tick is None else min(tick, hourly)
 
 
-# ── what becomes of its ticks ────────────────────────────────────────────────────────────────────────────────────────
+# ── deciding ticks ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def decide(
@@ -309,9 +311,10 @@ def decide(
     new_id: Callable[[], str],
     room: int = MOST,
 ) -> Decided:
-    """Decide all ticks up to ``now``. ``unfinished``: those of the schedule's tasks that have not ended.
+    """Decide all ticks up to ``now``.
 
-    ``room``: make at most so many tasks; later ticks stay due.
+    ``unfinished`` has the ids of the schedule's unfinished tasks. At most ``room`` tasks are created, and later ticks
+    stay due.
     """
     state, version = schedule.state, schedule.in_force(declared)
     if state.moved is not None and state.paused:  # kept forever, or a worker at the old store would declare it again
@@ -321,7 +324,7 @@ def decide(
         if now - (state.resting_at or now) >= FORGET:
             return Decided(None, None)
         schedule = schedule._replace(state=state)
-        rested = now - (state.resting_at or now)  # perhaps its worker was only late: look soon, then ever later
+        rested = now - (state.resting_at or now)  # its worker may only be late, so check soon and then less often
         return Decided(schedule, look_at(schedule, now + max(MINUTE, rested), now))
     if version.number != state.version:
         state = _put_in_force(schedule, schedule, now, version).state
@@ -347,13 +350,16 @@ def _decide(
     waited: int | None,
     room: int,
 ) -> tuple[State, list[Message], int | None]:
-    """How it stands then, the tasks, and its next tick. ``waited``: since then ticks waited for room in their queue."""
+    """Return the new state, the tasks and the next tick.
+
+    ``waited`` is since when ticks have waited for a full queue.
+    """
     definition = version.definition
     first, fired, missed, upcoming = _due(definition, state.at, now)
     if first is None:
         return state, [], upcoming
     if waited is not None and first <= waited:
-        unfinished = ()  # it is made up together with those that had room
+        unfinished = ()  # these ticks belong to the same catch-up as those that did fit
     if len(fired) > room:
         state, upcoming = replace(state, refused_at=waited or now), fired[room]
         fired = fired[:room]
@@ -381,7 +387,7 @@ def partition_code(name: str, generation: int) -> str:
 
 
 class _Due(NamedTuple):
-    """The first tick that is due (None: none is), those to fire, the last one before them that is not, and the next."""
+    """The first due tick (None if there is none), the ticks to fire, the last missed tick, and the next future tick."""
 
     first: int | None
     fired: list[int]
@@ -396,7 +402,7 @@ def _due(definition: Definition, after: int, now: int) -> _Due:
         return _Due(None, [], None, first)
     skips = definition.misfire == "skip"
     upcoming = next(walk, None)
-    if upcoming is None or upcoming > now:  # one, as nearly always: to walk once is cheap
+    if upcoming is None or upcoming > now:  # the common case: a single due tick needs only one pass
         late = skips and first < now - definition.grace
         return _Due(first, [] if late else [first], first if late else None, upcoming)
     since = max(after, now - definition.grace - 1) if skips else after
@@ -406,14 +412,14 @@ def _due(definition: Definition, after: int, now: int) -> _Due:
 
 
 def noted(state: State, decisions: list[Decision]) -> State:
-    """With these decisions in its history, and the tasks of ticks among the last ones."""
+    """Return the state with these decisions added to its history, and their scheduled tasks to ``tasks``."""
     tasks = [decision.task for decision in decisions if decision.task is not None and not decision.by_hand]
     lines = [*state.history.split(), *(decision.line() for decision in decisions)][-KEPT_DECISIONS:]
     return replace(state, tasks=(*state.tasks, *tasks)[-2:], history=" ".join(lines))
 
 
 def message(name: str, version: Version, tick: int, start: int, now: int, task_id: str, generation: int = 0) -> Message:
-    """The task of a tick, with all values of the version that fires it. Its durations count from ``start``."""
+    """Return the message for a tick, built from the version that fires it. Its durations count from ``start``."""
     definition, tag = version.definition, f"schedule:{name}"
     task = definition.task
     envelope = codec.decode(task.body)
@@ -434,11 +440,11 @@ def _from(start: int, duration: Moment | None) -> Moment | None:
     return None if duration is None else Moment(start + duration.us, relative=False)
 
 
-# ── how it changes ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── changing schedules ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def define(schedule: Schedule | None, name: str, definition: Definition, now: int) -> Schedule | None:
-    """What somebody makes by hand: other content is a new version; None: it says already what it is to say."""
+    """Create or update a schedule that is not declared in code. Return None if its content is unchanged."""
     if schedule is None:
         return _new(name, definition, now)
     if schedule.versions[-1].digest == definition.digest():
@@ -449,7 +455,7 @@ def define(schedule: Schedule | None, name: str, definition: Definition, now: in
 def declare(
     schedule: Schedule | None, name: str, definition: Definition, now: int, declared: Collection[str]
 ) -> Schedule | None:
-    """What a worker's code declares at its start, while others declare ``declared``; None: nothing changes by it."""
+    """Apply a starting worker's declaration, given the digests that others declare. Return None if nothing changes."""
     if schedule is None:
         new = _new(name, definition, now)
         return new._replace(state=replace(new.state, declared=True))
@@ -461,12 +467,12 @@ def declare(
         changed = _put_in_force(changed, schedule, now, version)
     in_force = version is not None and version.digest == digest
     if changed is schedule and schedule.state.resting_at is None and in_force:
-        return None  # else it is written, so that somebody looks which versions live
+        return None  # otherwise write it, to trigger a check of which versions are live
     return changed._replace(state=replace(changed.state, resting_at=None))
 
 
 def pause(schedule: Schedule, now: int, paused: bool) -> Schedule | None:
-    """Paused or resumed; a resumed one counts from now. None: it is so already."""
+    """Pause or resume a schedule. A resumed one counts from now. Return None if it is already in that state."""
     if schedule.state.paused == paused:
         return None
     state = schedule.state
@@ -477,7 +483,7 @@ def pause(schedule: Schedule, now: int, paused: bool) -> Schedule | None:
 def _new(name: str, definition: Definition, now: int) -> Schedule:
     trigger, at = definition.trigger, now
     if isinstance(trigger, Once) and now - definition.grace <= trigger.at:
-        at = min(now, trigger.at - 1)  # it was on time when it was asked for
+        at = min(now, trigger.at - 1)  # it was still on time when it was requested
     return Schedule(name, (Version(1, definition.digest(), now, definition),), State(at=at, version=1))
 
 

@@ -1,7 +1,7 @@
-"""What happens to a task when its delivery ends: by an outcome, or because its lease expired (model.md §2, §6).
+"""What happens to a task when its delivery ends, through an outcome or an expired lease (model.md §2, §6).
 
-Every Python store asks these functions and carries out the answer; it decides nothing itself. The Redis scripts are the
-twin (``lua/settle.lua``, ``lua/include/ending.lua``).
+Every Python store calls these functions and applies the result without making decisions of its own. The Redis scripts
+have a Lua port (``lua/settle.lua``, ``lua/include/ending.lua``).
 """
 
 from __future__ import annotations
@@ -16,13 +16,14 @@ To = Literal["ended", "line", "aside", "enter"]
 
 
 class End(NamedTuple):
-    """What the store does with the task, in this order.
+    """The actions that the store takes for a task, in this order.
 
-    ``rest_goes_back``  hand back the tasks behind it in its run, without counting an attempt
-    ``to``     ``ended``: it ends in ``state``, with ``reason`` and ``error`` · ``line``: it returns to its position ·
-               ``aside``: it waits outside the line until ``due`` · ``enter``: it enters its line like a new task
-    ``due``    when the delay of a retry or defer ends; with ``line`` the partition is blocked until then
-    ``holds``  its death stops its ordered partition
+    * ``rest_goes_back``: Hand back the tasks that follow it in its run, without counting an attempt.
+    * ``to``: Where the task goes. ``ended`` finishes it in ``state``, with ``reason`` and ``error``. ``line`` returns
+      it to its position in the ready list. ``aside`` keeps it out of the ready list until ``due``. ``enter`` adds it
+      like a new task.
+    * ``due``: The end of a retry or defer delay. With ``line``, the partition is blocked until then.
+    * ``holds``: Whether the task's failure holds its ordered partition.
     """
 
     to: To
@@ -41,9 +42,9 @@ SUCCESS = End("ended", TaskState.SUCCEEDED)
 def settled(
     outcome: Outcome, now: int, *, ordered: bool, partitioned: bool, hold: bool, forced: TaskState | None
 ) -> End:
-    """How a delivery ends that a worker has settled.
+    """Return the actions for a delivery that a worker has settled.
 
-    ``forced``: the state in which the task ends unless it succeeded (``policy/lease.py``, forced_state).
+    ``forced`` is the state in which the task finishes unless it succeeded (``lease.forced_state``).
     """
     if isinstance(outcome, Ack):
         return SUCCESS
@@ -51,8 +52,8 @@ def settled(
         if forced is not None:
             return End("ended", forced)
         holds = ordered and hold
-        words = (outcome.reason, outcome.error, outcome.traceback)
-        return End("ended", TaskState.FAILED, *words, rest_goes_back=holds, holds=holds)
+        details = (outcome.reason, outcome.error, outcome.traceback)
+        return End("ended", TaskState.FAILED, *details, rest_goes_back=holds, holds=holds)
     if forced is not None:
         return End("ended", forced, rest_goes_back=True)
     if isinstance(outcome, Yield):
@@ -66,7 +67,7 @@ def settled(
 def lost(
     *, attempts: int, max_attempts: int, blamed: int, expiries: int, ordered: bool, hold: bool, forced: TaskState | None
 ) -> End:
-    """How a delivery ends whose lease has expired; the counters include this expiry."""
+    """Return the actions for a delivery whose lease has expired. The counters include this expiry."""
     if forced is not None:
         return End("ended", forced)
     reason = reason_of_death(attempts=attempts, max_attempts=max_attempts, blamed=blamed, expiries=expiries)
@@ -76,5 +77,5 @@ def lost(
 
 
 def is_started(outcome: Outcome) -> bool:
-    """Whether an outcome consumes an attempt."""
+    """Return whether an outcome consumes an attempt."""
     return not isinstance(outcome, (Defer, Yield))

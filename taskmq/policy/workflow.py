@@ -1,25 +1,25 @@
-"""Which steps of a workflow may run (model.md §13). Essay: stages and counts.
+"""Decide which steps of a workflow may run (model.md §13).
 
-A step waits until others have ended: each wish is an *edge*, ``("ok", 3)`` for "step 3 has succeeded", ``"failed"`` for
-"it ended otherwise", ``"ended"`` for either. Steps are numbered from 1, each above all that it waits for; 0 is the
-*root*, the task that ends when nothing of the workflow can run any more.
+Edges. Each dependency of a step is an *edge*: ``("ok", 3)`` means that step 3 must succeed, ``"failed"`` that it must
+finish without success, and ``"ended"`` either. Steps are numbered from 1, each higher than its dependencies. Number 0
+is the *root*, the task that finishes when no step can run any more.
 
-*Stages.* Consecutive steps that wait for the same and are waited for by the same are one stage, and a store keeps a
-few numbers for a stage, not for a step: a batch of 100,000 with a callback is three rows. ``waits`` counts the edges
-that are not fulfilled yet. When it comes to 0 the stage's steps may run.
+Stages. Consecutive steps with the same dependencies and the same dependents form a *stage*. A store keeps a few
+counters for each stage and none for each step, so a batch of 100,000 with a callback takes three rows. ``waits`` counts
+the unsatisfied edges, and the stage's steps may run when it reaches 0.
 
-*The root.* Its stage counts the steps that run or may run. When that comes to 0, the root's turn has come: whatever
-still waits will never run, unless something that failed is replayed.
+The root. The root's stage counts the steps that are running or may run. When that count reaches 0, the root becomes
+due. Any step that is still waiting will never run, unless a failed step is replayed.
 
-*Replays.* A failed step that is queued again counts for the root as before, and takes back what its failure had
-fulfilled for stages that still wait. What has been opened stays open.
+Replays. A replayed step is counted for the root again, and the edges that its failure satisfied are reset for stages
+that still wait. A stage that has been opened stays open.
 
-The transaction that ends a step also counts it, so a crash can neither lose nor repeat a callback.
+The transaction that finishes a step also updates the counters, so a crash can neither lose nor repeat a callback.
 
-*Steps that cannot run.* Once all steps that a stage waits for are decided and an edge is still unsatisfied, the stage
-is *skipped* if it asked for a failure that did not happen, and otherwise *blocked*. Both satisfy ``"ended"``, and a
-blocked stage satisfies ``"failed"``. Stores do not count this, because one failure can block a million stages and a
-replay unblocks them again. ``review`` derives it from the steps' states, at the root's turn and during maintenance.
+Steps that cannot run. If all of a stage's dependencies are decided and an edge is still unsatisfied, the stage is
+*skipped* if it required a failure that did not happen, and *blocked* otherwise. Both satisfy ``"ended"``, and a blocked
+stage satisfies ``"failed"``. Stores do not track this, because one failure can block a million stages and a replay
+unblocks them again. ``review`` derives it from the steps' states, when the root is due and during maintenance.
 """
 
 from __future__ import annotations
@@ -36,16 +36,17 @@ from taskmq.state import UNKNOWN
 
 When = Literal["ok", "failed", "ended"]
 Edge = tuple[When, int]
-"""What is asked of a step, and its number."""
+"""A condition and the number of the step that it refers to."""
 
 
 class Stage(msgspec.Struct, kw_only=True):
-    """Steps ``first`` to ``last`` of a workflow.
+    """The steps ``first`` to ``last`` of a workflow.
 
-    ``size``   how many of them will run; of the root's stage: how many steps wait for nothing, which are the first ones
-    ``waits``  edges that are not fulfilled yet; of the root's stage: steps that run or may run
-    ``opens``  whose edges their ends fulfil, by the first step of each stage
-    ``root``   of the root's stage: the id of the task that is the root
+    * ``size``: How many of them will run. For the root's stage, the number of steps without dependencies, which come
+      first.
+    * ``waits``: The number of unsatisfied edges. For the root's stage, the number of steps that are running or may run.
+    * ``opens``: The edges that these steps satisfy when they finish, each with the first step of the dependent stage.
+    * ``root``: For the root's stage, the id of the root task.
     """
 
     first: int
@@ -62,26 +63,26 @@ class Stage(msgspec.Struct, kw_only=True):
 
 
 def arrange(edges: Sequence[Sequence[Edge]], root: str) -> list[Stage]:
-    """The stages of a workflow, the root's first. ``edges``: sorted, of each step, from step 1 on.
+    """Group a workflow's steps into stages, with the root's stage first.
 
-    Steps that wait for nothing must come first.
+    ``edges`` has the sorted edges of each step, starting with step 1. Steps without dependencies must come first.
     """
     followers: list[list[Edge]] = [[] for _ in range(len(edges) + 1)]
-    for number, wishes in enumerate(edges, 1):
-        for when, parent in wishes:
+    for number, conditions in enumerate(edges, 1):
+        for when, parent in conditions:
             followers[parent].append((when, number))
     stages: list[Stage] = []
     first_of = [0] * len(followers)
-    for number, wishes in enumerate(edges, 1):
-        if stages and wishes == edges[number - 2] and followers[number] == followers[number - 1]:
+    for number, conditions in enumerate(edges, 1):
+        if stages and conditions == edges[number - 2] and followers[number] == followers[number - 1]:
             stages[-1].last = number
             stages[-1].size += 1
         else:
-            stages.append(Stage(first=number, last=number, size=1, waits=len(wishes)))
+            stages.append(Stage(first=number, last=number, size=1, waits=len(conditions)))
         first_of[number] = stages[-1].first
     for stage in stages:
         stage.opens = tuple(sorted({(when, first_of[number]) for when, number in followers[stage.first]}))
-    free = sum(not wishes for wishes in edges)
+    free = sum(not conditions for conditions in edges)
     return [Stage(first=0, last=0, size=free, waits=free, root=root), *stages]
 
 
@@ -94,14 +95,14 @@ def until_its_turn(message: Message) -> Message:
 
 
 def fulfils(when: When, good: bool) -> bool:
-    """Whether an end of this kind is what an edge asks for."""
+    """Return whether a step's success (``good``) or failure satisfies an edge's condition."""
     return when == "ended" or (when == "ok") == good
 
 
 def next_look(workflow: str, now: int) -> int:
-    """When somebody should look again whether a workflow goes on: after a tenth of its age, 1 to 60 minutes.
+    """Return when to check a workflow again: after a tenth of its age, but between 1 and 60 minutes.
 
-    Nothing depends on it but what somebody who died has left.
+    This check matters only for recovering from a crash.
     """
     age = now - int(workflow[:12], 16) * 1000
     return now + min(max(age // 10, 60_000_000), 3_600_000_000)
@@ -119,7 +120,7 @@ def recheck_delay(workflow: str, now: int, steps: int) -> int:
 # ── steps that cannot run ──
 
 Fate = Literal["pending", "succeeded", "failed", "skipped"]
-"""What has become of a step. A blocked step counts as ``failed``."""
+"""The outcome of a step. A blocked step counts as ``failed``."""
 Parents = Mapping[int, Sequence[tuple[When, Stage]]]
 """The edges that each stage waits for, by the number of its first step."""
 
@@ -207,7 +208,7 @@ def triggered_by(stages: Sequence[Stage], firsts: Iterable[int]) -> list[Stage]:
 
 
 class Ledger:
-    """The stages of a workflow, or those that an end has to do with: the root's, its own, and those that it opens."""
+    """A workflow's stages, or only those that one finished step affects: the root's, its own, and its dependents."""
 
     def __init__(self, stages: Iterable[Stage] = ()) -> None:
         self._stages: dict[int, Stage] = {}
@@ -215,14 +216,14 @@ class Ledger:
         self.add(stages)
 
     def add(self, stages: Iterable[Stage]) -> None:
-        """Take these, but those that are known already."""
+        """Add the stages that are not already present."""
         for stage in stages:
             self._stages.setdefault(stage.first, stage)
         self._firsts = sorted(self._stages)
 
     @property
     def stages(self) -> list[Stage]:
-        """All that it has, in order."""
+        """All stages, in order."""
         return [self._stages[first] for first in self._firsts]
 
     @property
@@ -231,7 +232,7 @@ class Ledger:
         return self._stages[0]
 
     def stage_of(self, number: int) -> Stage:
-        """The stage of a step."""
+        """Return the stage of a step."""
         return self._stages[self._firsts[bisect_right(self._firsts, number) - 1]]
 
     def between(self, first: int, last: int) -> list[Stage]:
@@ -240,7 +241,7 @@ class Ledger:
         return [self._stages[one] for one in firsts if self._stages[one].last <= last]
 
     def end(self, number: int, good: bool) -> list[Stage]:
-        """A step has ended, with success or otherwise; the stages whose turn has come with it."""
+        """Count a finished step, and return the stages that it has opened."""
         stage, root, opened = self.stage_of(number), self.root, []
         for when, first in stage.opens:
             follower = self._stages[first]
@@ -269,7 +270,7 @@ class Ledger:
         return opened
 
     def revive(self, number: int) -> None:
-        """A step that had failed is queued again."""
+        """Count a failed step that has been replayed."""
         stage = self.stage_of(number)
         self.root.waits += 1
         for when, first in stage.opens:

@@ -80,7 +80,9 @@ def test_what_a_broker_does_not_know_is_refused_when_it_is_asked(app: App) -> No
         handle.result(timeout=1)
     with pytest.raises(ConfigError, match=r"amqp:// cannot cancel a task: .* redis://"):
         handle.cancel()
-    with pytest.raises(ConfigError, match="knows no workflows: a step cannot wait for others on a broker; redis://"):
+    with pytest.raises(
+        ConfigError, match="does not support workflows: a step cannot wait for others on a broker; redis://"
+    ):
         app.start(app.ref("send", queue="mail").step())
     app.every("5s")(app.task(name="tick")(lambda: None))
     with pytest.raises(ConfigError, match="keeps no schedules: ticks are decided in a database: add"):

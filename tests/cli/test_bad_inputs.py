@@ -71,7 +71,7 @@ ROWS = [
     Refused("B31 a name of Python's", ("enqueue", "os.system", "--app", "shop"), "no handler 'os.system'", 3),
     Refused("B32 missing", to_shop(), "missing a required argument: 'to'"),
     Refused("B32 wrong type", to_shop("--args", '["a", "b"]'), "argument 'n: int' of shop.send: expected `int`"),
-    Refused("B32 unknown name", to_shop("--kwargs", '{"too": 1}'), "cannot be called so"),
+    Refused("B32 unknown name", to_shop("--kwargs", '{"too": 1}'), "cannot be called this way"),
     Refused("B32 no array", sent("--args", '{"a": 1}'), "is JSON, but not an array"),
     Refused("B35 empty key", sent("--key", ""), "key '' is 0 bytes long; 1 to 512"),
     Refused("B35 key of 10 kB", sent("--key", "k" * 10_000), "10000 bytes long; 1 to 512"),

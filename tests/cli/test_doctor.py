@@ -207,7 +207,7 @@ def unknown_handler(place: Place) -> None:
 
 
 def another_version(place: Place) -> None:
-    place.work(place.store(), misfits={"shop.send": "shop.send(to) cannot be called so: too many arguments"})
+    place.work(place.store(), misfits={"shop.send": "shop.send(to) cannot be called this way: too many arguments"})
 
 
 def handler_of_another_app(place: Place) -> None:

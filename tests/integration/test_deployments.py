@@ -95,7 +95,7 @@ def test_misfits_wait_and_then_are_dead(two: tuple[App, App], caplog: pytest.Log
     with old.worker(name="w1", concurrency=1) as worker:
         until(lambda: worker._left.pairs)
         assert task.enqueue("me").result(timeout=10) == "me"
-        words = "send(to) cannot be called so: too many positional arguments"
+        words = "send(to) cannot be called this way: too many positional arguments"
         assert "worker w1 cannot call send with" in old.why(handles[0].id)
         assert words in old.why(handles[0].id)
         assert [record.getMessage() for record in caplog.records if words in record.getMessage()] != []

@@ -152,7 +152,7 @@ def test_random_expressions_agree_with_brute_force() -> None:
         ("*/0 * * * *", "bad minute"),
         ("@reboot", "has 1 fields"),
         ("x" * 200_000, "cron is 200,000 characters long; 256 are allowed"),
-        (None, "is not text"),
+        (None, "is not a string"),
     ],
 )
 def test_a_wrong_expression_is_named(given_: object, text: str) -> None:

@@ -137,7 +137,7 @@ def test_json_data_may_go_to_another_place() -> None:
     """Behind a decorator's first argument data arrives as it is, and anything else is to be given by name."""
     signature = Signature("m.save", with_first(save_first))
     assert signature.decode(*signature.encode((7,), {})) == ([7], {})
-    with pytest.raises(InvalidArgument, match="puts its own arguments first, give it by name"):
+    with pytest.raises(InvalidArgument, match="puts its own arguments first, pass it by name"):
         signature.encode((DAY,), {})
 
 
@@ -150,7 +150,7 @@ def test_decorators_that_bring_nothing_hide_no_mistake(function: Any) -> None:
     """What only hands on its arguments changes nothing: a call without one of them is refused."""
     signature = Signature("m.save", function)
     for args, kwargs in (((DAY,), {}), ((), {"session": "s"}), ((DAY, "s", 1), {}), ((DAY, "s"), {"x": 1})):
-        with pytest.raises(InvalidArgument, match="cannot be called so"):
+        with pytest.raises(InvalidArgument, match="cannot be called this way"):
             signature.encode(args, kwargs)
 
 

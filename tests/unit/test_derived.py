@@ -54,8 +54,11 @@ def test_they_may_be_fixed(app: App) -> None:
 @pytest.mark.parametrize(
     ("options", "match"),
     [
-        ({"limit": lambda acount: None}, "limit of bill takes acount, which is no parameter .* account, day, copies"),
-        ({"key": lambda *args: "k"}, r"key of bill gets its arguments by name: \*args is none"),
+        (
+            {"limit": lambda acount: None},
+            "limit of bill takes acount, which is not a parameter .* account, day, copies",
+        ),
+        ({"key": lambda *args: "k"}, r"key of bill gets its arguments by name, so it cannot have the parameter \*args"),
         ({"partition": 7}, "partition code 7"),
         ({"limit": 2}, "Limit"),
         ({"key_until": "finished"}, "key_until needs key"),
@@ -73,7 +76,7 @@ def test_what_a_function_makes_is_checked(app: App) -> None:
     with pytest.raises(InvalidArgument, match="limit of wrong: limit 7 is not a Limit"):
         wrong.enqueue(7)
     broken = app.task(name="broken", key=lambda day: day.nothing)(bill)
-    with pytest.raises(InvalidArgument, match="key of broken cannot be made of these arguments: AttributeError"):
+    with pytest.raises(InvalidArgument, match="key of broken cannot be computed from these arguments: AttributeError"):
         broken.enqueue(7)
     assert list(app.tasks()) == []
 
@@ -85,7 +88,7 @@ def test_steps_take_what_is_known(app: App) -> None:
     app.start(task.step(8, copies=first))
     steps = list(app.tasks(handler="bill"))
     assert [(info.limit, info.key) for info in steps] == [(Limit("a8", 1), None), (Limit("a7", 1), None)]
-    with pytest.raises(InvalidArgument, match=r"limit of bill .* 'account'; give it by using\(limit=…\)"):
+    with pytest.raises(InvalidArgument, match=r"limit of bill .* 'account'; set it with using\(limit=…\)"):
         task.step(task.step(9))
 
 

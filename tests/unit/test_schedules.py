@@ -322,7 +322,7 @@ def test_a_damaged_schedule_lets_a_worker_declare_its_others(app: App, caplog: p
         declare(app.store, {"bad": definition, "good": definition})
     assert [stored.schedule.name for stored in read_all(app.store)] == ["good"]
     assert caplog.records[0].getMessage().startswith("schedule bad is damaged")
-    with pytest.raises(InvalidArgument, match=r"schedule bad is damaged .* delete it and make it again"):
+    with pytest.raises(InvalidArgument, match=r"schedule bad is damaged .* delete it and create it again"):
         app.schedule("bad", ready(app), every="1m")
 
 

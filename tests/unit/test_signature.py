@@ -131,7 +131,7 @@ def test_variadic_handlers_check_every_argument() -> None:
     refuse("argument 'rest: int'", handler, "a", 1, "2")
     refuse("argument 'named: datetime", handler, "a", at=3)
     refuse("multiple values", handler, "a", first="b")
-    refuse("is not text", handler, "a", **{"\ud800": NAIVE})
+    refuse("is not valid Unicode", handler, "a", **{"\ud800": NAIVE})
 
 
 def test_a_keyword_may_be_named_like_a_positional_only_parameter() -> None:

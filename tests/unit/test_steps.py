@@ -38,7 +38,7 @@ def shop() -> Iterator[Shop]:
     made.app.close()
 
 
-UNKNOWN = "the result of shop.fetch is not known yet: give the step to another one, or return steps from a handler"
+UNKNOWN = "the result of shop.fetch is not known yet: pass the step to another step, or return steps from a handler"
 
 
 @pytest.mark.parametrize(
@@ -66,20 +66,20 @@ def test_a_step_is_no_result(shop: Shop, use: Callable[[Any], Any]) -> None:
 WRONG: dict[str, tuple[Callable[[Shop], Any], str]] = {
     "a step for enqueue": (
         lambda shop: shop.charge.enqueue(shop.fetch.step(7)),
-        "a step is no argument of enqueue: shop.charge.step(…) and app.start",
+        "a step cannot be an argument of enqueue: pass shop.charge.step(…) to app.start",
     ),
     "a step in a message": (
         lambda shop: shop.charge.message([shop.fetch.step(7)]),
-        "a step is no argument of enqueue",
+        "a step cannot be an argument of enqueue",
     ),
-    "a key of a step": (lambda shop: shop.fetch.using(key="k").step(7), "a step takes no key: give it to app.start"),
+    "a key of a step": (lambda shop: shop.fetch.using(key="k").step(7), "a step takes no key: pass it to app.start"),
     "a retention of a step": (
         lambda shop: shop.fetch.using(retention=60).step(7),
-        "a step takes no retention: give it to app.start",
+        "a step takes no retention: pass it to app.start",
     ),
     "a moment of a step": (
         lambda shop: shop.fetch.using(run_after=datetime(2030, 1, 1, tzinfo=UTC)).step(7),
-        "a step takes no moment as run_after: give delay, which counts from its turn",
+        "a step takes no datetime as run_after: use delay, which counts from its turn",
     ),
     "after of a plain task": (
         lambda shop: shop.fetch.using(after=shop.fetch.step(1)).enqueue(7),
@@ -91,14 +91,14 @@ WRONG: dict[str, tuple[Callable[[Shop], Any], str]] = {
     ),
     "a wrong argument": (lambda shop: shop.fetch.step("seven"), "argument 'order: int' of shop.fetch"),
     "a missing argument": (lambda shop: shop.charge.step(note=shop.fetch.step(1)), "shop.charge(order: "),
-    "no step to start": (lambda shop: shop.app.start(5), "start takes a step, as shop.fetch.step(7) makes them, not 5"),
-    "no step beside it": (lambda shop: shop.app.start(shop.fetch.step(1), 5), "start takes steps, as"),
-    "nothing that ended": (lambda shop: ended(7), "ended takes steps, as"),
+    "no step to start": (lambda shop: shop.app.start(5), "start takes a step, such as shop.fetch.step(7), not 5"),
+    "no step beside it": (lambda shop: shop.app.start(shop.fetch.step(1), 5), "start takes steps, such as"),
+    "nothing that ended": (lambda shop: ended(7), "ended takes steps, such as"),
     "an optional list": (lambda shop: optional([shop.fetch.step(1)]), "write [optional(one) for one in steps]"),
-    "nothing that failed": (lambda shop: failed(7), "failed takes steps, as"),
+    "nothing that failed": (lambda shop: failed(7), "failed takes steps, such as"),
     "an option of steps": (
         lambda shop: shop.app.start(shop.fetch.step(1), delay=5),
-        "start takes no delay: give it to a step",
+        "start takes no delay: set it on a step",
     ),
     "an unknown option": (
         lambda shop: shop.app.start(shop.fetch.step(1), priorty=5),  # type: ignore[call-arg]
@@ -179,7 +179,9 @@ def test_a_store_without_workflows_says_so(shop: Shop) -> None:
     real = shop.app.store
     shop.app._store = Older(real)  # type: ignore[assignment]
     handle = shop.fetch.enqueue(7)
-    with pytest.raises(ConfigError, match="the store memory knows no workflows: it was written for an earlier taskmq"):
+    with pytest.raises(
+        ConfigError, match="the store memory does not support workflows: it was written for an earlier taskmq"
+    ):
         shop.app.start(shop.fetch.step(7))
     shop.app._store = real
     handle.cancel()
@@ -200,5 +202,5 @@ def test_a_start_that_failed_may_be_tried_again() -> None:
 def test_too_many_steps_are_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     """A workflow has a most of steps, and the message says how many these are."""
     monkeypatch.setattr("taskmq._workflows.builder.MAX_STEPS", 3)
-    with pytest.raises(InvalidArgument, match="4 steps are more than 3"):
+    with pytest.raises(InvalidArgument, match="at most 3 steps, not 4"):
         shop.app.start([shop.fetch.step(n) for n in range(4)])

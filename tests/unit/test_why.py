@@ -138,7 +138,7 @@ def handler_unknown_once_claimed(app: App) -> str:
 def misfit(app: App) -> str:
     subscribe(app, "h")
     task = put(app)
-    why = Misfit("w7", "h(n) cannot be called so", NOON, 1)
+    why = Misfit("w7", "h(n) cannot be called this way", NOON, 1)
     end(app, Leave("!", encode(Envelope(misfit=why)), why))
     return task
 
