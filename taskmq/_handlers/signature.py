@@ -60,7 +60,7 @@ class Parameter:
             self._classes: tuple[type, ...] = ()
         else:
             self._where = f"argument '{name}: {inspect.formatannotation(annotation)}' of {handler}"
-            self._way_out = "pass a value of the annotated type"
+            self._way_out = "pass a value of the declared type"
             self.atoms = frozenset(one for one in _alternatives(annotation) if any(one is atom for atom in _ATOMS))
             self._classes = tuple(set(_named_classes(annotation)))
 

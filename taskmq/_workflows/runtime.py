@@ -318,7 +318,7 @@ def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) 
     if before is None and (number <= view.stages[0].size or not view.is_started()):
         return f"it waits until task {root} has stored all its steps: run why on that task"
     if before is None:
-        return "the steps that it waited for have finished, so it is about to become ready"
+        return "the steps that it waited for have finished, so its turn has come"
     if before.task is None or before.task.state.terminal:
         return f"it waits for {_finished(before, root)}"
     others = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""

@@ -1,11 +1,11 @@
-"""taskmq as the backend of Django's Tasks framework: ``django.tasks``, or the package ``django-tasks`` before Django 6.
+"""A backend for Django's Tasks framework: ``django.tasks``, or the ``django-tasks`` package before Django 6.
+
+Add it to your settings::
 
     INSTALLED_APPS = [..., "taskmq.django"]
     TASKS = {"default": {"BACKEND": "taskmq.django.TaskmqBackend"}}
 
-    python manage.py taskmq worker
-
-``TaskmqBackend`` says what ``OPTIONS`` there are.
+Then run ``python manage.py taskmq worker``. ``TaskmqBackend`` lists the available ``OPTIONS``.
 """
 
 from taskmq.django.backend import TaskmqBackend

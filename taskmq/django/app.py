@@ -1,4 +1,4 @@
-"""The App of an alias of TASKS: Django's tasks are its handlers, and Django's own database may be its store."""
+"""The App for one alias of ``TASKS``. Django's tasks are its handlers, and Django's database may be its store."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ R = TypeVar("R")
 class DjangoApp(App):
     """An app that follows Django's transactions, time zone and default priority, and runs Django's tasks.
 
-    ``queues``    ``QUEUES`` of the backend; empty if any queue is allowed
-    ``database``  the alias of the database whose transactions it follows
-    ``shared``    whether that database is also the store; otherwise ``settings`` or the environment name a URL
-    ``test_url``  the store that tests use; None: memory
-    ``options``   defaults for the options of Django's tasks
+    * ``queues``: The backend's ``QUEUES``. Empty if any queue is allowed.
+    * ``database``: The alias of the database whose transactions it follows.
+    * ``shared``: Whether that database is also the store. Otherwise ``settings`` or the environment names a URL.
+    * ``test_url``: The store that tests use. None means the memory store.
+    * ``options``: Default options for Django's tasks.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class DjangoApp(App):
             queue = task.queue_name if not self._queues or task.queue_name in self._queues else min(self._queues)
             routing = {"name": name, "queue": queue, "priority": to_priority(task.priority)}
             decorate = self.task(**{**self._options, **options_of(task), **routing})
-            with suppress(ConfigError):  # another thread was quicker
+            with suppress(ConfigError):  # another thread registered it first
                 decorate(handler_of(task, self._alias))
         return super().handlers
 

@@ -1,4 +1,4 @@
-"""What ``INSTALLED_APPS`` needs to know."""
+"""The Django application configuration."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from taskmq.errors import TaskMQError
 
 
 class TaskmqConfig(AppConfig):  # type: ignore[misc]  # Django has no types
-    """Brings ``manage.py taskmq``, and has ``manage.py migrate`` make the tables of the store."""
+    """The Django application. It adds ``manage.py taskmq`` and makes ``migrate`` create the store's tables."""
 
     name = "taskmq.django"
     label = "taskmq"

@@ -1,4 +1,4 @@
-"""What Django expects around each run of a task: fresh database connections, signals, and the task's context."""
+"""Provide what Django expects around each run of a task: fresh database connections, signals and a task context."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _thread: ContextVar[AsyncExitStack | None] = ContextVar("taskmq.django.thread", 
 
 
 def handler_of(task: Task, backend: str) -> Callable[..., Any]:
-    """The task's function as a handler; the context that Django gives to some is no argument of theirs."""
+    """Return the task's function as a handler. For a task with ``takes_context``, supply the context argument."""
     function: Callable[..., Any] = task.func
     if not task.takes_context:
         return function
@@ -80,7 +80,7 @@ class _Attempts:
         handler = self._app._handlers.get(context.handler)
         return handler is not None and handler.can_be_cancelled
 
-    async def _begin_async(self, context: Context, of_test: list[Any]) -> None:
+    async def _begin_async(self, context: Context, test_connections: list[Any]) -> None:
         """Give the attempt its own thread for ORM calls, and so its own connections, as Django does for a request.
 
         In a ``TestCase``, that thread uses the test's connections. In an async test, the test's thread is used.
@@ -90,7 +90,7 @@ class _Attempts:
             _thread.set(stack)
             await stack.enter_async_context(ThreadSensitiveContext())
             stack.push_async_callback(sync_to_async(_close_connections), even_usable=True)
-            for connection in of_test:
+            for connection in test_connections:
                 connection.inc_thread_sharing()
                 stack.callback(connection.dec_thread_sharing)
                 await sync_to_async(connections.__setitem__)(connection.alias, connection)
@@ -153,7 +153,7 @@ def _close_connections(*, even_usable: bool = False) -> None:
 
 
 def _ended(info: TaskInfo, outcome: Ack | Dead) -> TaskInfo:
-    """The running task as the store will have it."""
+    """Return the record that the store will have once this outcome is settled."""
     now = _now()
     if isinstance(outcome, Ack):
         result = None if outcome.result is None else msgspec.json.decode(outcome.result)

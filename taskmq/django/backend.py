@@ -1,6 +1,6 @@
-"""The backend: Django's tasks are handlers of an App, and what is enqueued are tasks like all others.
+"""The Django task backend. It registers Django's tasks as handlers of an App and enqueues ordinary taskmq tasks.
 
-The app is the process's. Backends come and go, since Django makes one for each thread.
+Django creates a backend for each thread, so the app is cached for the whole process.
 """
 
 from __future__ import annotations
@@ -39,28 +39,29 @@ from taskmq.transport.registry import open_schema
 _OF_TASKS = ("retry", "timeout", "expires", "retention")
 
 _apps: dict[str, DjangoApp] = {}
-"""By alias and settings."""
+"""The apps, keyed by alias and settings."""
 
 
 class ArgumentTypeError(InvalidArgument, TypeError):
-    """The arguments do not fit the task. Django's own backends raise TypeError for them."""
+    """The arguments do not match the task's signature. Django's own backends raise TypeError in this case."""
 
 
 class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
-    """Keeps Django's tasks in a store of taskmq's.
+    """A Django task backend that keeps tasks in a taskmq store.
 
-    ``OPTIONS`` has the settings of ``Config`` (``url``, ``namespace``, ``lease``…); ``retry``, ``timeout``, ``expires``
-    and ``retention`` for tasks whose decorators have none; and
+    ``OPTIONS`` accepts:
 
-    ``database``  an alias of ``DATABASES``, default ``"default"``. A task that is enqueued in a transaction of this
-                  database exists if and only if that commits. Where no ``url`` is named, here or by ``TASKMQ_URL``,
-                  this database is the store, and the task is a part of the transaction. Another store gets it right
-                  after the commit.
-    ``test_url``  the store to use during Django's tests, default ``"memory://"``
+    * The settings of ``Config``, such as ``url``, ``namespace`` and ``lease``.
+    * ``retry``, ``timeout``, ``expires`` and ``retention``, as defaults for tasks whose decorators do not set them.
+    * ``database``: An alias of ``DATABASES``, by default ``"default"``. A task that is enqueued inside a transaction on
+      this database exists only if the transaction commits. If no URL is set, here or in ``TASKMQ_URL``, this database
+      is the store and the task is part of the transaction. Any other store receives the task immediately after the
+      commit.
+    * ``test_url``: The store to use during Django's tests, by default ``"memory://"``.
 
-    Django's ``@task`` takes the options of ``@app.task``, too: ``@task(retry=Retry(max_attempts=5))``; in Django 6.0 it
-    takes its own ones only. ``default_task_backend.app`` is the App, and its workers also run what ``@app.task`` and
-    ``@app.cron`` register.
+    Django's ``@task`` also accepts the options of ``@app.task``, as in ``@task(retry=Retry(max_attempts=5))``, except
+    in Django 6.0, which allows only its own. ``default_task_backend.app`` is the App. Its workers also run the handlers
+    that ``@app.task`` and ``@app.cron`` register.
     """
 
     task_class = TaskmqTask
@@ -87,7 +88,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
 
     @property
     def app(self) -> DjangoApp:
-        """The app of this alias; raises ConfigError or ImproperlyConfigured."""
+        """The app for this alias. Invalid settings raise ConfigError or ImproperlyConfigured."""
         settings = (
             self.alias,
             sorted(self.queues),
@@ -101,7 +102,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
         return _apps.get(key) or _apps.setdefault(key, DjangoApp(*settings))
 
     def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
-        """Say what is wrong with the settings, for ``manage.py check``."""
+        """Report problems with the settings, for ``manage.py check``."""
         yield from super().check(**kwargs)
         try:
             _ = self.app.handlers
@@ -150,7 +151,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
         (handle,) = app.enqueue_many([message])
 
         def announce() -> None:
-            object.__setattr__(result, "id", handle.id)  # of the first task with its key
+            object.__setattr__(result, "id", handle.id)  # a duplicate key yields the original task's id
             task_enqueued.send(type(self), task_result=result)
 
         if app.defers():
@@ -174,11 +175,11 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             raise TaskResultDoesNotExist(result_id) from error
 
     def make_tables(self, database: str) -> None:
-        """Make what the store needs in a database that Django has just migrated, if that is the store."""
+        """Create the store's tables in a database that Django has just migrated, if that database is the store."""
         if database == self._home and (url := store_url(database)) != IN_MEMORY:
             open_schema(url).up()
 
     @cached_property
     def _home(self) -> str | None:
-        """The alias of the database that is the store; None: a URL is named."""
+        """The alias of the database that is the store, or None if a URL is configured."""
         return None if "url" in self._settings or named("url") else self._database

@@ -1,4 +1,4 @@
-"""Django's own database as the store."""
+"""Derive a store URL from one of Django's databases."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from django.db import connections
 from taskmq._utils.extras import how_to_install
 
 IN_MEMORY = "memory://"
-"""The store beside a database in memory, which test runs have."""
+"""The store for an in-memory database, such as a test database."""
 
 _MYSQL_PASSED = ("unix_socket", "connect_timeout", "read_timeout")
 _MYSQL_HANDLED = {"user", "password", "passwd", "database", "db", "host", "port", "ssl", "ssl_mode", *_MYSQL_PASSED}
@@ -25,7 +25,7 @@ _MYSQL_IRRELEVANT = {
 
 
 def store_url(alias: str) -> str:
-    """The URL of this database of ``DATABASES``; raises ImproperlyConfigured for one that cannot keep tasks."""
+    """Return the store URL for an alias of ``DATABASES``. Raise ImproperlyConfigured if it cannot hold tasks."""
     connection = connections[alias]
     settings = connection.settings_dict
     if connection.vendor == "sqlite":
@@ -38,15 +38,15 @@ def store_url(alias: str) -> str:
 
 
 def _libpq(alias: str, connection: Any) -> dict[str, Any]:
-    """What libpq is told, without what Django tells the driver."""
+    """Return the connection's libpq parameters, without those that only the Python driver understands."""
     try:
         from psycopg.pq import Conninfo
-    except ModuleNotFoundError as error:  # Django still takes psycopg2
+    except ModuleNotFoundError as error:  # Django also supports psycopg2
         raise _unusable(alias, f"that needs psycopg 3, {how_to_install('postgres')}") from error
 
     known = {option.keyword.decode() for option in Conninfo.get_defaults()}
     found = {name: value for name, value in connection.get_connection_params().items() if name in known}
-    if connection.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):  # there is a pooler in transaction mode
+    if connection.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):  # implies a pooler in transaction mode
         found["prepared"] = "off"
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         escaped = re.sub(r"([\s\\])", r"\\\1", role)
@@ -56,7 +56,7 @@ def _libpq(alias: str, connection: Any) -> dict[str, Any]:
 
 def _mysql(alias: str, given: dict[str, Any]) -> str:
     if "read_default_file" in given:
-        raise _unusable(alias, "its address is in a file of MySQL's")
+        raise _unusable(alias, "its address is in a MySQL option file (read_default_file)")
     if unknown := sorted(given.keys() - _MYSQL_HANDLED - _MYSQL_IRRELEVANT):
         raise _unusable(alias, f"the store cannot apply the option {unknown[0]!r}")
     if re.search(r"\bSET\s+ROLE\b", given.get("init_command") or "", re.IGNORECASE):
@@ -65,8 +65,8 @@ def _mysql(alias: str, given: dict[str, Any]) -> str:
     login = {"password": given.get("passwd", ""), "database": given.get("db", ""), "user": "", **given}
     user, password, database = (quote(str(login[name]), safe="") for name in ("user", "password", "database"))
     host = given.get("host", "localhost")
-    place = f"{f'[{host}]' if ':' in host else host}:{given.get('port', 3306)}"
-    return f"mysql+mysqldb://{user}:{password}@{place}/{database}?{urlencode(options)}"
+    address = f"{f'[{host}]' if ':' in host else host}:{given.get('port', 3306)}"
+    return f"mysql+mysqldb://{user}:{password}@{address}/{database}?{urlencode(options)}"
 
 
 def _mysql_tls(alias: str, given: dict[str, Any]) -> dict[str, Any]:
@@ -86,5 +86,5 @@ def _mysql_tls(alias: str, given: dict[str, Any]) -> dict[str, Any]:
 
 def _unusable(alias: str, why: str) -> ImproperlyConfigured:
     return ImproperlyConfigured(
-        f"tasks cannot be kept in the database {alias!r}: {why}. Name another store in OPTIONS of TASKS: {{'url': …}}"
+        f"tasks cannot be kept in the database {alias!r}: {why}. Set 'url' in the OPTIONS of TASKS to another store"
     )

@@ -1,4 +1,4 @@
-"""The Tasks framework, from wherever this Django has it. The import of ``checks`` makes them a part of Django's."""
+"""Import the Tasks framework from Django or from django-tasks. Importing ``checks`` registers its system checks."""
 
 try:
     from django.tasks import TaskContext, TaskResult, TaskResultStatus, checks, exceptions, task, task_backends

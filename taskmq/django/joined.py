@@ -28,7 +28,7 @@ def join(store: SqlTransport, connection: Any) -> SqlTransport:
 
 
 class _ServerView(SqlTransport):
-    """On a database server: also finds the tasks that the transaction has enqueued."""
+    """A view for a database server, which also finds the tasks that the transaction has enqueued."""
 
     def __init__(self, engine: Engine, connection: Any) -> None:
         super().__init__(engine)
@@ -67,7 +67,7 @@ class _ServerView(SqlTransport):
 
 
 class _SqliteView(SqlTransport):
-    """On SQLite: no worker can finish a task while the transaction holds the write lock."""
+    """A view for SQLite, where no worker can finish a task while the transaction holds the write lock."""
 
     def watch(self, task_id: str, timeout: float) -> bool:
         raise uncommitted(task_id)

@@ -1,4 +1,4 @@
-"""What Django's words mean here: priorities, states, results."""
+"""Convert priorities, states and results between Django and taskmq."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from taskmq.message import Delivery, Message
 from taskmq.state import TaskInfo, TaskState
 
 NORMAL = 4
-"""The priority of a task that names none; Django calls it 0."""
+"""The taskmq priority that corresponds to Django's default priority of 0."""
 _DAY = 86_400_000_000
 _ABOVE, _BELOW = 20, 25
 _NO_EXCEPTION = "taskmq.errors.TaskFailed"
 
 
 def to_priority(priority: int) -> int:
-    """Django's -100 to 100 as 0 to 9: 0 is 4, each 20 above it are one more, and each 25 below it one less."""
+    """Map Django's -100 to 100 onto 0 to 9. 0 becomes 4, with one level for each 20 above or 25 below."""
     return NORMAL + (math.ceil(priority / _ABOVE) if priority > 0 else math.floor(priority / _BELOW))
 
 
 def from_priority(priority: int) -> int:
-    """The farthest from 0 of Django's priorities that mean this one."""
+    """Return the Django priority farthest from 0 that maps to this one."""
     return (priority - NORMAL) * (_ABOVE if priority > NORMAL else _BELOW)
 
 
@@ -72,7 +72,7 @@ def _changed(task: Task, changes: dict[str, Any]) -> Task:
 
 
 def to_result(info: TaskInfo, task: Task, backend: str) -> TaskResult:
-    """A task as it stands, of this definition, as the result that Django knows."""
+    """Convert a task's record to Django's TaskResult for the definition ``task``."""
     changes: dict[str, object] = {"queue_name": info.queue, "backend": backend}
     if info.priority != to_priority(task.priority):
         changes["priority"] = from_priority(info.priority)
@@ -108,16 +108,16 @@ def _status(state: TaskState) -> TaskResultStatus:
 
 
 def _workers(info: TaskInfo) -> list[str]:
-    """One for each attempt, for that is how Django counts them; a long history has gaps."""
+    """Return one worker id for each attempt, since Django counts attempts that way. Unknown ones are empty."""
     known = [attempt.worker or "" for attempt in info.attempts]
     unknown = info.attempt - len(known)
     return known if unknown <= 0 else [*known, *[""] * (unknown - 1), info.worker or ""]
 
 
 def _errors(info: TaskInfo) -> Iterator[TaskError]:
-    """What the attempts have raised, and why the task has failed if that was none of them.
+    """Yield the error of each attempt, and the reason for the task's failure if that is different.
 
-    Stores keep the traceback of the last one only; of the others there is ``Class: message``.
+    Stores keep only the last traceback. Earlier attempts have just ``Class: message``.
     """
     last = None
     for attempt in info.attempts:
@@ -129,7 +129,7 @@ def _errors(info: TaskInfo) -> Iterator[TaskError]:
 
 
 def _class_path(error: str | None, traceback: str | None) -> str:
-    """Where the class of an exception is: the last line of a traceback has its module, unless it is Python's own."""
+    """Return the exception's dotted class path. For a class that is not built in, it is read from the traceback."""
     name = re.match(r"\w+", error or "")
     if name is None:
         return _NO_EXCEPTION

@@ -1,1 +1,1 @@
-"""There are none; but Django tells only apps with this module of its migrations."""
+"""An empty module: Django sends ``post_migrate`` only to apps that have a ``models`` module."""

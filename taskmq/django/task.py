@@ -9,7 +9,7 @@ from taskmq.django.framework import Task
 from taskmq.task import TaskOptions
 
 OPTIONS = [name for name in TaskOptions.__annotations__ if name not in ("name", "queue", "priority")]
-"""Those for which Django has no word: ``retry``, ``timeout``, ``key``…"""
+"""The options that Django has no equivalent for, such as ``retry``, ``timeout`` and ``key``."""
 
 
 def _post_init(task: Any) -> None:
@@ -29,7 +29,7 @@ TaskmqTask: Any = make_dataclass(
     namespace={
         "__module__": __name__,
         "__post_init__": _post_init,
-        "__doc__": "What ``@task(retry=Retry(max_attempts=5))`` makes.",
+        "__doc__": "A Django task with taskmq's options, as created by ``@task(retry=Retry(max_attempts=5))``.",
     },
     frozen=True,
     kw_only=True,
@@ -38,5 +38,5 @@ TaskmqTask: Any = make_dataclass(
 
 
 def options_of(task: Task) -> dict[str, Any]:
-    """The options that its decorator was given; one that was made for another backend has none."""
+    """Return the taskmq options given to the task's decorator. A task declared for another backend has none."""
     return {name: value for name in OPTIONS if (value := getattr(task, name, None)) is not None}

@@ -1,8 +1,8 @@
-"""The app for workers, with Django set up, as a project's ``wsgi.py`` has the one for web servers.
+"""The entry point for workers, which sets up Django, much as ``wsgi.py`` does for web servers.
 
-``manage.py taskmq worker`` uses it, and so does ``taskmq worker taskmq.django.worker`` with DJANGO_SETTINGS_MODULE.
-Tasks are found in the ``tasks`` modules of ``INSTALLED_APPS``, and wherever those lead. ``taskmq.django.worker:mail``
-is the app of ``TASKS["mail"]``.
+``manage.py taskmq worker`` uses it, and so does ``taskmq worker taskmq.django.worker`` with DJANGO_SETTINGS_MODULE set.
+Tasks are discovered in the ``tasks`` modules of ``INSTALLED_APPS`` and in the modules that those import.
+``taskmq.django.worker:mail`` is the app of ``TASKS["mail"]``.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ register_imported()
 
 
 def __getattr__(alias: str) -> App:
-    """The app of an alias of ``TASKS``; ``app`` is that of the default one."""
+    """Return the app for an alias of ``TASKS``. The name ``app`` refers to the default alias."""
     alias = "default" if alias == "app" else alias
     if alias not in settings.TASKS:
         raise AttributeError(f"TASKS has no {alias!r}")

@@ -167,7 +167,10 @@ def test_databases_that_cannot_keep_tasks(site: Any, monkeypatch: pytest.MonkeyP
     place("filed", {"ENGINE": "django.db.backends.mysql", "OPTIONS": options})
     place("old", {"ENGINE": "django.db.backends.postgresql", "NAME": "shop"})
     monkeypatch.setitem(sys.modules, "psycopg.pq", None)
-    for alias, said in (("filed", "'filed': its address is in a file"), ("old", r"'old': that needs psycopg 3.*url")):
+    for alias, said in (
+        ("filed", "'filed': its address is in a MySQL option file"),
+        ("old", r"'old': that needs psycopg 3.*url"),
+    ):
         with pytest.raises(ImproperlyConfigured, match=said):
             store_url(alias)
 

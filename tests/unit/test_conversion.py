@@ -159,7 +159,7 @@ def test_a_value_arrives_and_comes_back_as_it_is(annotation: Any, value: Any) ->
     [
         (Line, {"price": "-1"}, "price: Input should be greater than 0"),
         (list[Order], [{"id": 5}], r"id: UUID input should be .*\$\[0\]"),
-        (Line, ORDER, "Order would not keep its type; pass a value of the annotated type"),
+        (Line, ORDER, "Order would not keep its type; pass a value of the declared type"),
         (Line, 5, "input should be an object"),
         (Login, Login(name="a", password=SecretStr("b")), "this Login would arrive changed in password"),
         (Upper, Upper(text="a"), "this Upper would arrive changed in text"),
@@ -172,7 +172,7 @@ def test_a_value_arrives_and_comes_back_as_it_is(annotation: Any, value: Any) ->
         ),
         (UUID | str, 5, "expected `uuid`, got `int`; or expected `str`, got `int`"),
         (Line | Item, {"sku": 5}, r"price: Field required; or expected `str`, got `int` - at `\$.sku`"),
-        (UUID | str, Decimal(1), "Decimal would not keep its type; pass a value of the annotated type"),
+        (UUID | str, Decimal(1), "Decimal would not keep its type; pass a value of the declared type"),
         (BaseModel, LINE, "Line would arrive as one of its base classes"),
         (dict[UUID | str, int], {SOME_ID: 1}, "the key UUID.* would arrive as a string"),
         (Letter, Letter(SOME_ID), "Letter.* cannot be decoded from JSON: Type unions may not contain"),

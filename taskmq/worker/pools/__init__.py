@@ -1,7 +1,9 @@
-"""Pools run handlers. They take jobs from the queue and return outcomes to it; none of them talks to the store.
+"""Pools run handlers. They take jobs from the local queue and return outcomes to it, and never call the store.
 
-``threads``  N handler threads (the default)          ``asyncio``    N coroutines on one event loop
-``solo``     the fetch loop's own thread              ``processes``  N child processes
+* ``threads``: N handler threads (the default).
+* ``solo``: The fetch loop's own thread.
+* ``asyncio``: N coroutines on one event loop.
+* ``processes``: N child processes.
 """
 
 from __future__ import annotations

@@ -1,18 +1,17 @@
-"""N coroutines on one event loop thread, and a thread for each plain function among them.
+"""The asyncio pool: N coroutines on one event loop, with threads for any synchronous handlers.
 
-The loop takes jobs from the queue by itself, without a thread for each. At most one *runner*, an asyncio task, looks
-for jobs at a time: it runs one after another as long as they do not wait for anything (``coroutine_runner.py`` tells
-how), and when one waits, another runner takes over the looking. There is no runner while all places are taken or the
-queue is empty; in the second case the pool is *parked* at the queue like a thread, and the next batch of jobs wakes the
-loop, once. After a few milliseconds a runner lets the others on the loop have their turn.
+The loop takes jobs from the queue directly. At most one *runner*, an asyncio task, takes jobs at a time. It runs them
+one after another until one has to wait (see ``coroutine_runner.py``), and then a new runner takes over. There is no
+runner while all worker slots are taken or the queue is empty. In the latter case the pool parks on the queue like a
+thread, and the next batch wakes the loop once. A runner yields to other tasks every few milliseconds.
 
-Plain functions would block the loop and all coroutines with it, also those that return something to be awaited (an
-``async def`` under an ordinary decorator): nobody knows what they do before. They run in threads of their own, started
-when they are first needed; each takes a place like a coroutine, so there are never more than ``concurrency`` of both
-together. A coroutine that blocks delays its neighbours, and loses no lease: the heartbeat is not on the loop.
+A synchronous function would block the loop. That includes an ``async def`` under an ordinary decorator, which may do
+anything before it returns its awaitable. Such handlers run in threads that are started on demand. Each occupies a slot
+like a coroutine, so together they never exceed ``concurrency``. A coroutine that blocks delays the others but loses no
+lease, because the heartbeat does not run on the loop.
 
-What other threads have to say (a job was marked, a plain function has ended) lies in the ``Mailbox``, and the loop
-is called once for as much as lies there.
+Other threads report events (a job was marked, a synchronous handler finished) through the ``Mailbox``, which wakes the
+loop once for all pending messages.
 """
 
 from __future__ import annotations
@@ -42,14 +41,14 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 SLICE = 0.002
-"""Seconds that jobs which never wait may have the loop for themselves."""
+"""Seconds that jobs which never wait may run before the runner yields to the loop."""
 
 Found = tuple[int, Job]
-"""A job and the place it has."""
+"""A worker slot and its job."""
 
 
 class AsyncioPool(Pool):
-    """Runs jobs on the worker's event loop. Everything is the loop's own but ``_mail``."""
+    """The pool that runs jobs on the worker's event loop. Only ``_mail`` is used from other threads."""
 
     def __init__(self, queue: LocalQueue, executor: Executor, loop: LoopThread) -> None:
         super().__init__(queue, executor)
@@ -57,17 +56,17 @@ class AsyncioPool(Pool):
         self._free = list(reversed(range(len(queue.running))))
         self._looking = False
         self._mail: Mailbox[tuple[int, Job | None]] = Mailbox(self._wake)
-        """Places with the job to go on with, or with None: the place is free."""
-        self._runners: set[asyncio.Task[None]] = set()  # the loop itself holds tasks weakly only
+        """Messages of a slot and the job to continue with, or of a slot and None if it is free again."""
+        self._runners: set[asyncio.Task[None]] = set()  # the loop keeps only weak references to tasks
 
     def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
-        """Start the loop's thread, and have it look for jobs."""
+        """Start the loop's thread and begin taking jobs."""
         self._functions = _Functions(services, self._run_function)
         self._loop = self._thread()
         self._mail.ring()
 
     def stop(self) -> None:
-        """Let the threads of plain functions go. The loop is the worker's, who stops it."""
+        """Stop the threads of synchronous handlers. The worker stops the loop itself."""
         self._functions.stop()
 
     # ── from any thread ──
@@ -85,7 +84,7 @@ class AsyncioPool(Pool):
         self._go_on()
 
     def _go_on(self) -> None:
-        """See to it that somebody looks for jobs, if there may be any that can start."""
+        """Start a runner if there is none and a job may be able to start."""
         open_ = self._free and not self._mail.parked and not self._queue.closed
         if not self._looking and (self._mail.letters or open_):
             self._looking = True
@@ -94,7 +93,7 @@ class AsyncioPool(Pool):
             runner.add_done_callback(self._runners.discard)
 
     async def _run(self) -> None:
-        """The life of a runner."""
+        """Run jobs until one has to wait, then hand over to a new runner and finish that job."""
         try:
             waiting = await self._run_short_ones()
         finally:
@@ -107,7 +106,7 @@ class AsyncioPool(Pool):
         self._go_on()
 
     async def _run_short_ones(self) -> tuple[int, Job, Drive] | None:
-        """Run jobs until none is left, or one waits for something."""
+        """Run jobs until none is left or one has to wait. Return the waiting one, if any."""
         this = asyncio.current_task()
         assert this is not None
         until = monotonic() + SLICE
@@ -116,7 +115,7 @@ class AsyncioPool(Pool):
             drive = self._begin(place, job)
             if drive is not None:
                 return place, job, drive
-            if this.cancelling():  # the handler's doing; who comes next must not have to suffer it
+            if this.cancelling():  # the handler cancelled this task; do not reuse it for the next job
                 return None
             if job.ended > until:
                 await asyncio.sleep(0)
@@ -124,7 +123,7 @@ class AsyncioPool(Pool):
         return None
 
     def _next(self) -> Found | None:
-        """The next job and its place; None when there is none or no place."""
+        """Return the next slot and job, or None if there is no job or no free slot."""
         letters = self._mail.letters
         while letters:
             place, job = letters.popleft()
@@ -140,9 +139,9 @@ class AsyncioPool(Pool):
         return None
 
     def _begin(self, place: int, job: Job) -> Drive | None:
-        """Start a job; the drive if it waits for something. Never raises."""
+        """Start a job, and return its Drive if it has to wait. Never raises."""
         now = monotonic()
-        if not job.startable(now):  # also what the store has refused to mark
+        if not job.startable(now):  # includes jobs that the store refused to mark
             self._end(place, job, YIELD)
             return None
         if not job.cleared:
@@ -165,13 +164,13 @@ class AsyncioPool(Pool):
         return None
 
     def _end(self, place: int, job: Job, outcome: Outcome) -> None:
-        """Return a job. Its place is free."""
+        """Return a finished job to the queue and free its slot."""
         job.ended = monotonic()
         self._queue.running[place] = None
         self._queue.done(job, outcome)
         self._free.append(place)
 
-    # ── in threads of plain functions ──
+    # ── in the threads of synchronous handlers ──
 
     def _run_function(self, place: int, job: Job) -> None:
         run(job, self._queue, self._executor, place)
@@ -179,7 +178,7 @@ class AsyncioPool(Pool):
 
 
 class _Functions:
-    """Threads for plain functions, as many as ever ran at once."""
+    """The threads for synchronous handlers. The pool grows to the peak number that have run at once."""
 
     def __init__(self, services: Services, target: Callable[[int, Job], None]) -> None:
         self._services = services
@@ -189,14 +188,14 @@ class _Functions:
         self._count = 0
 
     def run(self, place: int, job: Job) -> None:
-        """Run it in a thread that is idle, or in a new one; raises RuntimeError when there are no threads to be had."""
+        """Run a job in an idle thread or a new one. Raise RuntimeError if no thread can be started."""
         if not self._idle.acquire(blocking=False):
             self._services.start(f"handler-{self._count}", self._serve)
             self._count += 1
         self._jobs.put((place, job))
 
     def stop(self) -> None:
-        """Let all of them go."""
+        """Stop all threads."""
         for _ in range(self._count):
             self._jobs.put(None)
 

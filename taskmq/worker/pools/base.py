@@ -1,4 +1,4 @@
-"""What the worker needs of a pool."""
+"""The interface between the worker and its pool."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class FetchLoop(Protocol):
-    """What pools use of the fetch loop: who has its ``turn`` may ``step`` it until it is ``over``."""
+    """The part of the fetch loop that pools use. The holder of ``turn`` may call ``step`` until ``over`` is set."""
 
     over: bool
     turn: Lock
@@ -27,9 +27,9 @@ class FetchLoop(Protocol):
 
 
 class Pool:
-    """Runs the jobs of the queue and returns them to it with their outcomes.
+    """Base class for pools, which run the local queue's jobs and return them with their outcomes.
 
-    The methods below are right for handlers that run in this process; a pool whose handlers do not overrides them.
+    The default methods suit handlers that run in this process. Other pools override them.
     """
 
     def __init__(self, queue: LocalQueue, executor: Executor) -> None:
@@ -37,14 +37,14 @@ class Pool:
         self._executor = executor
 
     def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
-        """Start its threads, if it has any, as services of the worker.
+        """Start the pool's threads, if any, under the worker's supervision.
 
-        One that turns the fetch loop in place of the fetch thread calls ``ended`` if the loop ends in its hands.
+        A pool thread that runs the fetch loop on behalf of the fetch thread calls ``ended`` if the loop ends there.
         """
         raise NotImplementedError
 
     def serve(self, fetch: FetchLoop) -> None:
-        """Keep the fetch loop turning until it is over. Runs on the fetch thread."""
+        """Run the fetch loop until it is over. Called on the fetch thread."""
         with fetch.turn:
             while not fetch.over:
                 fetch.step(_never_ready)
@@ -52,20 +52,20 @@ class Pool:
     # ── while it runs ──
 
     def cancel(self, job: Job, stop: Stop = Stop.CANCEL) -> None:
-        """Ask a running job to stop, once: operators want it, its lease is lost, or grace is over. From any thread."""
+        """Ask a running job to stop, after a cancel request, a lost lease or a shutdown. Safe from any thread."""
         self._executor.cancel(job.delivery, stop)
 
     def overdue(self, now: float) -> None:
-        """Tell handlers that nothing can stop that their timeout is over at ``now``. From the heartbeat thread."""
+        """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
 
-    # ── the end ──
+    # ── shutdown ──
 
     def withdraw(self) -> None:
-        """The queue is closed: return what has been taken from it and not been started, unasked, last first."""
+        """Return the jobs that the pool has taken but not started, last first. Called once the queue is closed."""
 
     def abandon(self) -> None:
-        """Grace is over and what runs now will be given back: end by force what can be ended."""
+        """Kill the running jobs if possible. Called after the grace period, just before they are handed back."""
 
     def report_abandoned(self, jobs: list[Job], run: Callable[[Rest], object]) -> None:
         """Call the ``dead`` hooks of the abandoned jobs that will not run again. ``run`` runs async hooks."""
@@ -74,7 +74,7 @@ class Pool:
                 self._executor.report_abandoned(job.delivery, job.outcome, run)
 
     def stop(self) -> None:
-        """Nothing runs any more, or nobody cares: end what the pool has started."""
+        """Release the pool's threads and processes. Any jobs that still run have been abandoned."""
 
 
 def _never_ready() -> bool:

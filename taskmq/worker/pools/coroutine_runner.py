@@ -1,21 +1,17 @@
-"""One coroutine handler on the event loop itself: its first step at once, the rest as part of an asyncio task.
+"""Run a coroutine handler directly on the event loop, without creating an asyncio task for it.
 
-Most handlers of a queue are short, and many never wait. An asyncio task for each of them, made, scheduled and called
-back, costs more than such a handler. So the *runner* of the pool, which is an asyncio task itself, takes the first
-step of a coroutine. If it ends there, the runner goes on with the next job; if it waits for something, the runner
-becomes the task of this one coroutine and ends with it, and the pool starts another runner. Why that is sound:
+Many handlers are short and never wait, and creating and scheduling a task costs more than they do. The pool's *runner*,
+itself an asyncio task, therefore executes a coroutine's first step inline. If the coroutine finishes, the runner
+continues with the next job. If it waits, the runner becomes that coroutine's task and ends with it, and the pool starts
+a new runner. This is safe for three reasons:
 
-* ``asyncio.current_task()`` is a real task from the first step on, and the same one until the end. So
-  ``asyncio.timeout``, TaskGroup, and libraries that keep things by task work; only coroutines that never wait share
-  a task with others, one after another.
-* Each attempt has a copied context of its own for all its steps, hooks included: what they set in a ContextVar nobody
-  else sees. A task cannot change its own context, but whoever drives a coroutine by hand can run each step in any.
-* Nothing is left over: a task that has been cancelled, or told to cancel, ends with its coroutine and is never used
-  again. A coroutine that cancels its own task and returns without waiting is found out by ``cancelling()``.
-
-Rejected: driving the first step outside of any task and making one when it waits (``current_task()`` is None or another
-one at first, and ``asyncio.timeout`` around the first await would cancel the wrong one); long-lived tasks, one a place
-(as fast, but everything kept by task leaks from one job into the next).
+* ``asyncio.current_task()`` is a real task, and the same one from the first step to the last. ``asyncio.timeout``,
+  TaskGroup and libraries with per-task state therefore work. Only coroutines that never wait share a task, one after
+  another.
+* Each attempt has its own copy of the context for all its steps and hooks, so its ContextVars are isolated. A task
+  cannot change its own context, but code that drives a coroutine manually can run each step in any context.
+* A task that has been cancelled ends with its coroutine and is never reused. ``cancelling()`` detects a coroutine that
+  cancels its own task and returns without waiting.
 """
 
 from __future__ import annotations
@@ -35,7 +31,7 @@ from taskmq.worker.failure import interrupted, timed_out
 
 
 class Drive:
-    """Drives one attempt to its outcome. On the loop's thread, except ``cancel``."""
+    """The driver of one attempt. All methods except ``cancel`` run on the loop's thread."""
 
     __slots__ = (
         "_cancelled",
@@ -58,11 +54,11 @@ class Drive:
         self._task: asyncio.Task[Any] | None = None
 
     def begin(self, delivery: Delivery) -> Outcome | None:
-        """Take the first step; the outcome if that was all. Otherwise ``rest`` is to be awaited."""
+        """Run the first step. Return the outcome if the attempt finished, or None if ``rest`` must be awaited."""
         return self._go_on(self._context.run(self._executor.start, delivery))
 
     async def rest(self) -> Outcome:
-        """What comes after the first wait, in the running task, which is the attempt's own from now on."""
+        """Run the attempt from its first wait to its outcome. The current task now belongs to this attempt."""
         self._task = asyncio.current_task()
         ended = None
         while ended is None:
@@ -75,21 +71,21 @@ class Drive:
         return ended
 
     def cancel(self) -> None:
-        """Have the handler cancelled at its next wait. From any thread."""
+        """Cancel the handler at its next wait. Safe to call from any thread."""
         try:
             self._loop.call_soon_threadsafe(self._cancel)
         except RuntimeError:  # the loop is closed
             pass
 
     def _go_on(self, step: Outcome | Pause) -> Outcome | None:
-        """Go on from pause to pause until the attempt has ended, or waits for something."""
+        """Resume pauses until the attempt has an outcome, or return None if it has to wait."""
         run = self._context.run
         while type(step) is Pause:
             try:
                 if step.handler:
                     self._take_charge(step)
-                made = run(step.begin)
-                self._coroutine = made if type(made) is CoroutineType else _awaited(made)
+                awaitable = run(step.begin)
+                self._coroutine = awaitable if type(awaitable) is CoroutineType else _awaited(awaitable)
                 self._future = run(self._coroutine.send, None)
             except StopIteration as stop:
                 step = self._after(step, stop.value, None)
@@ -101,7 +97,7 @@ class Drive:
         return step  # type: ignore[return-value]
 
     def _after(self, pause: Pause, value: Any, error: BaseException | None) -> Outcome | Pause:
-        """What has been awaited is over: the attempt goes on."""
+        """Continue the attempt with the result or exception of what was awaited."""
         self._executor.end_fork()
         if pause.handler:
             assert pause.attempt is not None
@@ -117,7 +113,7 @@ class Drive:
     # ── timeouts and cancels ──
 
     def _take_charge(self, pause: Pause) -> None:
-        """From now on the handler can be cancelled; raises CancelledError when it is not to begin."""
+        """Make the handler cancellable. Raise CancelledError if it must not start."""
         assert pause.attempt is not None
         pause.attempt.coroutine = self
         if pause.attempt.must_not_begin:
@@ -126,7 +122,7 @@ class Drive:
             raise asyncio.CancelledError
 
     def _watch_over(self, pause: Pause) -> asyncio.TimerHandle | None:
-        """See to it that a handler that waits ends in time, or at once if it was cancelled during its first step."""
+        """Schedule the timeout of a waiting handler, and cancel it if that was requested during its first step."""
         attempt = pause.attempt
         if not pause.handler or attempt is None:
             return None
@@ -145,7 +141,7 @@ class Drive:
             self._task.cancel()
 
     def _meaning(self, pause: Pause, error: asyncio.CancelledError) -> BaseException:
-        """Our own cancel by its cause; one that came with something the handler has awaited is the handler's affair."""
+        """Convert a cancellation by this driver to a timeout or interruption. Return any other one unchanged."""
         assert pause.attempt is not None
         if self._expired and pause.attempt.timeout is not None:
             return timed_out(pause.attempt.timeout).with_traceback(error.__traceback__)
@@ -153,9 +149,9 @@ class Drive:
 
 
 class _Rest:
-    """The further steps of a coroutine that has already yielded ``future``, each in its context.
+    """The remaining steps of a coroutine that has already yielded ``future``, each run in its context.
 
-    Awaited, it answers what the coroutine has returned and what it has raised, one of which is None.
+    Awaiting it returns the coroutine's result and its exception, at least one of which is None.
     """
 
     __slots__ = ("_context", "_coroutine", "_future")
@@ -171,16 +167,16 @@ class _Rest:
             step, what = send, None
             try:
                 what = yield future
-            except GeneratorExit:  # the task itself is taken down
+            except GeneratorExit:  # the task itself is being destroyed
                 run(self._coroutine.close)
                 raise
             except BaseException as error:
-                step, what = throw, error.with_traceback(None)  # our frames say nothing to the handler
+                step, what = throw, error.with_traceback(None)  # hide this module's frames from the handler
             try:
                 future = run(step, what)
             except StopIteration as stop:
                 return stop.value, None
-            except BaseException as error:  # a value: an exit that leaves a task would end the loop
+            except BaseException as error:  # return it: a SystemExit that escapes a task would stop the loop
                 return None, error
 
 

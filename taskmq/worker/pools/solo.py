@@ -1,9 +1,9 @@
-"""One task at a time, on the fetch loop's own thread: no hand-over between threads, the fewest surprises.
+"""The solo pool, which runs one task at a time on the fetch loop's own thread.
 
-While a handler runs here, nobody turns the fetch loop. For a short one that is right, it is what makes solo cheap. A
-long one must not hold back jobs past 20 ms, nor keep a shutdown from handing back and giving up. So there is a
-*deputy*: when one handler has been running for 10 ms, it takes the loop's ``turn`` and keeps it going until that
-handler ends. It polls while there is work and sleeps deeply while there is none: short tasks never pay for a wake-up.
+The fetch loop does not run while a handler does, which is what makes this pool cheap for short tasks. A long task,
+however, must not delay hand-backs past 20 ms or block a shutdown. Once a handler has run for 10 ms, a *deputy* thread
+therefore takes the loop's ``turn`` lock and runs the loop until the handler finishes. The deputy polls while there is
+work and blocks while there is none, so short tasks never pay for waking it.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from taskmq.worker.threads import Services
 
 LONG = 0.010
-"""Seconds after which a running handler counts as long; also the deputy's polling interval."""
+"""Seconds after which a running handler counts as long. This is also the deputy's poll interval."""
 QUIET_POLLS = 100
-"""Polls without any work after which the deputy sleeps until it is woken."""
+"""The number of idle polls after which the deputy blocks until it is woken."""
 
 
 class SoloPool(Pool):
-    """Runs jobs between the turns of the fetch loop."""
+    """The pool that runs jobs between iterations of the fetch loop."""
 
     def __init__(self, queue: LocalQueue, executor: Executor) -> None:
         super().__init__(queue, executor)
@@ -45,7 +45,7 @@ class SoloPool(Pool):
         services.start("deputy", lambda: self._deputise(fetch, ended))
 
     def serve(self, fetch: FetchLoop) -> None:
-        """Turn the fetch loop, and run what it brings, by turns."""
+        """Alternate between stepping the fetch loop and running the jobs that it claims."""
         while not fetch.over:
             with fetch.turn:
                 if not fetch.over:
@@ -75,11 +75,11 @@ class SoloPool(Pool):
                 return
 
     def _next(self) -> Job | None:
-        """The next job to run; one that must be marked in the store first goes there, and comes back cleared."""
+        """Return the next job to run, or None. A last attempt is first sent to be marked, and returns once cleared."""
         if self._queue.closed:
             return None
         job = self._queue.look()
-        if job is not None and not job.cleared and job.startable(monotonic()):  # too late: run returns it
+        if job is not None and not job.cleared and job.startable(monotonic()):  # run() hands back a late job
             self._queue.marks.append(job)
             return None
         return job
@@ -96,21 +96,21 @@ class SoloPool(Pool):
             job = self._queue.running[0]
             if job is not None and monotonic() - job.started >= LONG:
                 self._stand_in(fetch, job)
-                if fetch.over:  # in our hands: the fetch thread is stuck in a handler that was given up
+                if fetch.over:  # the loop ended here, and the fetch thread is stuck in an abandoned handler
                     ended()
                     return
             quiet = quiet + 1 if job is None and self._served == served else 0
             served = self._served
 
     def _sleep(self) -> None:
-        """Sleep until there is work. It says so first and looks afterwards; ``_work`` does it the other way round."""
+        """Block until there is work. This sets ``_asleep`` before reading ``_busy``, and ``_work`` does the reverse."""
         self._asleep = True
         if not self._busy and not self._over:
             self._event.wait()
         self._asleep = False
 
     def _stand_in(self, fetch: FetchLoop, job: Job) -> None:
-        """Keep the loop turning while this job runs."""
+        """Run the fetch loop while this job is running."""
 
         def has_ended() -> bool:
             return self._queue.running[0] is not job

@@ -1,4 +1,4 @@
-"""N threads that run handlers. All of them are daemons: a handler that never returns cannot keep a process alive."""
+"""The thread pool. Its threads are daemons, so a handler that never returns cannot keep the process alive."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class ThreadsPool(Pool):
-    """One handler thread for each place in ``queue.running``."""
+    """The pool with one handler thread for each worker slot."""
 
     def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the handler threads."""
@@ -27,7 +27,7 @@ class ThreadsPool(Pool):
             services.start(f"handler-{place}", partial(self._handle, place))
 
     def _handle(self, place: int) -> None:
-        """The life of a handler thread."""
+        """Take and run jobs until the queue is closed."""
         own = Lock()
         own.acquire()
         queue, executor = self._queue, self._executor
@@ -38,7 +38,7 @@ class ThreadsPool(Pool):
 
 
 def run(job: Job, queue: LocalQueue, executor: Executor, place: int) -> None:
-    """Run one job unless it is too late for it."""
+    """Run one job, or hand it back if it may no longer start."""
     now = monotonic()
     if not job.startable(now):
         queue.done(job, YIELD)

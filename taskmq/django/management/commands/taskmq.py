@@ -1,4 +1,4 @@
-"""``manage.py taskmq``: the command line of taskmq for the app of ``TASKS``, with Django set up."""
+"""``manage.py taskmq``: run taskmq's command line for the app of ``TASKS``, with Django set up."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ from taskmq.cli.main import cli
 class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
     """``manage.py taskmq worker``, ``manage.py taskmq status``, and so on."""
 
-    help = "The command line of taskmq for the app of TASKS: worker, status, why, dead… Without words: all there is."
+    help = (
+        "Run a taskmq command (worker, status, why, dead, …) for the app of TASKS. Omit the command to list them all."
+    )
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
-        """All words are taskmq's."""
+        """Pass all arguments through to taskmq."""
         parser.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND …")
 
     def handle(self, *, words: list[str], **_: Any) -> None:
-        """Run the command; it ends the process with its exit code."""
+        """Run the command, which exits the process with its exit code."""
         os.environ["TASKMQ_APP"] = "taskmq.django.worker"
         cli(words, prog_name="manage.py taskmq", obj=OWN_PROCESS)

@@ -1,10 +1,10 @@
-"""Where a child process finds the app: by import, as the worker's own process did.
+"""Locate the app in the worker's process and import it in a child process.
 
-A child is a fresh interpreter. It must import the same handlers, so the app has to stand at the top level of a module:
-``shop.tasks:app``. Which module that is, ``taskmq worker shop.tasks:app`` is told; an embedded worker looks for it in
-the modules of its handlers. A program that is run as a script is imported by its children under the name it would have
-as a module (``python shop.py``: ``shop``), which is also what its handlers are named after. So the line that starts the
-worker must stand below ``if __name__ == "__main__"``, or each child would start a worker of its own; that is refused.
+A child is a new interpreter that must import the same handlers, so the app has to be a top-level name in a module, such
+as ``shop.tasks:app``. ``taskmq worker`` is given that name, and an embedded worker searches the modules of its
+handlers. Children import a script under its module name (``python shop.py`` becomes ``shop``), which is also the prefix
+of its handlers' names. The script must start its worker under ``if __name__ == "__main__"``. Otherwise each child would
+start its own worker, which raises an error.
 """
 
 from __future__ import annotations
@@ -30,11 +30,12 @@ _inside = False
 
 
 class Home(msgspec.Struct, array_like=True):
-    """What to import.
+    """The imports that a child needs.
 
-    ``app``      module and attribute
-    ``modules``  further modules, which register handlers
-    ``script``   name and path of the program, if it is one of these: it is imported first, as it was there
+    * ``app``: The app's module and attribute.
+    * ``modules``: Other modules that register handlers.
+    * ``script``: The main script's module name and path, if it is one of those modules. It is imported first, as it was
+      in the worker.
     """
 
     app: tuple[str, str]
@@ -46,16 +47,16 @@ class Home(msgspec.Struct, array_like=True):
 
 
 def find_home(app: RunnableApp, place: str | None) -> Home:
-    """Where children find this app; ``place``: ``module:attribute``, if it is known.
+    """Determine how children import this app. ``place`` is its ``module:attribute``, if known.
 
-    Raises ConfigError, with the way out, when no module has it.
+    Raise ConfigError if no module has the app.
     """
     modules = list(dict.fromkeys(task.function.__module__ for task in app.handlers.values()))
     where = _split(place) if place is not None else _search(app, modules)
     if where is None:
         raise ConfigError(
             "pool processes: its child processes import the app, and no module has this one. Assign it at the top "
-            "level of a module, app = App(…), or say where it is: import_as='shop.tasks:app'"
+            "level of a module, as in app = App(…), or pass its location: import_as='shop.tasks:app'"
         )
     names = [where[0], *modules]
     script = _script() if "__main__" in names else None
@@ -65,7 +66,7 @@ def find_home(app: RunnableApp, place: str | None) -> Home:
 
 
 def refuse_inside() -> None:
-    """Raise ConfigError in a child process: the worker's program runs its worker wherever it is imported."""
+    """Raise ConfigError in a child process, where starting a worker means that the script lacks a main guard."""
     if _inside:
         raise ConfigError(
             "a child process of the pool imported this program, and the program started a worker at once: "
@@ -79,7 +80,7 @@ def _split(place: str) -> tuple[str, str]:
 
 
 def _search(app: RunnableApp, modules: Iterable[str]) -> tuple[str, str] | None:
-    """A module's attribute that is this app: in the modules of its handlers, or wherever it was imported from."""
+    """Find the module and attribute that hold this app, searching its handlers' modules first."""
     for name in (*modules, *list(sys.modules)):
         for attribute, value in list(getattr(sys.modules.get(name), "__dict__", {}).items()):
             if value is app:
@@ -88,7 +89,7 @@ def _search(app: RunnableApp, modules: Iterable[str]) -> tuple[str, str] | None:
 
 
 def _script() -> tuple[str, str]:
-    """The program's name as a module, and its path; that is empty when the name can be imported."""
+    """Return the main script's module name and path. The path is empty if the name can be imported."""
     main = sys.modules["__main__"]
     spec = getattr(main, "__spec__", None)
     if spec is not None:  # python -m
@@ -97,7 +98,7 @@ def _script() -> tuple[str, str]:
     if file is None or not Path(file).is_file():
         raise ConfigError(
             "pool processes: its child processes import the app, and this one was typed in or came from a pipe; "
-            "put it into a file"
+            "save it in a file"
         )
     return script_name(file), str(Path(file).resolve())
 
@@ -106,7 +107,7 @@ def _script() -> tuple[str, str]:
 
 
 def open_home(home: Home) -> Any:
-    """Import everything and return what should be the app. What the modules raise gets out as it is."""
+    """Import all modules and return the object that should be the app. Import errors propagate."""
     global _inside
     _inside = True
     if home.script is not None:

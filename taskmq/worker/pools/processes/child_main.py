@@ -1,13 +1,12 @@
-"""A child process of the pool ``processes``: what runs in it. ``pools/processes/pool.py`` tells how the two work
-together.
+"""The main program of a child process. ``pool.py`` describes how it works with the worker.
 
-The main thread runs handlers, one after another, and a second thread reads what the worker says. Between them lies one
-deque, and as at the queue *whoever pops a task owns it*: the main thread pops from the left to run it, the reader from
-the right to return it. ``async def`` handlers run on an event loop thread of the child.
+The main thread runs handlers one at a time, and a reader thread receives the worker's messages. They share one deque,
+and the thread that pops a task owns it: the main thread pops from the left to run it, and the reader from the right to
+return it. ``async def`` handlers run on the child's own event loop thread.
 
-The end of the socket means that the worker is gone: then the child ends at once, in the middle of a task if need be,
-since nobody will take its outcome and the task will be run by another worker. SIGINT and SIGTERM are left to the
-worker, who steers: a service manager that stops every process of the unit reaches the children as well.
+If the socket closes, the worker is gone. The child then exits immediately, even during a task, because its outcome
+cannot be settled and another worker will run the task. The child ignores SIGINT and SIGTERM, since a service manager
+may signal every process of the unit and the worker must control the shutdown.
 """
 
 from __future__ import annotations
@@ -49,18 +48,18 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 WEIGHED = 0.02
-"""Seconds between two looks at the memory in use."""
+"""Seconds between measurements of memory use."""
 FROM_SOCKET = 1 << 18
 ORPHANED = 70
-"""Exit code of a child whose worker is gone."""
+"""The exit code of a child whose worker is gone."""
 _YIELD = Yield()
 
 
 @dataclass(frozen=True, slots=True)
 class ChildWorker:
-    """What the hooks ``worker_start`` and ``worker_stop`` get in a child process.
+    """The argument of the ``worker_start`` and ``worker_stop`` hooks in a child process.
 
-    ``name`` is that of the worker, ``pid`` the child's own.
+    ``name`` is the worker's name, and ``pid`` is the child's process id.
     """
 
     app: App
@@ -69,7 +68,7 @@ class ChildWorker:
 
 
 def main(socket_fd: int, memory_fd: int) -> int:
-    """Serve the worker at the other end of this socket; returns the exit code."""
+    """Serve the worker at the other end of this socket, and return the exit code."""
     ignore_signals()
     faulthandler.enable()
     print_by_line()
@@ -83,14 +82,16 @@ def main(socket_fd: int, memory_fd: int) -> int:
 
 
 class ChildMain:
-    """Runs what comes over ``line`` and keeps ``box``."""
+    """The child's main loop, which runs the tasks received on ``line`` and records their status in ``box``."""
 
     def __init__(self, line: socket.socket, box: BlackBox) -> None:
         self._line = line
         self._box = box
         self._todo: deque[protocol.Work | protocol.Heard] = deque()
         self._blocked: set[tuple[str, str | None]] = set()
-        """Partitions that a handler here has blocked: what the worker had sent before it knew must not start."""
+        """Partitions that a handler here has blocked. Their tasks must not start until the worker has acknowledged
+        that.
+        """
         self._event = AutoResetEvent()
         self._leaving = False
         self._sending = Lock()
@@ -103,14 +104,14 @@ class ChildMain:
         self._loop = LoopThread()
 
     def serve(self) -> int:
-        """From the first frame to the last."""
+        """Import the app, run tasks until told to leave, and return the exit code."""
         messages = self._messages()
         hello = next(messages)
         assert isinstance(hello, protocol.Hello)
         self._max_memory = hello.max_memory
         try:
             sys.path[:] = hello.path
-            sys.argv[:] = hello.argv  # as for multiprocessing: a program may look at them when it is imported
+            sys.argv[:] = hello.argv  # as in multiprocessing: the program may read them on import
             app = open_home(hello.home)
             if not isinstance(app, App):
                 raise ConfigError(f"{':'.join(hello.home.app)} is {app!r} in a child process, and not an App")
@@ -176,7 +177,7 @@ class ChildMain:
         with self._sending:
             if not self._box.keep(data):
                 self._send_kept()
-                if not self._box.keep(data):  # larger than the box
+                if not self._box.keep(data):  # too large for the shared memory
                     self._deliver(data)
                     return
             if self._kept_since is None:
@@ -231,7 +232,7 @@ class ChildMain:
             if kind is protocol.Batch:
                 self._todo.extend(message.items)
                 self._event.ring()
-            elif kind is protocol.Heard:  # in line: what was sent before it must not start
+            elif kind is protocol.Heard:  # queue it, so that earlier tasks of the partition stay blocked
                 self._todo.append(message)
                 self._event.ring()
             elif kind is protocol.TakeBack:
@@ -254,7 +255,7 @@ class ChildMain:
         back.reverse()
         self._todo.extend(message for message in back if isinstance(message, protocol.Heard))
         self._event.ring()
-        self._flush()  # what has ended goes first, so that the worker never sees a gap
+        self._flush()  # send outcomes first, so that the worker never sees a gap
         self._send(protocol.frame(protocol.Returned([work.number for work in back if isinstance(work, protocol.Work)])))
 
     def _messages(self) -> Iterator[Any]:
@@ -271,14 +272,14 @@ class ChildMain:
 
 
 def memory_in_use() -> int:
-    """Bytes of this process in memory; where that is not told, the most it ever had."""
+    """Return this process's resident memory in bytes, or its peak if the current value is unavailable."""
     try:
         return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except (OSError, ValueError, IndexError):
         import resource
 
-        most = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return most if sys.platform == "darwin" else most * 1024
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak if sys.platform == "darwin" else peak * 1024
 
 
 __all__ = ["ChildWorker", "main", "memory_in_use"]

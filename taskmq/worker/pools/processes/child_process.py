@@ -1,4 +1,4 @@
-"""One child process as its worker sees it: a socket, a black box, and what it is told and does in between."""
+"""The worker's handle on one child process: its socket, its shared status memory, and process control."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from taskmq.worker.pools.processes.shared_status import BlackBox, shared_memory
 
 FROM_SOCKET = 1 << 18
 FREEZING = 0.05
-"""The longest that a process may take to stop; one that hangs in the kernel takes longer."""
+"""The maximum seconds to wait for a process to stop on SIGSTOP. One that hangs in the kernel takes longer."""
 BURYING = 1.0
-"""Seconds between the end of its socket and the end of a process, before it is killed."""
+"""Seconds to wait for a process to exit after its socket has closed, before killing it."""
 
 _START = (
     "import sys; sys.path.insert(0, sys.argv[1]); from taskmq.worker.pools.processes.child_main import main; "
@@ -31,9 +31,9 @@ _ROOT = str(Path(__file__).resolve().parents[4])
 
 
 class Process:
-    """A child process. Nothing here blocks, except ``freeze`` and ``bury`` for a moment.
+    """A child process. No method blocks, except ``freeze`` and ``bury`` briefly.
 
-    ``box`` outlives it, for whoever still looks into it, and is let go with the last reference to this.
+    ``box`` remains readable after the process has exited, and is released with the last reference to this object.
     """
 
     def __init__(self, hello: bytes) -> None:
@@ -42,7 +42,7 @@ class Process:
         try:
             self.box = BlackBox(memory)
             command = [sys.executable, *_flags(), "-c", _START, _ROOT, str(theirs.fileno()), str(memory)]
-            # A fresh interpreter and no fork: this process has threads, and a fork would copy their locks as they are.
+            # Start a new interpreter instead of forking: this process has threads, whose locks a fork would copy.
             self._popen = subprocess.Popen(  # noqa: S603  # our own interpreter and module
                 command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(), memory), close_fds=True, process_group=0
             )
@@ -57,55 +57,55 @@ class Process:
         self.pid = self._popen.pid
         self.started_at = monotonic()
         self.death: int | None = _death_watch(self.pid)
-        """A descriptor that can be read once it is dead, although something it forked keeps its socket open."""
+        """A descriptor that becomes readable when the child exits, even if one of its forks keeps the socket open."""
         self._out = bytearray()
         self._cut = protocol.Frames()
         self.send(hello)
 
-    # ── talking ──
+    # ── messages ──
 
     @property
     def stuck(self) -> bool:
-        """Whether something waits until the socket takes more."""
+        """Whether data is waiting for the socket to become writable."""
         return bool(self._out)
 
     def send(self, data: bytes) -> None:
-        """Send it, as far as the socket takes it now; ``push`` sends the rest."""
+        """Send as much as the socket accepts now. ``push`` sends the rest."""
         self._out += data
         self.push()
 
     def push(self) -> None:
-        """Send what could not be sent yet."""
+        """Send the buffered data, as far as the socket accepts it."""
         try:
             while self._out:
                 del self._out[: self.line.send(self._out)]
         except BlockingIOError:
             pass
-        except OSError:  # it is dead, which the reading side finds out
+        except OSError:  # the child is dead, which the reading side detects
             self._out.clear()
 
     def receive(self) -> tuple[list[Any], bool]:
-        """What it has said; and whether it may say more."""
-        said: list[Any] = []
+        """Return the messages received so far, and whether the socket is still open."""
+        messages: list[Any] = []
         while True:
             try:
                 data = self.line.recv(FROM_SOCKET)
             except BlockingIOError:
-                return said, True
+                return messages, True
             except OSError:
                 data = b""
             if not data:
-                return said, False
-            said += map(protocol.to_worker.decode, self._cut.feed(data))
+                return messages, False
+            messages += map(protocol.to_worker.decode, self._cut.feed(data))
 
     def unsent(self) -> Iterator[Any]:
-        """The outcomes it has not sent. Exact only while it is frozen or dead."""
+        """Return the outcomes that the child has not sent. Reliable only while it is frozen or dead."""
         return map(protocol.to_worker.decode, protocol.Frames().feed(self.box.kept()))
 
-    # ── force ──
+    # ── process control ──
 
     def freeze(self) -> bool:
-        """Stop it where it is; False when that cannot be told."""
+        """Suspend the process with SIGSTOP. Return False if it cannot be confirmed to have stopped."""
         try:
             os.kill(self.pid, signal.SIGSTOP)
             end = monotonic() + FREEZING
@@ -118,7 +118,7 @@ class Process:
         return False
 
     def thaw(self) -> None:
-        """Let it go on."""
+        """Resume the process with SIGCONT."""
         with suppress(OSError):
             os.kill(self.pid, signal.SIGCONT)
 
@@ -129,7 +129,7 @@ class Process:
         self._popen.kill()  # a handler may have moved it to another group
 
     def bury(self) -> str:
-        """Wait until it is dead, helping if need be, and say how it died. Its box can still be read."""
+        """Wait for the process to exit, killing it if necessary, and describe how it ended. ``box`` stays readable."""
         try:
             code = self._popen.wait(BURYING)
         except subprocess.TimeoutExpired:
@@ -143,7 +143,7 @@ class Process:
 
 
 def cause_of_death(code: int) -> str:
-    """A return code in words: ``was killed by SIGSEGV``."""
+    """Describe a return code, as in ``was killed by SIGSEGV``."""
     if code >= 0:
         return f"exited with code {code}"
     try:
@@ -153,7 +153,7 @@ def cause_of_death(code: int) -> str:
 
 
 def _flags() -> list[str]:
-    """The options of this interpreter that change what code does."""
+    """Return this interpreter's command-line options that affect how code behaves."""
     options = ["-O"] * sys.flags.optimize
     options += [f"-W{option}" for option in sys.warnoptions]
     options += [f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items()]

@@ -1,4 +1,4 @@
-"""What the pool ``processes`` knows of each child process and of each of its places. Plain records."""
+"""The process pool's records of its children and worker slots."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from taskmq.worker.pools.processes.shared_status import Note
 
 
 class ProcessDied(Exception):
-    """The process that ran a task is gone, and the task's attempt with it."""
+    """The process that was running a task has died, which fails the attempt."""
 
 
 class Flight(NamedTuple):
-    """A job that was sent to a child, and when."""
+    """A job that was sent to a child, with the time at which it was sent."""
 
     job: Job
     sent: float
 
 
 class Verdict(NamedTuple):
-    """Why a process is ended by force: for which job, with which error, and for which reason."""
+    """The reason for killing a process: the job's number, the error to record, and the kind of stop."""
 
     number: int
     error: BaseException
@@ -31,20 +31,20 @@ class Verdict(NamedTuple):
 
 
 class ChildState:
-    """A process with what flies to it. Changed by the children thread alone."""
+    """A child process and its jobs in flight. Only the children thread modifies it."""
 
     def __init__(self, process: Process) -> None:
         self.process = process
         self.ready = False
         self.leaving = False
         self.flying: dict[int, Flight] = {}
-        """By number, in order."""
+        """The jobs that were sent and have not come back, by number and in order."""
         self.running = 0
         self.deadline: float | None = None
-        """When the running one is to be ended by force, for the reason ``verdict`` would then give."""
+        """When to kill the process if it is still running the current job. ``verdict`` has the reason."""
         self.verdict: Verdict | None = None
         self.condemned = False
-        """Whether it was killed by that verdict."""
+        """Whether the process was killed because of ``verdict``."""
         self.count = 0
         self.heard = monotonic()
         self.poked = False
@@ -54,16 +54,16 @@ class ChildState:
         self.retiring = False
         self.dead = False
         self.noted: Note | None = None
-        """The progress last heard of."""
+        """The latest progress report that was read."""
 
     @property
     def idle(self) -> bool:
-        """Whether it has nothing to do, and nothing is being prepared for it."""
+        """Whether the child has no job in flight and none that is being marked for it."""
         return not self.flying and self.marking is None
 
 
 class Slot:
-    """One of the N places: the child in service, and the one that starts or stands by."""
+    """A worker slot: its active child, and the replacement that is starting or on standby."""
 
     def __init__(self, place: int) -> None:
         self.place = place

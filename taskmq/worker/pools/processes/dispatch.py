@@ -1,7 +1,7 @@
-"""From the queue to child processes: which of them gets how many jobs.
+"""Distribute jobs from the local queue to the child processes.
 
-How many is arithmetic, ``room``, as in ``prefetch.py``; the rest is done by the children thread alone. Why a child has
-at most two batches is told in ``pools/processes/pool.py``.
+``room`` is a pure function, like those in ``prefetch.py``, and everything else runs on the children thread. ``pool.py``
+explains why a child holds at most two batches.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from taskmq.worker.pools.processes.supervisor import Supervisor
 from taskmq.worker.prefetch import FILL, SHORTEST, smooth
 
 BATCH = 64
-"""Most jobs in one batch."""
+"""The maximum number of jobs in one batch."""
 BATCH_BYTES = 1 << 18
 
 
 def room(left: int, flying: int, run_time: float | None, elapsed: float | None, distrust: bool = False) -> int:
-    """How many jobs a child may be sent now.
+    """Return how many jobs may be sent to a child now.
 
-    ``left``      how many it may still run before it is replaced, or more than a batch
-    ``flying``    how many it has
-    ``run_time``  average of recent runs, None before the first
-    ``elapsed``   how long its running one has been running, None while nothing runs
-    ``distrust``  something was taken back from it by the clock since a task of it last ended
+    * ``left``: How many more it may run before it is replaced, or at least a batch if there is no limit.
+    * ``flying``: How many it has in flight.
+    * ``run_time``: The average duration of recent runs, or None before the first.
+    * ``elapsed``: How long its current job has been running, or None if it has none.
+    * ``distrust``: Whether jobs were taken back for waiting too long since it last finished one.
     """
     batch = 0
     if run_time is not None and not distrust:
@@ -42,7 +42,7 @@ def room(left: int, flying: int, run_time: float | None, elapsed: float | None, 
 
 
 class Opening(NamedTuple):
-    """A child with room for so many jobs."""
+    """A child that can accept ``room`` more jobs."""
 
     slot: Slot
     child: ChildState
@@ -50,7 +50,7 @@ class Opening(NamedTuple):
 
 
 class Dispatch:
-    """Sends jobs. ``mail`` has the children thread called, when the queue has jobs and when a mark is answered."""
+    """The sender of jobs to children. ``mail`` wakes the children thread for new jobs and completed marks."""
 
     def __init__(
         self, queue: LocalQueue, supervisor: Supervisor, mail: Mailbox[Callable[[], None]], max_tasks: int | None
@@ -63,11 +63,11 @@ class Dispatch:
         self._run_time: float | None = None
 
     def learn(self, mean: float, count: int) -> None:
-        """So many jobs have run, for so many seconds on average."""
+        """Update the average run time with ``count`` jobs that took ``mean`` seconds each."""
         self._run_time = smooth(self._run_time, mean, count)
 
     def dispatch(self, now: float) -> None:
-        """Give jobs to the children that have room, those first that have least."""
+        """Send jobs to the children that have room, least loaded first."""
         queue = self._queue
         while openings := self._openings(now):
             if not queue.waiting():
@@ -97,7 +97,7 @@ class Dispatch:
         return room(left, len(child.flying), self._run_time, elapsed, child.distrust)
 
     def _fill(self, slot: Slot, child: ChildState, most: int, now: float) -> bool:
-        """Send up to so many jobs; False when none could be sent because the next must wait for an idle child."""
+        """Send up to ``most`` jobs. Return False if none was sent because the next one needs an idle child."""
         items: list[protocol.Work] = []
         size = 0
         queue = self._queue
@@ -133,7 +133,7 @@ class Dispatch:
     # ── last attempts ──
 
     def _mark(self, slot: Slot, child: ChildState, job: Job) -> None:
-        """Have the store told that this starts now. The child is kept free for it: what is marked must run."""
+        """Have the store mark a last attempt as started. The child is reserved for it, since a marked job must run."""
         child.marking = job
         self._queue.send_mark(job, self._mail.gate(lambda: self._start_marked(slot, child, job)))
 
@@ -142,7 +142,7 @@ class Dispatch:
         now = monotonic()
         if not job.startable(now) or self._queue.closed:
             self._queue.done(job, YIELD)
-        elif slot.child is not child:  # it has died meanwhile
+        elif slot.child is not child:  # the child has died in the meantime
             self._queue.put_back([job])
         else:
             self._send(slot, child, [self._work(child, job, now)])

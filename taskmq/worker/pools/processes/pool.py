@@ -1,60 +1,51 @@
-"""Child processes that run handlers: several interpreters at once, hard timeouts, and crashes that cost one task.
+"""The process pool, which provides parallelism, hard timeouts, and crashes that cost only one attempt.
 
 ::
 
-    queue ─► CHILDREN thread ──batches──► child 1: runs one task after another ──► black box 1 ─┐
-      ▲          │  ▲       ──batches──► child 2                              ──► black box 2 ─┤
-      └─outcomes─┘  └───────────────────── outcomes, at the end of a batch or after 2 ms ───────┘
+    queue ─► CHILDREN thread ──batches──► child 1: runs one task after another ──► shared status 1 ─┐
+      ▲          │  ▲       ──batches──► child 2                              ──► shared status 2 ─┤
+      └─outcomes─┘  └───────────────────── outcomes, at the end of a batch or after 2 ms ───────────┘
 
-One thread of the worker, *children*, speaks with all child processes over socket pairs and with nobody else: it takes
-jobs from the queue like a handler thread and returns their outcomes to it. Fetching, settling, leases and shutdown are
-what they are for the other pools.
+One worker thread, the *children* thread, communicates with all child processes over socket pairs. It takes jobs from
+the local queue like a handler thread and returns their outcomes. Claiming, settling, leases and shutdown work as in the
+other pools. This module contains that thread and handles the children's messages. ``dispatch.py`` distributes jobs,
+``termination.py`` enforces timeouts and cancels, and ``supervisor.py`` starts and replaces children.
 
-Which child gets how many jobs is decided in ``dispatch.py``, timeouts and cancels are enforced by ``termination.py``,
-and children are started and replaced by ``supervisor.py``; here is the thread that calls them, and what children say.
+State. ``ChildState.flying`` holds every job that was sent and has not come back, and only this thread changes it. Jobs
+are identified by numbers that increase across all children. Each child records its current job in shared memory that
+survives it (``shared_status.py``).
 
-What is authoritative. ``Child.flying`` holds every job that was sent and has not come back; only this thread changes
-it. Numbers name jobs, and grow over all children. Which job a child runs stands in its *black box*
-(``shared_status.py``), memory that the child shares with us and that survives it.
+Shared memory. When a child dies, the worker must know which task was running, and must not lose the outcomes of earlier
+tasks. A message at every start and end would cost two system calls and a wake-up per task, which is more than a short
+task takes. Sending outcomes only at the end of a batch would lose them all to a crash in its last task. Writing both to
+shared memory costs a microsecond and survives anything short of a machine failure.
 
-Why a black box. The worker must know which task was running when a child dies, and must not lose the outcomes of those
-that had ended before it. A message at each start and each end would tell, for two system calls and a wake-up of this
-process a task, more than a short task costs; a batch of outcomes sent at its end loses them all to a segfault in its
-last task. Written into shared memory, both cost a microsecond and survive anything but the machine.
+Batches. A child holds at most two batches of up to 10 ms of forecast work, so that it never waits for the worker, or a
+single job if jobs take longer. A job that has waited in a child for 20 ms is taken back (``TakeBack``, which the
+child's reader thread handles) and offered to the other children. If none is free, the fetch loop hands it back to the
+store. A handler that holds the GIL for a long time in C code delays this.
 
-How much a child has. At most two batches of at most 10 ms by the forecast, so that it never waits for us; one job alone
-when they take longer. As at the queue the limit is a clock: what has waited for 20 ms in a child is taken back
-(``TakeBack``; the child's reader thread answers what it has popped from the tail of its deque) and offered to the
-others, and the fetch loop hands it back to the store if none of them is free. One limit remains: a handler that holds
-the interpreter lock for long, in C code that does not release it, also holds up the answer.
+Crashes. A child's exit is detected by its socket closing, or through its pidfd if one of its forks keeps the socket
+open. The pool reads the rest of the socket, then the shared memory, and then applies any recorded reason for a kill.
+The running job fails according to its retry policy. All other jobs return to the queue in order and lose no attempt.
 
-Death. The end of a child shows as the end of its socket, or on its pidfd where something that it forked keeps the
-socket open. Then, in this order: what the socket still holds, what the black box holds, then the verdict. The job that
-was running fails by its retry policy – that is the one attempt a crash may cost –, everything else that flew goes back
-to the queue, in order, blamed for nothing.
+Timeouts. A kill must hit the right task, but between reading the shared memory and sending SIGKILL, the child may
+start its next one. The child is therefore frozen with SIGSTOP, inspected, and then killed or resumed. If it does not
+stop within 50 ms because it hangs in the kernel, it is resumed and tried again shortly. A coroutine gets one extra
+second so that its own event loop can cancel it with a traceback, and is killed only if it blocks. A cancel request
+notifies the handler first (``current().cancelled``, CancelledError) and kills it 0.2 s later. Each child leads its own
+process group, so a kill or a crash also ends the programs that its handler started.
 
-Force. A timeout ends a process, and must end it in the right task. Between our look into the box and our SIGKILL the
-child may end that task and begin the next. So it is *frozen* first (SIGSTOP), then we look, then it is killed or
-thawed. One that does not stop within 50 ms, since it hangs in the kernel, is thawed and tried again a moment later. A
-coroutine has a second longer than its timeout, since its own event loop ends it, with a traceback; should it block, it
-is killed like the others. A cancel tells the handler first (``current().cancelled``, CancelledError), and kills 0.2 s
-later. Each child leads its own process group, so a kill or a crash also ends the programs that its handler started.
-
-Recycling. A child that has run ``max_tasks`` tasks, or that has more than ``max_memory`` in memory after a task, starts
-no further task and is replaced. With ``max_tasks`` the successor starts when half of the tasks are left, so there is no
+Recycling. A child that has run ``max_tasks`` tasks, or that uses more than ``max_memory`` after a task, starts no
+further task and is replaced. With ``max_tasks`` the successor starts when half of the tasks are left, so there is no
 gap. With ``max_memory`` the worker slot is empty until the successor has imported the app.
 
-Credentials. We send no URL and nothing of the store. A child imports the app, which then has its URL as the worker's
-own process had it (usually from the environment, which children inherit like everything else that is started). It opens
-the store at the first use, which comes if a handler enqueues or looks something up; handlers that do not never connect.
+Credentials. The worker sends no URL or store state. A child imports the app and so gets the URL in the same way as the
+worker did, usually from the inherited environment. It connects to the store only if a handler uses it.
 
-Hooks. before_run, after_run, failed and dead fire in the child, where the handler runs; for a task whose child died
-they fire here. worker_start and worker_stop fire here with the Worker, and in each child with a ``ChildWorker``: a
-connection that handlers use must be opened where they run.
-
-Rejected: ``multiprocessing.Pool`` and ``concurrent.futures`` (a broken child breaks the executor, and neither tells
-which task did it; pickle); forking (threads hold locks); a socket to the store in each child (N times the connections,
-and nobody left to renew the lease of a task that blocks).
+Hooks. ``before_run``, ``after_run``, ``failed`` and ``dead`` run in the child with the handler, or in the worker if the
+child has died. ``worker_start`` and ``worker_stop`` run in the worker with the Worker, and also in each child with a
+``ChildWorker``, because connections must be opened in the process that uses them.
 """
 
 from __future__ import annotations
@@ -93,15 +84,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 LOOK = 0.003
-"""Seconds between two looks at children that have more than they run."""
+"""Seconds between polls of children that have jobs waiting."""
 LEAVING = 5.0
-"""Seconds that children have to leave when the worker stops, for their hooks ``worker_stop``; then they are killed."""
+"""Seconds that children get for their ``worker_stop`` hooks at shutdown before they are killed."""
 ANSWERS = 0.05
-"""Seconds that the children have to return what they hold when the worker stops, before it goes back without theirs."""
+"""Seconds to wait at shutdown for all children to return their unstarted jobs, before handing back the rest."""
 
 
 class ProcessesPool(Pool):
-    """Runs jobs in child processes. ``hello`` is the first frame each of them gets."""
+    """The pool that runs jobs in child processes. ``hello`` returns the first message for each child."""
 
     def __init__(
         self,
@@ -135,21 +126,21 @@ class ProcessesPool(Pool):
         self._pipe = os.pipe()
         for end in self._pipe:
             os.set_blocking(end, False)
-        self._mail.opened()  # what was rung before there was a pipe was not heard
+        self._mail.opened()  # reset any wake-up that was lost before the pipe existed
         self._thread = services.start("children", self._serve)
 
     # ── from other threads ──
 
     def _wake(self) -> None:
-        with suppress(OSError):  # full is as good as rung; closed: nobody listens any more
+        with suppress(OSError):  # a full pipe already wakes the thread, and a closed one has no reader
             os.write(self._pipe[1], b"\0")
 
     def cancel(self, job: Job, stop: Stop = Stop.CANCEL) -> None:
-        """Tell the handler, and end its process a moment later if it still runs."""
+        """Ask the handler to stop, and kill its process shortly afterwards if it is still running."""
         self._mail.put(lambda: self._cancel(job, stop))
 
     def overdue(self, now: float) -> None:
-        """Timeouts are enforced here. What the heartbeat needs is who runs, and what they say of their progress."""
+        """Update the start times and progress of running jobs for the heartbeat. Timeouts are enforced elsewhere."""
         for slot in self._supervisor.slots:
             child = slot.child
             if child is None:
@@ -164,18 +155,18 @@ class ProcessesPool(Pool):
             self._note(child, number, job, child.process.box.noted())
 
     def _note(self, child: ChildState, number: int, job: Job, noted: Note | None) -> None:
-        """Take notice of the progress of the job with this number, if it is that job's and news."""
+        """Record a progress report if it is new and belongs to the job with this number."""
         if noted is not None and noted.number == number and noted != child.noted:
             child.noted = noted
             self._news.tell(job.delivery, noted.progress)
 
     def withdraw(self) -> None:
-        """Have all children return what they have not started."""
+        """Ask all children to return their unstarted jobs."""
         self._withdrawing = True
         self._mail.put(self._withdraw)
 
     def abandon(self) -> None:
-        """Kill every child that runs something: what is given back must not run in two places."""
+        """Kill every child that has a job, so that a task that is handed back cannot run twice at once."""
         self._force.abandoned = True
         for slot in self._supervisor.slots:
             if slot.child is not None and slot.child.flying:
@@ -185,7 +176,7 @@ class ProcessesPool(Pool):
         """Do nothing: the hooks were called when the killed children exited."""
 
     def stop(self) -> None:
-        """Let the children leave; kill those that have not left in time."""
+        """Ask the children to exit, and kill those that do not exit in time."""
         self._end_at = monotonic() + LEAVING
         self._over = True
         self._mail.ring()
@@ -204,7 +195,7 @@ class ProcessesPool(Pool):
                 self._turn(monotonic())
                 self._select(self._patience())
             self._farewell()
-        finally:  # the worker stops when this thread dies; no child may outlive it, no job may hang
+        finally:  # if this thread dies, no child may outlive it and no job may be left unsettled
             self._collapse()
             self._selector.close()
 
@@ -215,13 +206,13 @@ class ProcessesPool(Pool):
     def _listen(self, events: int) -> None:
         with suppress(BlockingIOError):
             os.read(self._pipe[0], 4096)
-        self._mail.opened()  # after the read, which would swallow the byte of whoever rings in between
+        self._mail.opened()  # after the read, which could consume the byte of a concurrent wake-up
         letters = self._mail.letters
         while letters:
             letters.popleft()()
 
     def _turn(self, now: float) -> None:
-        """What does not announce itself, and what can be done now."""
+        """Poll the children, replace them as needed, and dispatch jobs."""
         for slot in self._supervisor.slots:
             child = slot.child
             if child is not None:
@@ -235,7 +226,7 @@ class ProcessesPool(Pool):
             self._dispatch.dispatch(now)
 
     def _patience(self) -> float | None:
-        """Seconds until there may be something to see without an event."""
+        """Return the seconds until the next poll is needed, or None to wait for an event."""
         now = monotonic()
         times = [self._await_until] if self._awaited else []
         for slot in self._supervisor.slots:
@@ -250,10 +241,10 @@ class ProcessesPool(Pool):
                 times.append(now + LOOK)
         return max(0.0, min(times) - now) if times else None
 
-    # ── who runs what ──
+    # ── running jobs ──
 
     def _observe(self, slot: Slot, child: ChildState, now: float) -> None:
-        """Look into the box of a child that has jobs."""
+        """Read a busy child's shared status, enforce its deadline, and take back jobs that have waited too long."""
         if not child.flying:
             return
         number, at = child.process.box.started()
@@ -276,7 +267,7 @@ class ProcessesPool(Pool):
         job.started = at
         self._queue.running[slot.place] = job
         self._force.begun(child, job, at)
-        if job.usable_until == NEVER:  # its lease was lost, or it was cancelled, while it was on its way
+        if job.usable_until == NEVER:  # cancelled, or its lease was lost, while it was in flight
             self._force.cancel(child)
 
     def _cancel(self, job: Job, stop: Stop) -> None:
@@ -292,7 +283,7 @@ class ProcessesPool(Pool):
                 self._has_started(slot, child, number, at)
             self._force.cancel(child, stop)
 
-    # ── what children say ──
+    # ── messages from children ──
 
     def _on_line(self, slot: Slot, child: ChildState, events: int) -> None:
         if child.dead:
@@ -301,8 +292,8 @@ class ProcessesPool(Pool):
             child.process.push()
             self._supervisor.watch(slot, child)
         if events & selectors.EVENT_READ:
-            said, more = child.process.receive()
-            self._hear(slot, child, said)
+            messages, more = child.process.receive()
+            self._hear(slot, child, messages)
             if not more:
                 self._dead(slot, child)
 
@@ -311,12 +302,12 @@ class ProcessesPool(Pool):
             self._hear(slot, child, child.process.receive()[0])
             self._dead(slot, child)
 
-    def _hear(self, slot: Slot, child: ChildState, said: Iterable[Any]) -> None:
-        """Take notice of what a child has said, in order."""
+    def _hear(self, slot: Slot, child: ChildState, messages: Iterable[Any]) -> None:
+        """Process a child's messages in order."""
         child.heard = monotonic()
         child.poked = False
         count, time = 0, 0.0
-        for message in said:
+        for message in messages:
             if type(message) is protocol.Ended:
                 ran = self._ended(slot, child, message)
                 if ran is not None:
@@ -333,10 +324,10 @@ class ProcessesPool(Pool):
             self._dispatch.learn(time / count, count)
 
     def _ended(self, slot: Slot, child: ChildState, message: protocol.Ended) -> float | None:
-        """How long it ran; None if it was not started, or has been heard of before."""
+        """Record a job's outcome. Return its run time, or None if it never started or was already recorded."""
         flight = child.flying.pop(message.number, None)
         if flight is None:
-            return None  # told twice: once over the socket and once by the box
+            return None  # reported twice: over the socket and in shared memory
         job = flight.job
         child.distrust = False
         if message.number == child.running:
@@ -379,16 +370,16 @@ class ProcessesPool(Pool):
             self._take_back(child)
 
     def _give_back(self) -> None:
-        """Return what has come back from all children: last first, as it was sent."""
+        """Hand back the jobs that the children have returned, in reverse order of sending."""
         for number in sorted(self._returned, reverse=True):
             self._queue.done(self._returned[number], YIELD)
         self._returned = {}
         self._queue.wake()
 
-    # ── the end of a child ──
+    # ── child exits ──
 
     def _dead(self, slot: Slot, child: ChildState) -> None:
-        """A child's socket has ended, or its process: hear the last of it."""
+        """Clean up after a child's socket has closed or its process has exited, and read its last outcomes."""
         child.dead = True
         self._supervisor.forget(child)
         how = child.process.bury()
@@ -398,7 +389,7 @@ class ProcessesPool(Pool):
             self._mourn(slot, child, number, at, how)
 
     def _mourn(self, slot: Slot, child: ChildState, number: int, at: float, how: str) -> None:
-        """Settle what flew: the running one by its verdict, the others unblamed."""
+        """Fail the job that a dead child was running, and return its other jobs without consuming an attempt."""
         victim = child.flying.pop(number, None)
         self._queue.running[slot.place] = None
         rest = {key: flight.job for key, flight in child.flying.items()}
@@ -419,10 +410,10 @@ class ProcessesPool(Pool):
         else:
             self._queue.put_back(list(rest.values()))
 
-    # ── the end ──
+    # ── shutdown ──
 
     def _farewell(self) -> None:
-        """Let all children leave, and listen to them until they have."""
+        """Ask all children to exit, and process their messages until they have."""
         for _, child in self._supervisor.all():
             child.leaving = True
             child.process.send(protocol.frame(protocol.Leave()))
@@ -431,7 +422,7 @@ class ProcessesPool(Pool):
             self._select(left)
 
     def _collapse(self) -> None:
-        """Kill whoever is left and return their jobs, as well as that can be told."""
+        """Kill the remaining children and return their jobs as far as possible."""
         for slot, child in self._supervisor.all():
             child.process.kill()
             child.leaving = False

@@ -1,6 +1,6 @@
-"""What a worker and its child processes say to each other: frames of four bytes of length and one msgpack message.
+"""The messages between a worker and its children. Each frame is a four-byte length and one msgpack message.
 
-Everything a handler needs travels, and nothing of the store: no URL, no connection, no store's token of a delivery.
+Messages carry everything that a handler needs, but no store URL, connection or delivery token.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ LENGTH = Layout("<I")
 
 
 class Hello(msgspec.Struct, array_like=True, tag=0):
-    """The first frame: what to import, and how loud to log. ``path`` and ``argv`` are those of ``sys``.
+    """The first message: what to import and how to log. ``path`` and ``argv`` are copied from ``sys``.
 
-    ``worker`` is the worker's name, and ``queues`` are those that it serves.
+    ``worker`` is the worker's name, and ``queues`` are the queues that it serves.
     """
 
     path: list[str]
@@ -40,7 +40,7 @@ class Hello(msgspec.Struct, array_like=True, tag=0):
 
 
 class Work(msgspec.Struct, array_like=True, gc=False):
-    """One delivery. ``number`` grows with each that the worker sends; ``usable_until`` is monotonic, as in a Job."""
+    """One delivery. ``number`` increases with each one sent, and ``usable_until`` is monotonic, as in a Job."""
 
     number: int
     usable_until: float
@@ -62,32 +62,32 @@ class Work(msgspec.Struct, array_like=True, gc=False):
 
 
 class Batch(msgspec.Struct, array_like=True, tag=1):
-    """Run these, in this order."""
+    """A request to run these deliveries in order."""
 
     items: list[Work]
 
 
 class TakeBack(msgspec.Struct, array_like=True, tag=2):
-    """Return all you have not started."""
+    """A request to return all unstarted deliveries."""
 
 
 class Cancel(msgspec.Struct, array_like=True, tag=3):
-    """Tell this one to stop, if it runs."""
+    """A request to stop this delivery, if it is running."""
 
     number: int
     stop: Stop = Stop.CANCEL
 
 
 class Flush(msgspec.Struct, array_like=True, tag=4):
-    """Send the outcomes you have."""
+    """A request to send the buffered outcomes."""
 
 
 class Leave(msgspec.Struct, array_like=True, tag=5):
-    """End, when all you have has been run."""
+    """A request to exit after running all received deliveries."""
 
 
 class Heard(msgspec.Struct, array_like=True, tag=6):
-    """The worker knows that a handler here has blocked this partition: what it sends from now on may be started."""
+    """The worker's acknowledgement that a handler blocked this partition. Later deliveries of it may start."""
 
     queue: str
     partition: str | None
@@ -100,23 +100,23 @@ ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | Heard
 
 
 class Ready(msgspec.Struct, array_like=True, tag=0):
-    """The app is imported, with these handlers."""
+    """The child has imported the app, which has these handlers."""
 
     handlers: list[str]
     memory: int
 
 
 class Failed(msgspec.Struct, array_like=True, tag=1):
-    """The app cannot be imported."""
+    """The child could not import the app."""
 
     error: str
     traceback: str
 
 
 class Ended(msgspec.Struct, array_like=True, tag=2):
-    """How one ended. Times are monotonic, which all processes of a machine share; 0.0 when it was not started.
+    """A delivery's outcome and final progress.
 
-    ``progress`` is the last that it said of itself.
+    Times are monotonic, which is shared by all processes on a machine. ``started`` is 0.0 if it never started.
     """
 
     number: int
@@ -127,7 +127,7 @@ class Ended(msgspec.Struct, array_like=True, tag=2):
 
 
 class Returned(msgspec.Struct, array_like=True, tag=3):
-    """The answer to TakeBack: these were not started and never will be here, in the order they had been sent."""
+    """The response to TakeBack: the deliveries that this child will never start, in their original order."""
 
     numbers: list[int]
 
@@ -140,19 +140,19 @@ to_worker: msgspec.msgpack.Decoder[ToWorker] = msgspec.msgpack.Decoder(ToWorker)
 
 
 def frame(message: ToChild | ToWorker) -> bytes:
-    """The message as it goes over the socket."""
+    """Encode a message as a frame."""
     data = _encoder.encode(message)
     return LENGTH.pack(len(data)) + data
 
 
 class Frames:
-    """Cuts what comes out of a socket into messages."""
+    """A parser that splits a byte stream into frames."""
 
     def __init__(self) -> None:
         self._rest = b""
 
     def feed(self, data: bytes) -> Iterator[memoryview]:
-        """The messages that are complete now, encoded."""
+        """Add received data and yield the encoded messages that are now complete."""
         whole = self._rest + data if self._rest else data
         view, at, end = memoryview(whole), 0, len(whole)
         while end - at >= 4:
@@ -165,7 +165,7 @@ class Frames:
 
 
 def work(number: int, usable_until: float, delivery: Delivery) -> Work:
-    """A delivery as it goes to a child."""
+    """Convert a delivery to the form that is sent to a child."""
     return Work(
         number,
         usable_until,
@@ -188,7 +188,7 @@ def work(number: int, usable_until: float, delivery: Delivery) -> Work:
 
 
 def delivery(work: Work) -> Delivery:
-    """A delivery as the child's handlers see it."""
+    """Convert a received message back to a delivery."""
     return Delivery(
         id=work.id,
         queue=work.queue,

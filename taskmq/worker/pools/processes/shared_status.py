@@ -1,12 +1,11 @@
-"""The black box of a child process: a page of memory that it shares with its worker and that survives it.
+"""The status of a child process, kept in memory that it shares with its worker and that survives its death.
 
-A child writes down which task it starts before it starts it, and keeps the outcomes it has not sent yet. When it dies,
-of whatever and at whatever moment, the worker opens the box: the one that was running is known without a system call a
-task, and nothing that had ended is lost or done again. It also holds what changes often and only its latest value
-counts: the running task's progress, and the child's memory.
+A child records each task before starting it, and keeps its unsent outcomes here. Whenever and however the child dies,
+the worker can tell which task was running, without a system call per task, and no finished task is lost or repeated.
+The memory also holds values of which only the latest matters: the running task's progress and the child's memory use.
 
-One side writes each field. A number that says "this is valid" is written after what it speaks of: the start's time
-before its number, outcomes before their length. Progress can change while it is read, so it carries a checksum.
+Each field has one writer. A value that marks data as valid is written after that data: the start time before the job
+number, and outcomes before their length. Progress can change while it is being read, so it has a checksum.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _NOTE = Layout("<qII")
 _STARTED, _STARTED_AT, _LENGTH, _MEMORY, _PROGRESS = 0, 8, 16, 24, 32
 _OUTCOMES = 4096
 ROOM = SIZE - _OUTCOMES
-"""Bytes of outcomes that fit."""
+"""The space for outcomes, in bytes."""
 
 _progress = msgspec.msgpack.Decoder(Progress)
 _encoder = msgspec.msgpack.Encoder()
@@ -43,9 +42,9 @@ class Note(NamedTuple):
 
 
 class BlackBox:
-    """Both sides' view of it; ``fd`` is that of the memory, which the child inherits.
+    """A view of the shared memory, used by both processes. The child inherits ``fd``.
 
-    It is not closed but dropped: the worker's threads look into it whenever they like, and the memory goes with the
+    It is never closed explicitly, because the worker's threads may read it at any time. The memory is released with the
     last reference.
     """
 
@@ -55,12 +54,12 @@ class BlackBox:
     # ── the child writes ──
 
     def start(self, number: int, now: float) -> None:
-        """Number so-and-so starts now."""
+        """Record that the job with this number starts at ``now``."""
         _TIME.pack_into(self._map, _STARTED_AT, now)
         _NUMBER.pack_into(self._map, _STARTED, number)
 
     def keep(self, frame: bytes) -> bool:
-        """Keep an outcome that is not sent yet; False when there is no room for it."""
+        """Append an unsent outcome. Return False if it does not fit."""
         (length,) = _NUMBER.unpack_from(self._map, _LENGTH)
         end = length + len(frame)
         if end > ROOM:
@@ -70,15 +69,15 @@ class BlackBox:
         return True
 
     def sent(self) -> None:
-        """What was kept has been sent. (Should the child die before it says so, the worker gets it twice.)"""
+        """Clear the outcomes after sending them. If the child dies before this, the worker receives them twice."""
         _NUMBER.pack_into(self._map, _LENGTH, 0)
 
     def weigh(self, memory: int) -> None:
-        """So many bytes does the child have in memory."""
+        """Record the child's memory use in bytes."""
         _NUMBER.pack_into(self._map, _MEMORY, memory)
 
     def note(self, number: int, progress: Progress) -> None:
-        """The progress of the one that runs."""
+        """Record the running job's progress."""
         data = _encoder.encode(progress)
         self._map[_PROGRESS + _NOTE.size : _PROGRESS + _NOTE.size + len(data)] = data
         _NOTE.pack_into(self._map, _PROGRESS, number, len(data), zlib.crc32(data, number))
@@ -86,23 +85,23 @@ class BlackBox:
     # ── the worker reads ──
 
     def started(self) -> tuple[int, float]:
-        """Which one was started last, and when; number 0: none yet."""
+        """Return the number and start time of the latest job. The number is 0 before the first."""
         (number,) = _NUMBER.unpack_from(self._map, _STARTED)
         (at,) = _TIME.unpack_from(self._map, _STARTED_AT)
         return number, at
 
     def kept(self) -> bytes:
-        """The outcomes that are not sent yet, as frames. Exact only when the child does not run."""
+        """Return the unsent outcomes as frames. Reliable only while the child is frozen or dead."""
         (length,) = _NUMBER.unpack_from(self._map, _LENGTH)
         return self._map[_OUTCOMES : _OUTCOMES + length]
 
     def memory(self) -> int:
-        """Bytes, as last weighed."""
+        """Return the last recorded memory use in bytes."""
         (memory,) = _NUMBER.unpack_from(self._map, _MEMORY)
         return int(memory)
 
     def noted(self) -> Note | None:
-        """The latest progress and whose it is; None when there is none, or it is being written."""
+        """Return the latest progress with its job number, or None if there is none or it is being written."""
         number, length, check = _NOTE.unpack_from(self._map, _PROGRESS)
         if not length or length > _OUTCOMES - _PROGRESS - _NOTE.size:
             return None
@@ -113,7 +112,7 @@ class BlackBox:
 
 
 def shared_memory() -> int:
-    """A file descriptor of fresh shared memory without a name, so that nothing is left behind."""
+    """Return a descriptor for new shared memory. It is anonymous, so nothing is left behind."""
     if hasattr(os, "memfd_create"):
         fd = os.memfd_create("taskmq")
     else:

@@ -1,7 +1,7 @@
-"""Children of the pool ``processes``: started, put into service, replaced in time, and started again when they fail.
+"""Start, replace and restart the children of the process pool.
 
-Each place has at most one child in service. Its successor is started ahead and stands by; a child that retires first
-ends what it has, then leaves, and its place goes to the successor in the same moment.
+Each worker slot has at most one active child. Its successor is started in advance and waits on standby. A retiring
+child finishes its jobs and then exits, and the successor takes over the slot at the same moment.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ log = logging.getLogger("taskmq.worker")
 
 FIRST_PAUSE = 0.4
 LONGEST_PAUSE = 30.0
-"""Seconds before the next try after a child that failed to start."""
+"""The maximum seconds before retrying after a child has failed to start."""
 TRIES = 3
-"""Children that must have failed to start, each place's among them, before a worker that never had one gives up."""
+"""If no child has ever started, the worker gives up after this many failures, including one in every slot."""
 
 Listener = Callable[[Slot, ChildState, int], None]
 
 
 class Supervisor:
-    """The places and their children. Used by the children thread alone, and read by others.
+    """The worker slots and their children. Only the children thread modifies them, but other threads read them.
 
-    ``on_line`` and ``on_death`` are told of a socket that has something, and of a process that has ended.
-    ``complaint`` is what the last child that could not import the app has said.
+    ``on_line`` is called when a child's socket is ready, and ``on_death`` when a child has exited. ``complaint`` is the
+    error of the last child that could not import the app.
     """
 
     on_line: Listener
@@ -55,7 +55,7 @@ class Supervisor:
     ) -> None:
         self.slots = [Slot(place) for place in range(len(queue.running))]
         self.complaint = ""
-        queue.places = 0  # until the first child is there
+        queue.places = 0  # until the first child is ready
         self._queue = queue
         self._executor = executor
         self._make_hello = hello
@@ -67,16 +67,16 @@ class Supervisor:
         self._ever = False
 
     def open(self) -> None:
-        """Settle what every child is told first."""
+        """Encode the first message, which is the same for every child."""
         self._hello = protocol.frame(self._make_hello())
 
     def all(self) -> list[tuple[Slot, ChildState]]:
-        """Every child that has not ended."""
+        """Return every child that has not exited."""
         alive = [(slot, child) for slot in self.slots for child in (slot.child, slot.next) if child is not None]
         return alive + [(self.slots[0], child) for child in self._leavers]
 
     def lost(self, slot: Slot, child: ChildState, how: str) -> bool:
-        """A child has ended; whether it was in service."""
+        """Remove a child that has exited, and return whether it was active."""
         if child is slot.child:
             slot.child = None
             self._change_places(-1)
@@ -91,7 +91,7 @@ class Supervisor:
     def _spawn(self, slot: Slot) -> None:
         try:
             child = ChildState(Process(self._hello))
-        except OSError as error:  # no more processes or files to be had
+        except OSError as error:  # out of processes or file descriptors
             self._stillborn(slot, f"cannot be started ({error})")
             return
         slot.next = child
@@ -102,7 +102,7 @@ class Supervisor:
             )
 
     def watch(self, slot: Slot, child: ChildState) -> None:
-        """Listen to a child, and for room in its socket if something waits for that."""
+        """Watch a child's socket for messages and, if data is waiting to be sent, for writability."""
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if child.process.stuck else 0)
         data = lambda events: self.on_line(slot, child, events)  # noqa: E731
         try:
@@ -111,7 +111,9 @@ class Supervisor:
             self._selector.register(child.process.line, events, data)
 
     def tend(self, slot: Slot, now: float) -> None:
-        """Fill the place, and start the successor of a child whose time is coming."""
+        """Fill an empty slot, start a successor for a child that is near its limit, and retire one that has reached
+        it.
+        """
         child = slot.child
         if slot.next is None and now >= slot.not_before and (child is None or self._is_old(child)):
             self._spawn(slot)
@@ -132,7 +134,7 @@ class Supervisor:
         return self._max_memory is not None and child.count > 0 and child.process.box.memory() > self._max_memory
 
     def _promote(self, slot: Slot) -> None:
-        """Put the child that stands by into service."""
+        """Make the slot's standby child active."""
         if slot.child is None and slot.next is not None and slot.next.ready:
             slot.child, slot.next = slot.next, None
             self._change_places(1)
@@ -151,7 +153,7 @@ class Supervisor:
         self._queue.wake()
 
     def ready(self, slot: Slot, child: ChildState, message: protocol.Ready) -> None:
-        """A child has come up."""
+        """Record that a child has imported the app."""
         child.ready = True
         slot.failures = 0
         took = monotonic() - child.process.started_at
@@ -162,7 +164,7 @@ class Supervisor:
         self._promote(slot)
 
     def _look_over(self, message: protocol.Ready) -> None:
-        """What the first child shows to be wrong with all of them."""
+        """Log the problems that the first child reveals, since they apply to all children."""
         missing = sorted(self._executor.known - set(message.handlers))
         if missing:
             log.error(
@@ -179,7 +181,7 @@ class Supervisor:
             )
 
     def forget(self, child: ChildState) -> None:
-        """Listen to this one no more."""
+        """Stop watching a child."""
         self._leavers.discard(child)
         for source in (child.process.line, child.process.death):
             if source is not None:
@@ -187,7 +189,7 @@ class Supervisor:
                     self._selector.unregister(source)
 
     def _stillborn(self, slot: Slot, how: str) -> None:
-        """A child never came up: try again, but not in a circle, and not for ever if none ever did."""
+        """Back off after a child failed to start. Raise ConfigError if none has ever started after several tries."""
         slot.failures += 1
         failures = [one.failures for one in self.slots]
         if not self._ever and all(failures) and sum(failures) >= TRIES:

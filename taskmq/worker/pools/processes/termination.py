@@ -1,7 +1,7 @@
-"""Force against child processes: timeouts and cancels that end one in the right task, and what that task is told.
+"""Kill child processes on timeouts and cancel requests, and decide the outcome of the affected task.
 
-Why a process is frozen before it is killed is told in ``pools/processes/pool.py``. Everything here is done by the
-children thread, but for ``abandoned``, which the fetch thread sets.
+``pool.py`` explains why a process is frozen before it is killed. Everything here runs on the children thread, except
+that the fetch thread sets ``abandoned``.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 UNFROZEN = 0.2
-"""Seconds until the next try to end a process that did not stop to be looked at."""
+"""Seconds before retrying to kill a process that did not stop for inspection."""
 COROUTINE_MOMENT = 1.0
-"""Seconds that a coroutine has beyond its timeout, to be ended by its event loop."""
+"""Extra seconds after its timeout in which a coroutine's own event loop can cancel it."""
 
 
 class Enforcement:
-    """Sets deadlines and verdicts of children, and carries them out.
+    """The deadlines of the children's running jobs, and their enforcement.
 
-    ``abandoned``  all jobs have been given back: whose process ends now is told that, and nothing else
+    ``abandoned`` is set once a shutdown has handed back all jobs. Any later exit then counts as caused by the shutdown,
+    unless the job was cancelled.
     """
 
     def __init__(self, executor: Executor) -> None:
@@ -40,7 +41,7 @@ class Enforcement:
         self._executor = executor
 
     def begun(self, child: ChildState, job: Job, at: float) -> None:
-        """The running job of a child has begun; it may take as long as its timeout."""
+        """Set the deadline for a job that a child has just started, if it has a timeout."""
         child.deadline = None
         bound = self._executor.bound(job.delivery)
         if bound is not None:
@@ -50,39 +51,40 @@ class Enforcement:
             child.verdict = Verdict(child.running, error, Stop.TIMEOUT)
 
     def cancel(self, child: ChildState, stop: Stop = Stop.CANCEL) -> None:
-        """Tell its running job to stop, once; a moment later its process is ended."""
+        """Ask the child's running job to stop, once, and schedule the kill of its process."""
         if child.verdict is None or child.verdict.stop is Stop.TIMEOUT:
             child.process.send(protocol.frame(protocol.Cancel(child.running, stop)))
             child.deadline = monotonic() + LAST_MOMENT
             child.verdict = Verdict(child.running, interrupted("its process was ended"), stop)
 
     def end(self, child: ChildState) -> list[Any]:
-        """The running job's deadline is over: kill the process if it still runs that one. Answers what it has said."""
+        """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
         process = child.process
-        if not process.freeze():  # it may run on, and begin the next task between our look and our kill
+        if not process.freeze():  # unless frozen, it could start the next task between the check and the kill
             process.thaw()
             child.deadline = monotonic() + UNFROZEN
             return []
         child.deadline = None
-        said, _ = process.receive()
-        if self._still_runs(child, said):
+        messages, _ = process.receive()
+        if self._still_runs(child, messages):
             child.condemned = True
             process.kill()
         else:
             process.thaw()
-        return said
+        return messages
 
-    def _still_runs(self, child: ChildState, said: list[Any]) -> bool:
-        """Whether a frozen child is in the job that its verdict is about."""
+    def _still_runs(self, child: ChildState, messages: list[Any]) -> bool:
+        """Return whether a frozen child is still running the job that it is to be killed for."""
         number = child.running
         if child.verdict is None or child.verdict.number != number or number not in child.flying:
             return False
         return not any(
-            type(word) is protocol.Ended and word.number == number for word in (*said, *child.process.unsent())
+            type(message) is protocol.Ended and message.number == number
+            for message in (*messages, *child.process.unsent())
         )
 
     def outcome(self, child: ChildState, number: int, job: Job, how: str) -> Outcome:
-        """How the job ends whose process has died under it."""
+        """Return the outcome of the job that was running when its process died."""
         verdict = child.verdict if child.verdict is not None and child.verdict.number == number else None
         if self.abandoned:
             if verdict is None or verdict.stop is not Stop.CANCEL:
