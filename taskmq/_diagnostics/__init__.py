@@ -1,1 +1,1 @@
-"""Explanations for operators: why a task waits, and what is wrong with a deployment."""
+"""Diagnostics for operators: explain why a task is waiting, and find problems in a deployment."""

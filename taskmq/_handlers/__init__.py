@@ -1,1 +1,1 @@
-"""How handlers are declared and called: signatures, argument conversion, context and hooks."""
+"""Support for declaring and calling handlers: signatures, argument conversion, context and hooks."""

@@ -1,1 +1,1 @@
-"""The import of tasks from CSV and JSON files, for ``taskmq enqueue --from``."""
+"""Import tasks from CSV and JSON files, for ``taskmq enqueue --from``."""

@@ -1,9 +1,9 @@
-"""From rows to a handler's arguments: whether they fit its signature, and text cells as what its annotations say.
+"""Check rows against a handler's signature, and convert their cells to the annotated types.
 
-A cell that is right as text stays text. Another one is read as the parameter's type (``3`` for int, ``true`` for bool,
-ISO 8601 for datetime), or else as people spell that type; an empty one then counts as not given. Where a spelling has
-two meanings, the user is asked for the option that settles it. Only ``1.234`` in a file with commas between its cells,
-or in JSON, is taken for a decimal point.
+A cell for a parameter that accepts a string stays a string. Any other cell is parsed in the type's standard form (``3``
+for int, ``true`` for bool, ISO 8601 for datetime), or failing that, in a common local format. An empty one counts as
+omitted. An ambiguous cell is an error that names the option that resolves it. The one exception is ``1.234`` in JSON or
+a comma-separated file, where the dot is taken as a decimal point.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from taskmq.errors import ConfigError
 
 _NEVER_TEXT = (int, float, bool)
 _NUMBERS = (int, float, decimal.Decimal)
-_DAY_NUMBER = re.compile(r"[1-9]\d{4}(\.\d+)?", re.ASCII)  # 1927 to 2173; as seconds they would be a day of 1970
-_DAY = "A spreadsheet's day number; format its column as dates there, and save it again"
+_DAY_NUMBER = re.compile(r"[1-9]\d{4}(\.\d+)?", re.ASCII)  # 1927 to 2173; as a Unix time, a day in 1970
+_DAY = "A spreadsheet's day number; format the column as dates in the spreadsheet, and save it again"
 _BARE_DATE = re.compile(r"(19|20)\d\d(0[1-9]|1[0-2])[0-3]\d", re.ASCII)
 _BARE = "A date without hyphens, or seconds since 1970"
-_SHORTENED = re.compile(r"-?\d\.\d{1,5}E\+[1-9]\d", re.ASCII)  # as Excel saves 12 digits and more
-_SHORT = "A spreadsheet has cut off its last digits; format its column as numbers or text there, and save it again"
+_SHORTENED = re.compile(r"-?\d\.\d{1,5}E\+[1-9]\d", re.ASCII)  # how Excel saves numbers of 12 or more digits
+_SHORT = "A spreadsheet has cut off its last digits; format the column as numbers or text, and save it again"
 _DECIMAL = "--decimal point or --decimal comma"
 _ORDER = "--dates day-first or --dates month-first"
 _EXAMPLES = ("2026-03-04", "2026-03-04T09:30:00", "2026-03-04T09:30:00Z", "1234.50", "12", "true")
 
 
 class Cells:
-    """The parameters of one handler, as rows meet them. ``open``: it takes arguments of any name."""
+    """The converter from rows to one handler's arguments. ``open`` is true if the handler takes ``**kwargs``."""
 
     def __init__(
         self, name: str, function: Callable[..., Any], mark: Decimal | None = None, order: Order | None = None
@@ -59,15 +59,15 @@ class Cells:
         return self._signature.parameters.keys()
 
     def type_of(self, name: str) -> str:
-        """The type of a parameter as the code says it; empty where it says nothing."""
+        """Return a parameter's annotation as a string, or an empty string if it has none."""
         return inspect.formatannotation(self._types[name]) if name in self._types else ""
 
     def accepts(self, name: str) -> bool:
-        """Whether the handler has a parameter of this name."""
+        """Return whether the handler accepts an argument with this name."""
         return self.open or name in self._signature.parameters
 
     def check(self, names: Collection[str], where: str) -> None:
-        """Raise ConfigError, before anything is published, when the columns of ``where`` do not fit the handler."""
+        """Raise ConfigError if the columns of the source ``where`` do not match the handler's parameters."""
         try:
             self._signature.bind(**dict.fromkeys(names))
         except TypeError as error:
@@ -78,7 +78,7 @@ class Cells:
             ) from error
 
     def fit_among(self, names: Collection[str]) -> bool:
-        """Whether some of these columns are all that the handler needs."""
+        """Return whether a subset of these columns satisfies the handler's signature."""
         known = [name for name in names if self.accepts(name)]
         try:
             self._signature.bind(**dict.fromkeys(known))
@@ -87,14 +87,14 @@ class Cells:
         return bool(known)
 
     def _choice(self, names: Collection[str]) -> str:
-        """How to leave out what the handler does not take, ready to be pasted if that is all that is wrong."""
+        """Suggest options that select the right columns, ready to paste if surplus columns are the only problem."""
         if not self.fit_among(names):
             return "choose columns with --column-arg COLUMN or COLUMN=PARAMETER"
         known = filter(self.accepts, names)
-        return f"publish the others with {shlex.join(word for name in known for word in ('--column-arg', name))}"
+        return f"select the others with {shlex.join(word for name in known for word in ('--column-arg', name))}"
 
     def convert(self, line: int, cells: dict[str, str], point: bool = True) -> dict[str, Any]:
-        """The cells as their parameters' types; raises RowFault. ``point``: the file's numbers have a decimal point."""
+        """Convert cells to their parameters' types, or raise RowFault. ``point`` means that decimals use a dot."""
         arguments: dict[str, Any] = {}
         for name, cell in cells.items():
             annotation = self._types.get(name, str)
@@ -107,8 +107,8 @@ class Cells:
                 raise RowFault(line, f"{name} is {cell!r}: {question}") from None
             except msgspec.ValidationError as error:
                 if cell.strip():
-                    told = f"{name} is {cell!r}: {lower_first(error)}{_example(annotation)}"
-                    raise RowFault(line, told) from error
+                    message = f"{name} is {cell!r}: {lower_first(error)}{_example(annotation)}"
+                    raise RowFault(line, message) from error
                 value = self._empty(line, name, annotation)
             if value is not inspect.Parameter.empty:
                 arguments[name] = value
@@ -137,7 +137,7 @@ class Cells:
         return value
 
     def _respelled(self, cell: str, annotation: Any) -> Any:
-        """The value of a cell as people spell it, or None; raises _TwoMeanings."""
+        """Parse a cell in a local format, or return None. Raise _AmbiguousCell if it has two meanings."""
         moments = dates(cell, self._order)
         for spelled, option in (
             (truths(cell), ""),
@@ -151,7 +151,10 @@ class Cells:
         return None
 
     def mend(self, line: int, values: dict[str, Any]) -> dict[str, Any]:
-        """The values of a JSON object, a text or ``3.0`` for another type read like a cell; raises RowFault."""
+        """Convert a JSON object's strings and whole floats to their parameters' types, as for cells.
+
+        Raises RowFault.
+        """
         texts = {
             name: str(value) for name, value in values.items() if _may_be_other(value) and not self._fits(name, value)
         }
@@ -167,7 +170,7 @@ class Cells:
             return False
         except TypeError:
             return True
-        return not (self._decimal and isinstance(found, decimal.Decimal))  # 1.234 may be a thousand
+        return not (self._decimal and isinstance(found, decimal.Decimal))  # "1.234" may use a thousands separator
 
     def _empty(self, line: int, name: str, annotation: Any) -> Any:
         parameter = self._signature.parameters.get(name)
@@ -184,17 +187,17 @@ def _may_be_other(value: Any) -> bool:
 
 
 class _TwoMeanings(Exception):
-    """A cell that can mean two values, and the option that says which."""
+    """A cell has two possible values. The message names the option that chooses between them."""
 
 
 def _one(spelled: list[str], annotation: Any, option: str) -> Any:
-    """The one value of these spellings; None if none is of the type."""
+    """Return the only value among these candidates, or None if none has the type. Raise if there are several."""
     values = []
     for text in spelled:
         with suppress(msgspec.ValidationError):
             values.append(_typed(text, annotation))
     if values and len(spelled) > 1:
-        raise _TwoMeanings(f"{' or '.join(spelled)}? say {option}")
+        raise _TwoMeanings(f"{' or '.join(spelled)}? Pass {option}")
     return values[0] if values else None
 
 
@@ -202,7 +205,7 @@ def _example(annotation: Any) -> str:
     for text in _EXAMPLES:
         with suppress(msgspec.ValidationError, TypeError):
             msgspec.convert(text, annotation, strict=False)
-            return f"; right is, for example, {text}"
+            return f"; a valid example is {text}"
     return ""
 
 
@@ -220,12 +223,12 @@ def _typed(cell: str, annotation: Any) -> Any:
             if annotation in _NEVER_TEXT:
                 raise
             return msgspec.convert(cell, annotation, strict=False, dec_hook=from_data)
-    except TypeError:  # a type that msgspec does not know: the publish says what it thinks of text
+    except TypeError:  # msgspec does not know the type, so leave the check to enqueue
         return cell
 
 
 def _annotations(function: Callable[..., Any]) -> dict[str, Any]:
     try:
         return typing.get_type_hints(inspect.unwrap(function), include_extras=True)
-    except Exception:  # an annotation that cannot be resolved here: everything stays text, as in the file
+    except Exception:  # an annotation cannot be resolved, so all cells stay strings
         return {}

@@ -1,9 +1,9 @@
-"""What the columns of a row mean: which ones steer the task, and which ones are its arguments.
+"""Decide which columns of a row are task options and which are arguments.
 
-By default every column is an argument, named as the column. Of the columns that steer, the priority's is not (it is
-rarely data), and the partition's and the key's are (an account, an order number). With an app at hand its handler
-decides: a steering column is an argument if the handler has a parameter of that name. ``--column-arg`` overrides all of
-this: exactly the columns that it names are arguments.
+By default every column is a keyword argument with the column's name. Of the option columns, the priority is not passed
+because it is rarely data, while the partition and the key are, because they are typically an account or an order
+number. If the handler is known, an option column is passed only if the handler has a parameter of that name.
+``--column-arg`` overrides all of this and names exactly the columns to pass.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _DIGITS = re.compile(r"[+-]?[0-9]{1,9}\Z", re.ASCII)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Columns:
-    """The columns by role.
+    """The roles of the columns.
 
-    ``arguments``  column → parameter; None for the default above
-    ``text``       values are cells of text (CSV), so that a priority has to be read from its digits
+    * ``arguments``: Maps columns to parameters. None selects the default described above.
+    * ``text``: Whether the values are CSV strings, so that a priority has to be parsed.
     """
 
     partition: str | None = None
@@ -39,13 +39,15 @@ class Columns:
         return [name for name in (self.partition, self.priority, self.key, *(self.arguments or ())) if name is not None]
 
     def check(self, header: Collection[str], where: str) -> None:
-        """Raise ConfigError, before anything is published, when the header lacks a column that is named here."""
+        """Raise ConfigError if the header lacks a column that an option names."""
         for name in self._named:
             if name not in header:
                 raise ConfigError(f"{where} has no column {name!r}; its columns are {', '.join(header)}")
 
     def respelled(self, header: list[str], parameters: Collection[str]) -> list[str]:
-        """The header, its names spelled as here or as the parameters where only case, blanks and signs differ."""
+        """Return the header, renamed to match options and parameters that differ only in case, spaces or
+        punctuation.
+        """
         wanted = [*self._named, *(parameters if self.arguments is None else ())]
         missing = [name for name in dict.fromkeys(wanted) if name not in header]
         folded = [_folded(name) for name in header]
@@ -57,7 +59,7 @@ class Columns:
         return names
 
     def options(self, row: Row) -> dict[str, Any]:
-        """The row's part of ``using``; raises RowFault."""
+        """Return the ``using`` options that come from the row. Raises RowFault."""
         options: dict[str, Any] = {}
         if self.partition is not None:
             options["ordered_by" if self.ordered else "partition"] = _text(row, self.partition)
@@ -68,7 +70,7 @@ class Columns:
         return options
 
     def pick(self, accepts: Callable[[str], bool] | None) -> Callable[[Row], dict[str, Any]]:
-        """How a row becomes keyword arguments. ``accepts``: whether the handler has a parameter, if that is known."""
+        """Return a function from a row to keyword arguments. ``accepts`` tests the handler's parameters, if known."""
         if self.arguments is not None:
             return self._pick_named(self.arguments)
         if accepts is None:
@@ -78,7 +80,7 @@ class Columns:
         return lambda row: {name: value for name, value in row.values.items() if name not in hidden}
 
     def _priority(self, value: Any) -> dict[str, Any]:
-        """Nothing, so that the handler's own counts, where the cell is empty or the object has none."""
+        """Return the priority option, or nothing for an empty or missing value so that the default applies."""
         if value is None or (self.text and value == ""):
             return {}
         return {"priority": int(value) if self.text and _DIGITS.match(value) else value}
@@ -96,7 +98,7 @@ def _folded(name: str) -> str:
 
 
 def _value(row: Row, column: str) -> Any:
-    """A JSON object may lack what a CSV header promises for every row."""
+    """Return a column's value. Unlike a CSV row, a JSON object may lack it, which raises RowFault."""
     try:
         return row.values[column]
     except KeyError:
@@ -108,5 +110,5 @@ def _text(row: Row, column: str) -> str:
     if isinstance(value, int) and not isinstance(value, bool):
         return str(value)
     if not isinstance(value, str) or not value:
-        raise RowFault(row.line, f"{column} is {value!r}, which is no text to go by")
+        raise RowFault(row.line, f"{column} is {value!r}, but must be a non-empty string or an integer")
     return value

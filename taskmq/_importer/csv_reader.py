@@ -1,13 +1,13 @@
-"""CSV as spreadsheets, Windows and people write it: where its header is and what separates its cells.
+"""Read CSV as spreadsheets and people write it, detecting the header line and the separator.
 
-Cells are separated by commas, semicolons, tabs or bars; a ``sep=;`` line says by which. Where the handler is known, the
-header is the first of the upper lines whose names fit it. Where it is not, the header is the first line, and two
-separators that both make a table of it are a question to the user, not a guess.
+Cells may be separated by commas, semicolons, tabs or bars, and a ``sep=;`` line selects one. If the handler is known,
+the header is the first line near the top whose names match it. Otherwise the header is the first line. If two
+separators both produce a valid table, the user must choose.
 
-Blanks around the header's names, empty columns at the right and lines without any content mean nothing. Cells keep
-their blanks, unless the header shows that the file puts them after each separator.
+Spaces around header names, empty trailing columns and blank lines are ignored. Cells keep their spaces, unless the
+header shows that the file puts a space after each separator.
 
-A sum below the rows, as spreadsheets have it, looks like one more row: whether it is one is a question, too.
+A spreadsheet's totals row looks like data, so the user must also say whether to skip it.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from taskmq._utils.text import counted
 
 SEPARATORS = {",": "comma", ";": "semicolon", "\t": "tab", "|": "bar"}
 
-_MAX_CELL = 1 << 20  # above every limit on arguments: what is too large is refused by the app, which names its limit
-_SAMPLE = 50  # lines that are looked at before the first row is read
-_SHOWN = 40  # letters of a cell
+_MAX_CELL = 1 << 20  # above any payload limit, so that the app reports an oversized cell
+_SAMPLE = 50  # lines inspected before the first row is read
+_SHOWN = 40  # characters of a cell quoted in an error
 _SEP_LINE = re.compile(r'"?sep=(.)"?[,;\t|]*\s*\Z', re.IGNORECASE)
 
 _TOTAL = re.compile(
@@ -37,14 +37,14 @@ Fits = Callable[[list[str]], bool]
 
 
 class Row(NamedTuple):
-    """One row: the line it starts on, counted from 1, and its values by column."""
+    """A row: its first line number, counted from 1, and its values by column."""
 
     line: int
     values: dict[str, Any]
 
 
 class RowFault(Exception):
-    """A line that cannot be used. ``line`` counts from 1."""
+    """A line of the file is invalid. ``line`` counts from 1."""
 
     def __init__(self, line: int, what: str) -> None:
         super().__init__(f"line {line:,}: {what}")
@@ -52,7 +52,7 @@ class RowFault(Exception):
 
 
 class Layout(NamedTuple):
-    """How a table is written: the line of its header, what separates cells, and whether blanks follow that."""
+    """A table's format: its header line, its separator, and whether spaces follow the separator."""
 
     line: int
     separator: str
@@ -60,7 +60,7 @@ class Layout(NamedTuple):
 
 
 class Table(NamedTuple):
-    """The names of the columns, and the rows below them."""
+    """A table's column names, rows and layout."""
 
     header: list[str]
     rows: Iterator[Row]
@@ -74,12 +74,12 @@ def read_table(
     header_line: int | None = None,
     totals: Totals | None = None,
 ) -> Table:
-    """Find the header and read it; raises RowFault. ``fits``: whether the handler takes columns of these names."""
+    """Find and read the header, or raise RowFault. ``fits`` tests whether column names match the handler."""
     csv.field_size_limit(_MAX_CELL)
     sample = list(islice(lines, max(_SAMPLE, header_line or 0)))
     first = 1
-    if sample and (told := _SEP_LINE.match(sample[0])):
-        separator, first = separator or told[1], 2
+    if sample and (message := _SEP_LINE.match(sample[0])):
+        separator, first = separator or message[1], 2
     layout = _layout(sample, header_line or first, fits if header_line is None else None, separator)
     below = chain(sample[layout.line - 1 :], lines)
     reader = csv.reader(below, strict=True, delimiter=layout.separator, skipinitialspace=layout.padded)
@@ -89,34 +89,39 @@ def read_table(
         raise RowFault(layout.line, "no header: the first line must name the columns")
     for name in header:
         if not name or header.count(name) > 1:
-            told_twice = " twice" if name else "; if another line names the columns, say --header-line"
-            raise RowFault(layout.line, f"the header names a column {name!r}{told_twice}")
+            suffix = " twice" if name else "; if another line names the columns, pass --header-line"
+            raise RowFault(layout.line, f"the header names a column {name!r}{suffix}")
     rows = _rows(records, header)
     return Table(header, rows if totals == "publish" else _without_totals(rows, totals), layout)
 
 
 def _layout(sample: list[str], first: int, fits: Fits | None, separator: str | None) -> Layout:
-    """The first line and separator whose names fit; without ``fits``, the line ``first`` and its only separator."""
+    """Return the first line and separator whose names match, or else line ``first`` with its only valid separator."""
     tried = [separator] if separator else list(SEPARATORS)
     if fits is not None:
         for line in range(first, len(sample) + 1):
-            for sign in tried:
-                if layout := _at(sample, line, sign):
+            for candidate in tried:
+                if layout := _at(sample, line, candidate):
                     header = _heads(sample, layout)[0]
-                    if (line == first or len(header) > 1) and fits(header):  # one word may as well be a value
+                    # a single word on a later line may be a value
+                    if (line == first or len(header) > 1) and fits(header):
                         return layout
-    found = [layout for sign in tried if (layout := _at(sample, first, sign)) and len(_heads(sample, layout)[0]) > 1]
+    found = [
+        layout
+        for candidate in tried
+        if (layout := _at(sample, first, candidate)) and len(_heads(sample, layout)[0]) > 1
+    ]
     if len(found) > 1:
         even = [layout for layout in found if len({len(cells) for cells in _heads(sample, layout)}) == 1]
         found = even or found
     if len(found) > 1:
         names = " and ".join(f"{SEPARATORS[layout.separator]}s" for layout in found)
-        raise RowFault(first, f"{names} both make columns of the header; say which with --separator")
+        raise RowFault(first, f"{names} both split the header into columns; choose one with --separator")
     return found[0] if found else Layout(first, separator or ",")
 
 
 def _at(sample: list[str], line: int, separator: str) -> Layout | None:
-    """The layout with its header on this line, if there is a record."""
+    """Return the layout for a header on this line, or None if there is no record there."""
     plain = Layout(line, separator)
     names = next(iter(_cells(sample, plain)), None)
     if not names:
@@ -125,7 +130,7 @@ def _at(sample: list[str], line: int, separator: str) -> Layout | None:
 
 
 def _heads(sample: list[str], layout: Layout) -> list[list[str]]:
-    """The names of the header and the cells of the rows below it, as far as the sample goes."""
+    """Return the header's names and the cells of the sampled rows below it."""
     return [_names(cells) if n == 0 else cells for n, cells in enumerate(_cells(sample, layout))]
 
 
@@ -134,12 +139,12 @@ def _cells(sample: list[str], layout: Layout) -> Iterator[list[str]]:
     reader = csv.reader(lines, delimiter=layout.separator, skipinitialspace=layout.padded)
     try:
         yield from (cells for cells in reader if cells)
-    except csv.Error:  # told when the rows are read
+    except csv.Error:  # reported later, when the rows are read
         return
 
 
 def _names(cells: Iterable[str]) -> list[str]:
-    """The header's names without blanks around them, and without the empty ones at its end."""
+    """Return the header's names, stripped and without trailing empty ones."""
     names = [cell.strip() for cell in cells]
     while len(names) > 1 and not names[-1]:
         names.pop()
@@ -158,7 +163,7 @@ def _rows(records: Iterator[tuple[int, list[str]]], header: list[str]) -> Iterat
 
 
 def _without_totals(rows: Iterator[Row], totals: Totals | None) -> Iterator[Row]:
-    """All but those that are called a total and have empty cells or come last; raises RowFault unless told to skip."""
+    """Filter out rows labelled as a total that have empty cells or come last. Raise RowFault unless told to skip."""
     held = None
     for row in rows:
         if held is not None:
@@ -177,21 +182,21 @@ def _without_totals(rows: Iterator[Row], totals: Totals | None) -> Iterator[Row]
 
 def _pass_over(row: Row, name: str, totals: Totals | None) -> None:
     if totals is None:
-        raise RowFault(row.line, f"{name!r} may be a sum of the rows above; say --totals skip, or --totals publish")
+        raise RowFault(row.line, f"{name!r} may be a sum of the rows above; pass --totals skip or --totals publish")
 
 
 def _uneven(cells: list[str], header: list[str]) -> str:
-    told = f"{counted(len(cells), 'cell')}, but the header has {len(header)}"
+    message = f"{counted(len(cells), 'cell')}, but the header has {len(header)}"
     if len(header) == 1:
-        return f"{told} ({header[0]!r}); if another line names the columns, say --header-line"
+        return f"{message} ({header[0]!r}); if another line names the columns, pass --header-line"
     if len(cells) > len(header):
-        return f"{told}; a text that has the separator in it needs quotes"
+        return f"{message}; a value that contains the separator needs quotes"
     first = next(filter(str.strip, cells), "")
-    return f"{told}; it begins with {first[:_SHOWN]!r}: if it is no row, delete it"
+    return f"{message}; it begins with {first[:_SHOWN]!r}: if it is not a data row, delete it"
 
 
 def _records(reader: Any, above: int) -> Iterator[tuple[int, list[str]]]:
-    """The records that are not blank, each with the line it starts on: a quoted cell may go over several."""
+    """Yield each non-blank record with its first line number. A quoted cell may span several lines."""
     while True:
         line = above + reader.line_num + 1
         try:

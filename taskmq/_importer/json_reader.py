@@ -1,4 +1,4 @@
-"""JSON objects out of a text: one a line, in an array, or one after the other over several lines."""
+"""Read JSON objects from text: one per line, in an array, or concatenated across several lines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _GAP = " \t\r\n,"
 
 
 def read_objects(lines: Iterator[str]) -> Iterator[Row]:
-    """The objects, each with the line it starts on; raises RowFault."""
+    """Return the objects, each with its first line number. Iterating raises RowFault for invalid input."""
     blank = 0
     for first in lines:
         if first.strip():
@@ -42,8 +42,8 @@ def _row(line: int, text: str, decode: Any) -> Row:
     try:
         value = decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
-        place = _PLACE.search(str(error))
-        rest = text.encode()[int(place[1]) :].decode(errors="replace") if place else ""
+        offset = _PLACE.search(str(error))
+        rest = text.encode()[int(offset[1]) :].decode(errors="replace") if offset else ""
         raise RowFault(line, f"not JSON: {error}{_at(rest)}") from error
     if not isinstance(value, dict):
         raise RowFault(line, f"not a JSON object but {_kind(value)}")
@@ -51,7 +51,7 @@ def _row(line: int, text: str, decode: Any) -> Row:
 
 
 def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
-    """The standard library's scanner finds where each value ends; msgspec reads it, as it does everywhere else."""
+    """Yield objects that may span lines. ``json`` finds where each ends, and msgspec decodes it as elsewhere."""
     scan = json.JSONDecoder().raw_decode
     decode = msgspec.json.Decoder().decode
     text = _chunk(lines, _CHUNK)
@@ -89,14 +89,14 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
 
 
 def _within_a_value(error: Exception) -> bool:
-    """Whether the text may only have ended too early, in a string or a word."""
+    """Return whether the error may only mean that the buffer ends inside a string or literal."""
     if not isinstance(error, json.JSONDecodeError):
         return False
     return error.msg.startswith("Unterminated") or len(error.doc) - error.pos <= len(r"\ud83e\udd89")
 
 
 def _chunk(lines: Iterator[str], size: int) -> str:
-    """Lines, of at least this size together if there are so many."""
+    """Read and join lines until they reach this size or the input ends."""
     taken = []
     for line in lines:
         taken.append(line)
@@ -107,7 +107,7 @@ def _chunk(lines: Iterator[str], size: int) -> str:
 
 
 def _at(rest: str) -> str:
-    """Where a text is wrong, by what stands there: a comment, ``NaN`` or a fence tells more than its number."""
+    """Quote the text at an error's position, which shows a comment, ``NaN`` or code fence better than an offset."""
     rest = rest.strip()
     return f", at {rest[:20]!r}" if rest else ""
 

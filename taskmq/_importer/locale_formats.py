@@ -1,7 +1,7 @@
-"""Numbers, dates and truth values as people and spreadsheets spell them, read as every meaning that they can have.
+"""Parse numbers, dates and booleans in local formats, returning every possible interpretation.
 
-``1,234`` is a thousand and more in London and one and a bit in Berlin; ``03/04/2026`` is in April or in March. Whoever
-asks gets all meanings, so that it can be a question to the user.
+``1,234`` is over a thousand in London and just over one in Berlin, and ``03/04/2026`` is in April or in March. The
+caller gets all interpretations, so that it can ask the user to choose.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Decimal = Literal["point", "comma"]
 Order = Literal["day-first", "month-first"]
 
 WIDE = {0xFEE0 + code: code for code in range(0x21, 0x7F)}
-"""East Asian keyboards' wide letters, digits and signs, for ``translate``: they mean what the usual ones mean."""
+"""A ``translate`` table from East Asian full-width letters, digits and punctuation to ASCII."""
 
 _POINTS: dict[Decimal, str] = {"point": ".", "comma": ","}
 _NUMBERS = {
@@ -24,7 +24,7 @@ _NUMBERS = {
     )
     for sign, other in ((".", ","), (",", "."))
 }
-_BRACKETS = re.compile(r"\(([^-].*)\)|([^-].*)-")  # bookkeepers' negative numbers
+_BRACKETS = re.compile(r"\(([^-].*)\)|([^-].*)-")  # negative numbers in accounting notation
 _DATE = re.compile(r"(\d{1,4})([./-])(\d{1,2})\2(\d{1,4})(?:[ T]+(\d{1,2}:\d\d.*))?", re.ASCII)
 _HALF_DAY = re.compile(r"(0?[1-9]|1[0-2])(:[0-9:.]+)\s*([AP])M", re.IGNORECASE)
 _NAMED = ("%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y")
@@ -32,13 +32,13 @@ _TRUTH = {"yes": "true", "y": "true", "on": "true", "no": "false", "n": "false",
 
 
 def truths(text: str) -> list[str]:
-    """``true`` or ``false``."""
+    """Return ``["true"]`` or ``["false"]`` for a word such as yes or off, and otherwise an empty list."""
     word = text.strip().casefold()
     return [_TRUTH[word]] if word in _TRUTH else []
 
 
 def numbers(text: str, decimal: Decimal | None) -> list[str]:
-    """The numbers that a text can mean, with a decimal point and without anything between thousands."""
+    """Return the numbers that a string can mean, with a decimal point and no thousands separators."""
     text = text.strip().replace("\N{MINUS SIGN}", "-")
     if negative := _BRACKETS.fullmatch(text):
         text = f"-{negative[1] or negative[2]}"
@@ -51,7 +51,7 @@ def numbers(text: str, decimal: Decimal | None) -> list[str]:
 
 
 def dates(text: str, order: Order | None) -> list[datetime]:
-    """The moments that a text can mean, a date as its midnight. A year has four digits."""
+    """Return the datetimes that a string can mean. A date means its midnight, and years must have four digits."""
     text = text.strip()
     for form in _NAMED:
         with suppress(ValueError):
@@ -73,7 +73,7 @@ def dates(text: str, order: Order | None) -> list[datetime]:
 
 
 def _clock(time: str) -> str:
-    """A time of day with two digits for its hour, of 24."""
+    """Convert a time of day to 24-hour format with a two-digit hour."""
     if half := _HALF_DAY.fullmatch(time):
         return f"{int(half[1]) % 12 + 12 * (half[3] in 'Pp'):02}{half[2]}"
     return f"0{time}" if time[1] == ":" else time

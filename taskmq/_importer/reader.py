@@ -1,7 +1,7 @@
-"""Files of rows, read one by one from bytes, so that every fault has a line number.
+"""Decode a file and read its rows one at a time, so that every error has a line number.
 
-The text is UTF-8, or UTF-16 as its byte-order mark or its zero bytes show; any other encoding has to be said. Lines end
-as on Unix, Windows or old Macs. Blank lines are skipped.
+The encoding is UTF-8, or UTF-16 if a byte-order mark or zero bytes indicate that. Any other encoding must be specified.
+Unix, Windows and classic Mac line endings are accepted, and blank lines are skipped.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _UNDECODED = re.compile("[\udc80-\udcff]")
 
 
 class Reading(NamedTuple):
-    """What the user says of a file. None: as the file shows."""
+    """The user's options for reading a file. None means that the value is detected."""
 
     form: Format
     encoding: str | None = None
@@ -35,9 +35,9 @@ class Reading(NamedTuple):
 
 
 def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> tuple[Table | None, Iterator[Row]]:
-    """The table (None where only the rows know their columns: JSON) and the rows.
+    """Return the table and its rows. For JSON, which has no header, the table is None.
 
-    Raises RowFault: for the header at once, for a row when the iteration comes to it.
+    An invalid header raises RowFault immediately, and an invalid row raises it during iteration.
     """
     lines = _decoded(source, reading)
     if reading.form != "csv":
@@ -47,8 +47,8 @@ def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> 
 
 
 def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
-    """The lines; long ones of a JSON array in pieces, because programs write all of it into one."""
-    buffered = io.BufferedReader(source, 1 << 16)  # type: ignore[type-var]  # whatever is open for reading bytes
+    """Yield the decoded lines. A JSON array is often one long line, so it is read in pieces."""
+    buffered = io.BufferedReader(source, 1 << 16)  # type: ignore[type-var]  # any binary file object works
     start = buffered.peek(4)[:4]
     if start in _WORKBOOKS:
         raise RowFault(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
@@ -63,12 +63,12 @@ def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
                 at = before + len(line[: stray.start()].encode()) + 1
                 raise RowFault(
                     number,
-                    f"not UTF-8 (byte {at}); say its encoding, e.g. --encoding cp1252 for a file of Western Windows",
+                    f"not UTF-8 (byte {at}); specify the encoding, e.g. --encoding cp1252 for Western European Windows",
                 )
             yield line
             number, before = (number + 1, 0) if line[-1] in "\r\n" else (number, before + len(line.encode()))
     except UnicodeError as error:
-        raise RowFault(number, f"not {encoding}: {error}; say its encoding with --encoding") from error
+        raise RowFault(number, f"not {encoding}: {error}; specify the encoding with --encoding") from error
     finally:
         with suppress(ValueError):  # closed already
             text.detach().detach()

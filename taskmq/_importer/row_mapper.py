@@ -1,16 +1,16 @@
-"""How the rows of a file become tasks, each once however often the file is given.
+"""Convert the rows of a file to tasks, with idempotency keys that make repeated imports safe.
 
-A row without a key of its own gets one made from the source's name (the file's base name, or ``--source-id``), the
-handler, the row's content, and which occurrence of that content in the file it is. So:
+Unless a column provides the key, it is derived from the source's name (the file's base name or ``--source-id``), the
+handler, the row's content, and how often that content has occurred in the file. As a result:
 
-* the same file again: every row is a duplicate; rows appended since: only these are new;
-* the same row twice in one file: two tasks; a row that was inserted, moved or removed disturbs no other row;
-* an edited row is a new row; the task of the old one is not taken back;
-* a file of another name is another source, unless ``--source-id`` says it is the same.
+* Importing the same file again creates only the rows that were added since.
+* Two identical rows create two tasks. Inserting, moving or removing a row does not affect the others.
+* An edited row counts as new, and the task of the old row is not cancelled.
+* A file with another name is a different source, unless ``--source-id`` says otherwise.
 
-Line numbers would do without the memory of what was seen (about 100 bytes a row), but then one inserted line would
-publish everything below it again. The keys are kept for ``--key-ttl``, which must be longer than the time after which
-the same file may come again.
+Counting occurrences takes about 100 bytes of memory per row. Line numbers would need none, but one inserted line would
+then enqueue everything below it again. Keys are kept for ``--key-ttl``, which must exceed the time within which the
+same file may be imported again.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """The rows' file: how to open and read it, how it is called in messages, and whether it can be read twice."""
+    """An input file: how to open and read it, its name for messages, and whether it can be read twice."""
 
     open: Callable[[], AbstractContextManager[IO[bytes]]]
     reading: Reading
@@ -46,7 +46,7 @@ class Source:
 
 
 class RowKeys:
-    """Keys for the rows of one reading of a source."""
+    """The key generator for one pass over a source."""
 
     def __init__(self, source_id: str, handler: str) -> None:
         self._prefix = msgspec.json.encode([source_id, handler])
@@ -54,7 +54,7 @@ class RowKeys:
         self._encode = msgspec.json.Encoder(order="sorted").encode
 
     def key(self, row: Row) -> str:
-        """The key of this row, which must be the next one of the source."""
+        """Return the key of this row. Rows must be passed in file order."""
         content = hashlib.blake2b(self._prefix + self._encode(row.values), digest_size=16)
         digest = content.digest()
         occurrence = self._seen[digest] = self._seen.get(digest, 0) + 1
@@ -64,7 +64,7 @@ class RowKeys:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recipe:
-    """How rows become tasks. ``cells``: the handler's parameters, where its code is at hand."""
+    """The settings for converting rows to tasks. ``cells`` is set if the handler's code is available."""
 
     task: BoundTask[..., Any]
     columns: Columns
@@ -73,9 +73,9 @@ class Recipe:
     cells: Cells | None = None
 
     def items(self, source: Source, on_fault: Callable[[RowFault], None] | None = None) -> Iterator[Item]:
-        """The tasks of the source, row by row; raises ConfigError for a header and RowFault for a row that is wrong.
+        """Yield a task for each row. Raise ConfigError for an invalid header and RowFault for an invalid row.
 
-        ``on_fault`` takes those of rows that can be read: they are left out then.
+        If ``on_fault`` is given, it receives the errors of readable but invalid rows, which are then skipped.
         """
         keys = RowKeys(self.source_id, self.task.name)
         task = self.task.using(key="row", key_ttl=self.key_ttl)
@@ -100,7 +100,7 @@ class Recipe:
                     yield row.line, message
 
     def _respelled(self, rows: Iterator[Row]) -> Iterator[Row]:
-        """JSON objects, their names matched as a header's are. What does not fit stays, and its line is told later."""
+        """Match the keys of JSON objects like a header. Keys that do not match are kept, and reported later."""
 
         @lru_cache(100)
         def matched(names: tuple[str, ...]) -> list[str]:
@@ -116,7 +116,7 @@ class Recipe:
         return self.columns.pick(self.cells.accepts if self.cells else None)
 
     def _fits(self, header: list[str]) -> bool:
-        """Whether this is the header: it fits, or would without columns that the handler does not take."""
+        """Return whether these names are the header: they match the handler, perhaps after dropping surplus columns."""
         try:
             self._matched(header, "")
         except ConfigError:
@@ -125,9 +125,9 @@ class Recipe:
         return True
 
     def _matched(self, header: list[str], where: str) -> list[str]:
-        """The columns' names as the options and the handler spell them; raises ConfigError where they do not fit.
+        """Return the column names as the options and the handler spell them. Raise ConfigError if they do not match.
 
-        A header that fits as it stands stays so, and with it the keys of its rows.
+        A header that already matches is left unchanged, which keeps its rows' keys stable.
         """
         try:
             self._check_header(header, where)
@@ -147,7 +147,7 @@ class Recipe:
     def _message(
         self, row: Row, arguments: dict[str, Any], keys: RowKeys, point: bool, task: BoundTask[..., Any]
     ) -> Message:
-        """``task``: what most rows are published as, but for the key; making one for each would take as long again."""
+        """Build a row's message. Rows without options reuse ``task``, since a new one per row would double the time."""
         if self.cells is not None:
             if self.columns.text:
                 arguments = self.cells.convert(row.line, arguments, point)
@@ -163,7 +163,7 @@ class Recipe:
             raise RowFault(row.line, self._misfit(arguments) or str(error)) from error
 
     def _misfit(self, arguments: dict[str, Any]) -> str | None:
-        """Where the names of a JSON object do not fit the handler: that, and the option that chooses among them."""
+        """Describe how a JSON object's keys fail to match the handler, with the fixing option, or return None."""
         try:
             if self.cells is not None:
                 self.cells.check(arguments, "this object")

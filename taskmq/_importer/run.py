@@ -1,8 +1,8 @@
-"""One task for each row of a file: checked, and published in batches.
+"""Validate the rows of a file and enqueue them in batches.
 
-Of a regular file every row is made into a task and checked first, and nothing is published if one of them is wrong; the
-error names the first five, and counts the others. The tasks wait in a temporary file; if the disk has no room for it,
-the file is read again. What cannot be read twice (a pipe) is published batch by batch, up to the fault.
+For a regular file, every row is converted and validated first, and nothing is enqueued if any is invalid. The error
+lists the first five and counts the rest. The converted tasks are kept in a temporary file, or the source is read again
+if the disk is full. Input that cannot be read twice, such as a pipe, is enqueued batch by batch until the first error.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from taskmq.app import App
 
 _TOLD = 5
-"""So many faults of a file are told at once."""
+"""The maximum number of row errors that one message lists."""
 
 _FIRST = 3  # rows that --dry-run shows
 
 
 class Counts(NamedTuple):
-    """What was published, and what had been before."""
+    """The number of rows that were enqueued, and of those that had been enqueued before."""
 
     published: int
     duplicates: int
@@ -38,7 +38,7 @@ class Counts(NamedTuple):
 
 @dataclass(slots=True)
 class _Faults:
-    """The first faults of a file, and how many more there are: each holds on to its row and its frames."""
+    """A file's first row errors and a count of the rest, which are dropped because each retains its row and frames."""
 
     first: list[RowFault] = field(default_factory=list)
     more: int = 0
@@ -52,9 +52,10 @@ class _Faults:
 
 @dataclass(slots=True)
 class Publication:
-    """The publishing of one source; ``published`` and ``duplicates`` grow as it goes.
+    """The import of one source. ``published`` and ``duplicates`` are updated as it proceeds.
 
-    ``skip_conflicts``  a row whose key was published with other options counts as a duplicate; each costs a round trip
+    With ``skip_conflicts``, a row whose key was enqueued with different options counts as a duplicate. Each such row
+    costs a round trip.
     """
 
     app: App
@@ -91,12 +92,12 @@ class Publication:
                         self._spooled = False
         except KeyboardInterrupt as interrupt:
             raise KeyboardInterrupt("interrupted while checking; nothing was published") from interrupt
-        except RowFault as fault:  # the reader's: what comes behind cannot be told
+        except RowFault as fault:  # the reader failed, so later rows cannot be checked
             faults.add(fault)
         if faults.first:
-            told = "; ".join(str(fault) for fault in faults.first)
+            detail = "; ".join(str(fault) for fault in faults.first)
             others = f"; {counted(faults.more, 'more row is', 'more rows are')} wrong" if faults.more else ""
-            raise InvalidArgument(f"{self.source.name}, {told}{others}; nothing was published") from faults.first[0]
+            raise InvalidArgument(f"{self.source.name}, {detail}{others}; nothing was published") from faults.first[0]
         return count
 
     def run(self, progress: Callable[[int], None]) -> Counts:
@@ -121,8 +122,8 @@ class Publication:
                 break
             except IdempotencyConflict as conflict:  # nothing of the batch was stored
                 if not self.skip_conflicts:
-                    told = f"{self.source.name}, {self._describe(conflict, batch)}; {self._so_far()}"
-                    raise TaskMQError(told) from conflict
+                    detail = f"{self.source.name}, {self._describe(conflict, batch)}; {self._so_far()}"
+                    raise TaskMQError(detail) from conflict
                 batch = _without_last(batch, conflict.key)
                 self.duplicates += 1
             except TaskMQError as error:
@@ -140,17 +141,17 @@ class Publication:
     def _describe(self, conflict: IdempotencyConflict, batch: Iterable[Item]) -> str:
         lines = [f"{line:,}" for line, message in batch if message.key == conflict.key]
         where = f"line {' and line '.join(lines)}: the key {conflict.key!r}"
-        told = f" ({', '.join(conflict.differs)})" if conflict.differs else ""
+        detail = f" ({', '.join(conflict.differs)})" if conflict.differs else ""
         if self.recipe.columns.key is not None:
             column = self.recipe.columns.key
-            return f"{where} belongs to a row or task with other content{told}; a key of {column} names one"
+            return f"{where} belongs to a row or task with other content{detail}; the keys in {column} must be unique"
         return (
-            f"{where} belongs to task {conflict.task_id}, published with other options{told}; "
+            f"{where} belongs to task {conflict.task_id}, published with other options{detail}; "
             "--skip-conflicts leaves such rows as they are, another --source-id publishes all rows once more"
         )
 
 
 def _without_last(batch: list[Item], key: str) -> list[Item]:
-    """The batch without its last row of this key, so that the first of several new ones is published."""
+    """Return the batch without its last row that has this key, so that the first of several new rows is kept."""
     last = max(index for index, (_, message) in enumerate(batch) if message.key == key)
     return batch[:last] + batch[last + 1 :]

@@ -1,4 +1,4 @@
-"""Checked tasks, kept in a temporary file until they are published: what was checked is what goes out."""
+"""Keep validated tasks in a temporary file until they are enqueued, so that exactly what was checked is sent."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ import msgspec
 from taskmq.message import Message
 
 Item = tuple[int, Message]
-"""A task to be, and the line it comes from."""
+"""A row's line number and its message."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Item]).decode
 
 
 class Spool:
-    """Batches of tasks, read in the order in which they were added. About a tenth of their size, and no memory."""
+    """A temporary file of compressed batches, read back in order. It takes about a tenth of their size."""
 
     def __init__(self) -> None:
         self._file: IO[bytes] | None = None
         self._sizes: list[int] = []
 
     def add(self, batch: Sequence[Item]) -> None:
-        """Keep a batch; raises OSError when there is no room for it."""
+        """Append a batch. Raise OSError if the disk is full."""
         if self._file is None:
             self._file = TemporaryFile()  # noqa: SIM115 - see close()
         data = zlib.compress(_encode(batch), 1)
@@ -38,7 +38,7 @@ class Spool:
     def close(self) -> None:
         """Remove the file."""
         if self._file is not None:
-            with suppress(OSError):  # what a full disk did not take
+            with suppress(OSError):  # flushing fails again if the disk is full
                 self._file.close()
 
     def __iter__(self) -> Iterator[Item]:

@@ -1,1 +1,1 @@
-"""The transfer of waiting tasks between stores, for ``taskmq move``."""
+"""Move waiting tasks between stores, for ``taskmq move``."""

@@ -1,15 +1,13 @@
-"""How the waiting tasks of one store move to another, and none is lost or runs twice, whenever it is broken off.
+"""Move waiting tasks between stores, so that none is lost or runs twice even if the move is interrupted.
 
-The queues are paused in both stores until all of their tasks have moved. Then a batch takes three steps:
+The queues are paused in both stores until all their tasks have moved. Each batch takes three steps:
 
-1. It is published at the target, under the same ids. There it waits, so however often this is repeated, a task is known
-   by its id.
-2. The source lets go those that still wait. For each task this is one step, and decides where it will run.
-3. What did not wait any more, because somebody has resumed the queue, stays where it is: its copy is deleted.
+1. The tasks are enqueued at the target under the same ids. They wait there, so a repeated step recognizes them by id.
+2. The source releases those that are still waiting. This is atomic for each task and decides where it will run.
+3. A task that is no longer waiting, because someone has resumed the queue, stays at the source and its copy is deleted.
 
-A move that was killed leaves copies that were not decided. The next one finds the queues of the target still paused,
-and a mark that says that a move did it. It publishes and lets go the same tasks again, and looks at all copies before
-the queues go on.
+A killed move leaves undecided copies. The next move finds the target's queues still paused, with a mark showing that a
+move paused them. It enqueues and releases the same tasks again, and checks all copies before it resumes the queues.
 
 Schedules stop at the source before the tasks move, and continue at the target afterwards (``schedules.py``).
 
@@ -17,8 +15,8 @@ An ordered partition stays at the source while one of its tasks runs, waits for 
 workflow. The move then pauses the partition at the target, so that newer tasks cannot overtake it, and the next move
 resumes it. If a task is rejected after the tasks ahead of it have moved, the partition is paused in both stores.
 
-Tasks that were enqueued at the target before the move stand ahead of older ones (``order.py``). They are appended
-again: copied to the source as a backup, ended at the target from the last to the first, and moved like any other task.
+Tasks that were enqueued at the target before the move are ahead of older ones (``order.py``). They are appended again:
+copied to the source as a backup, released at the target from last to first, and moved like any other task.
 """
 
 from __future__ import annotations
@@ -51,7 +49,7 @@ from taskmq.transport.reordering import check_reorder
 from taskmq.transport.transfer import BATCH, MOVED, MovingStore
 
 _TURN = "move"
-"""The named lease of who moves tasks into a store."""
+"""The named lease that allows only one move into a store at a time."""
 _LEASE = 15_000_000
 _MARKED = 365 * DAY
 _PAGE = 1000
@@ -63,12 +61,12 @@ _OVER_QUEUES = "limit_counts_over_all_queues"
 
 
 class Left(NamedTuple):
-    """What is still at the source, and why.
+    """The number of tasks that remain at the source, by reason.
 
-    ``behind``  tasks of partitions that stand still there: for a running task, a delay or a dead task
-    ``steps``   tasks of workflows, which end where they began
-    ``conflicts``  tasks whose idempotency key belongs to a different task at the target
-    ``full``    tasks that did not fit into the target's queue
+    * ``behind``: Tasks in partitions that are blocked there by a running task, a delay or a dead task.
+    * ``steps``: Workflow steps, which finish in the store where they started.
+    * ``conflicts``: Tasks whose idempotency key belongs to a different task at the target.
+    * ``full``: Tasks that did not fit into the target's queue.
     """
 
     running: int
@@ -80,19 +78,19 @@ class Left(NamedTuple):
 
 
 def waiting(stats: QueueStats) -> int:
-    """How many tasks of a queue wait."""
+    """Return the number of waiting tasks in a queue."""
     return stats.scheduled + stats.ready + stats.retrying
 
 
 @dataclass(slots=True)
 class Move:
-    """Moves these queues, or all.
+    """One move of the named queues, or of all queues if none are named.
 
-    ``moved``, ``schedules``  the number of tasks and schedules moved so far
-    ``conflicts``  the error for each task whose idempotency key is taken at the target, by task id
-    ``paused``     ordered partitions that stay paused at the target, because older tasks are still at the source
-    ``unsorted``   ordered partitions that stay paused at the target, because their tasks could not be put in order
-    ``overtaken``  ordered partitions that arrived in a queue whose workers were started too early
+    * ``moved``, ``schedules``: The number of tasks and schedules moved so far.
+    * ``conflicts``: The error for each task whose idempotency key is taken at the target, by task id.
+    * ``paused``: Ordered partitions that stay paused at the target, because older tasks are still at the source.
+    * ``unsorted``: Ordered partitions that stay paused at the target, because their tasks could not be put in order.
+    * ``overtaken``: Ordered partitions that arrived in a queue whose workers were started too early.
     """
 
     source: MovingStore
@@ -122,22 +120,22 @@ class Move:
         found = self.source.stats(self.queues)
         if missing := sorted(set(self.queues) - {stats.name for stats in found}):
             raise ConfigError(f"the store that --from names has no queue {missing[0]!r}")
-        there = self._there(found)  # raises ConfigError for a name that it cannot take
+        there = self._there(found)  # raises ConfigError for a name that the target does not allow
         for stats in found:
             if stats.name not in there:
                 continue
             config = there[stats.name].config if _has_settings(there[stats.name]) else stats.config
             check_reorder(there[stats.name], config)
-            most = config.max_queued
-            if most is not None and not self._is_marked(self.target, stats.name):
+            max_queued = config.max_queued
+            if max_queued is not None and not self._is_marked(self.target, stats.name):
                 queued = waiting(there[stats.name])
-                if queued + waiting(stats) > most:
+                if queued + waiting(stats) > max_queued:
                     raise QueueFull(
                         f"queue {stats.name!r} has {counted(queued, 'task')} waiting at the new store "
-                        f"and takes {most:,} "
+                        f"and takes {max_queued:,} "
                         f"(max_queued): {waiting(stats):,} more do not fit, nothing was moved",
                         queue=stats.name,
-                        max_queued=most,
+                        max_queued=max_queued,
                         queued=queued,
                     )
         if len(found) > 1 and _OVER_QUEUES in self.target.limitations and _OVER_QUEUES not in self.source.limitations:
@@ -149,23 +147,23 @@ class Move:
         return {stats.name: stats for stats in self.target.stats(names)} if names else {}
 
     def _check_limits(self, names: Sequence[str]) -> None:
-        """Raise ConfigError for a limit that would hold for each queue by itself."""
+        """Raise ConfigError for a limit that spans queues, which the target would enforce separately for each."""
         queue_of: dict[str, str] = {}
         for batch in self.source.waiting(names):
             for message in batch:
                 limit = message.limit
                 if limit is not None and queue_of.setdefault(limit.key, message.queue) != message.queue:
                     raise ConfigError(
-                        f"the limit {limit.key!r} bounds tasks of the queues {queue_of[limit.key]!r} and "
-                        f"{message.queue!r} together, and the new store would count it in each by itself; nothing was "
-                        "moved (--queue moves one queue all the same)"
+                        f"the limit {limit.key!r} applies to the queues {queue_of[limit.key]!r} and "
+                        f"{message.queue!r} together, but the new store would count each queue separately; nothing was "
+                        "moved (use --queue to move one queue anyway)"
                     )
 
     def run(self, progress: Callable[[int], None] = lambda count: None) -> Left:
-        """Move what can move; tells what cannot.
+        """Move every task that can be moved, and return the counts of those that remain.
 
-        Raises TaskMQError while another move into this store is under way, and what ``look`` and ``publish`` raise. It
-        can be repeated after any end.
+        Raise TaskMQError if another move into the target is in progress, and any error of ``look`` or ``publish``. It
+        is safe to repeat after any failure.
         """
         found = self.look()
         names = [stats.name for stats in found]
@@ -200,7 +198,10 @@ class Move:
         return Left(running, self._stay["behind"], self._stay["steps"], dead, len(self.conflicts), self._stay["full"])
 
     def _wait_for_turn(self) -> None:
-        """Let a lease run out whose move was killed; raises TaskMQError while another move is under way."""
+        """Acquire the move lease, waiting for that of a killed move to expire.
+
+        Raise TaskMQError if a move is active.
+        """
         for _ in range(_LEASE // 1_000_000):
             if self.target.lock(_TURN, self._owner, _LEASE):
                 return
@@ -228,7 +229,7 @@ class Move:
         return {name for name in served if not self._is_marked(self.source, name)}
 
     def _works(self, store: MovingStore, stats: QueueStats) -> bool:
-        """Whether no operator has paused this queue."""
+        """Return whether the queue is active, or was paused only by a move and not by an operator."""
         return not stats.config.paused or self._is_marked(store, stats.name)
 
     def _is_marked(self, store: MovingStore, *subject: str) -> bool:
@@ -239,7 +240,7 @@ class Move:
         return False
 
     def _hold(self, stats: QueueStats, there: QueueStats | None) -> None:
-        """Pause a queue in both stores, with its settings where the target has none of its own."""
+        """Pause a queue in both stores, and copy its settings if the target has none."""
         worked = self._works(self.source, stats)
         if worked if there is None else self._works(self.target, there):
             self.target.lock(self._mark(stats.name), _TURN, _MARKED)
@@ -359,7 +360,7 @@ class Move:
         return False
 
     def _stopped(self, queue: str) -> set[str]:
-        """The ordered partitions that cannot move now, and parallel ones that are blocked."""
+        """Return the ordered partitions that cannot move now, and the parallel ones that are blocked."""
         now = self.source.now()
         stopped: set[str] = set()
         for info in self.source.partitions(queue, stopped=True):
@@ -430,13 +431,13 @@ class Move:
         self._split |= keys
 
     def _let_go(self, task_ids: Sequence[str]) -> int:
-        """End these at the source, or delete the copies of those that do not wait there any more."""
+        """Release these tasks at the source and return how many moved. Delete the copies of any that no longer wait."""
         if self.source.let_go(task_ids) == len(task_ids):
             return len(task_ids)
         return len(task_ids) - self._drop_copies(task_ids)
 
     def _drop_copies(self, task_ids: Sequence[str]) -> int:
-        """Delete those that the source has not let go; how many there were."""
+        """Delete the target's copies of tasks that the source has not released, and return how many there were."""
         infos = self.source.get(task_ids)
         stay = [info.id for info in infos if info is not None and info.reason != MOVED]
         _delete(self.target, stay)
@@ -494,7 +495,7 @@ def _belongs_to_workflow(message: Message) -> bool:
 
 
 def _are_one(one: MovingStore, other: MovingStore) -> bool:
-    """Whether two URLs lead to the same place: a named lease taken here is taken there."""
+    """Return whether two stores are the same, by testing if a named lease taken in one is held in the other."""
     name = f"{_TURN}:{new_id()}"
     one.lock(name, "one", _LEASE)
     try:

@@ -37,7 +37,7 @@ def test_moments_are_read_as_americans_write_them(cell: str, meant: str) -> None
     ("name", "cell", "told"),
     [
         ("number", "1.23457E+15", "cut off its last digits"),
-        ("at", "20260304", "without hyphens.*for example, 2026-03-04T09:30:00"),
+        ("at", "20260304", "without hyphens.*a valid example is 2026-03-04T09:30:00"),
     ],
 )
 def test_what_would_be_another_value_is_refused(name: str, cell: str, told: str) -> None:

@@ -91,11 +91,11 @@ def test_dates_and_numbers_are_read_as_people_spell_them(
 @pytest.mark.parametrize(
     ("at", "cost", "told"),
     [
-        ("03/04/2026", "1", "at is '03/04/2026': 2026-04-03 or 2026-03-04? say --dates day-first or"),
-        ("", "1.234", "cost is '1.234': 1.234 or 1234? say --decimal point or --decimal comma"),
-        ("46085", "", "at is '46085': a spreadsheet's day number; format its column as dates there"),
-        ("", "$5", "right is, for example, 1234.50"),
-        ("3/4/26", "", "right is, for example, 2026-03-04"),
+        ("03/04/2026", "1", "at is '03/04/2026': 2026-04-03 or 2026-03-04? Pass --dates day-first or"),
+        ("", "1.234", "cost is '1.234': 1.234 or 1234? Pass --decimal point or --decimal comma"),
+        ("46085", "", "at is '46085': a spreadsheet's day number; format the column as dates"),
+        ("", "$5", "a valid example is 1234.50"),
+        ("3/4/26", "", "a valid example is 2026-03-04"),
     ],
 )
 def test_a_value_with_two_meanings_is_a_question(taskmq: Taskmq, shop: Path, at: str, cost: str, told: str) -> None:
@@ -111,7 +111,7 @@ def test_a_value_with_two_meanings_is_a_question(taskmq: Taskmq, shop: Path, at:
 def test_a_total_is_a_row_only_if_the_user_says_so(taskmq: Taskmq, shop: Path, text: str, count: int) -> None:
     """A sum of the rows is left out or published as --totals says; without it nothing is published."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text))
-    assert "may be a sum of the rows above; say --totals skip, or --totals publish" in taskmq(*words).err
+    assert "may be a sum of the rows above; pass --totals skip or --totals publish" in taskmq(*words).err
     assert taskmq(*words, "--totals=skip").out == f"published {count - 1}, duplicates 0\n"
     assert taskmq(*words, "--totals=publish").out == "published 1, duplicates 2\n"
     assert taskmq(*words[:-1], write("q.csv", "to,n\nTotal,1\nb,2\n")).code == 0
@@ -331,9 +331,9 @@ P = "--priority-column=p"
         ("p.csv", PEOPLE, ("--partition-column=q",), "no column 'q'"),
         ("p.csv", PEOPLE, ("--key-column=q",), "no column 'q'"),
         ("p.csv", PEOPLE, ("--column-arg=q",), "no column 'q'"),
-        ("p.csv", "to,x\na,1\n", (), "argument 'x'; publish the others with --column-arg to"),
+        ("p.csv", "to,x\na,1\n", (), "argument 'x'; select the others with --column-arg to"),
         ("p.csv", "who\na\nto\nb\n", (), "missing a required argument: 'to'"),
-        ("p.csv", "May;;\nTo;N;x\na;1;\n", (), "argument 'x'; publish the others with --column-arg to --column-arg n"),
+        ("p.csv", "May;;\nTo;N;x\na;1;\n", (), "argument 'x'; select the others with --column-arg to --column-arg n"),
         ("p.csv", "n\n1\n", (), "missing a required argument: 'to'"),
         ("p.csv", "", (), "line 1: no header"),
         ("p.csv", PEOPLE + "c,x\n", (), "line 4: n is 'x': expected `int`"),
@@ -341,7 +341,7 @@ P = "--priority-column=p"
             "p.csv",
             "to,n\na,x\nb,2\nc,y\n",
             (),
-            "line 2: n is 'x': expected `int`, got `str`; right is, for example, 12; line 4: n is 'y'",
+            "line 2: n is 'x': expected `int`, got `str`; a valid example is 12; line 4: n is 'y'",
         ),
         ("p.csv", "to,n\n" + "a,x\n" * 1007, (), "; 1,002 more rows are wrong; nothing was published"),
         ("p.csv", "to,n\na,x\nb\n", (), "; line 3: 1 cell, but the header has 2; it begins with 'b'"),
@@ -353,7 +353,7 @@ P = "--priority-column=p"
         ("p.csv", PEOPLE, ("--encoding=hex",), "try utf-8, utf-16, cp1252 or cp1250"),
         ("p.jsonl", '{"to": "a"}\n{"to": \n', (), "line 2: not JSON"),
         ("p.jsonl", '{"to": "a"}\n{"n": 1}\n', (), "line 2: the columns of this object do not fit shop.send("),
-        ("p.jsonl", '{"to": "a", "x": 1}\n', (), "argument 'x'; publish the others with --column-arg to; nothing"),
+        ("p.jsonl", '{"to": "a", "x": 1}\n', (), "argument 'x'; select the others with --column-arg to; nothing"),
         ("p.jsonl", '{"to": "a", "p": "3"}\n', (P,), "line 1: priority '3'"),
         ("p.jsonl", '{"to": "a", "p": 3.0}\n', (P,), "line 1: priority 3.0"),
         ("p.jsonl", '{"to": "a"}\n', ("--key-column=id",), "line 1: there is no 'id'"),

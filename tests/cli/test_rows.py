@@ -56,7 +56,7 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
         ("csv", b"a,a\n", "line 1: the header names a column 'a' twice"),
         ("csv", b"a,,b\n", "line 1: the header names a column ''"),
         ("csv", b"a,b\n1,2\n3\n", "line 3: 1 cell, but the header has 2; it begins with '3'"),
-        ("csv", b"a,b\n1,2,3\n", "line 2: 3 cells, but the header has 2; a text that has the separator"),
+        ("csv", b"a,b\n1,2,3\n", "line 2: 3 cells, but the header has 2; a value that contains the separator"),
         ("csv", b"a\n1,2\n", "line 2: 2 cells, but the header has 1"),
         ("csv", b'a\n"x\ny\n', "line 2: not CSV: unexpected end of data"),
         ("csv", b"a\n1\n\xff\n", "line 3: not UTF-8 (byte 1)"),
@@ -127,7 +127,7 @@ def test_a_table_is_the_same_however_it_is_saved(data: bytes) -> None:
 def test_two_separators_that_both_fit_are_a_question() -> None:
     """A header that is a table by commas and by semicolons is refused unless the user says which one counts."""
     data = b"a;b,c\n1;2,3\n"
-    with pytest.raises(RowFault, match="commas and semicolons both make columns of the header"):
+    with pytest.raises(RowFault, match="commas and semicolons both split the header into columns"):
         rows(data)
     assert [row.values for row in read_rows(io.BytesIO(data), Reading("csv", separator=";"))[1]] == [
         {"a": "1", "b,c": "2,3"}
