@@ -1,1 +1,1 @@
-"""RabbitMQ as a store: tasks lie in quorum queues, and what the broker cannot remember in a table beside it."""
+"""The RabbitMQ store. Tasks are kept in quorum queues; results, keys and schedules in an optional state database."""

@@ -1,8 +1,8 @@
-"""What the broker has given us over one channel, and how it is told the ends in few words.
+"""Track unacknowledged deliveries and acknowledge them in batches.
 
-Each acknowledgement costs the broker and the driver as much as a short task costs us, but one can stand for all that
-came before it. That is safe only where nothing that is still in hand came earlier; so everything that comes over the
-channel is written down here, before anything else is done with it.
+For the broker and the driver, an acknowledgement costs as much as a short task costs a worker, but one acknowledgement
+can cover all earlier deliveries. That is safe only if no earlier delivery is still in flight, so every delivery on the
+channel is recorded here before it is processed.
 """
 
 from __future__ import annotations
@@ -15,39 +15,39 @@ from pika.channel import Channel
 
 
 class Hands:
-    """The unacknowledged messages of a channel, by their delivery tags; on the I/O thread."""
+    """The unacknowledged delivery tags of a channel. Used only on the I/O thread."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._tags: dict[int, None] = {}
-        """The earliest first: a channel counts upwards."""
+        """In ascending order, which is the order of delivery."""
         self._last = 0
 
     def take(self, tag: int) -> None:
-        """One has come. Those before it of which nobody was told, for the driver may drop some, stay in hand."""
+        """Record a delivery. Skipped tags, whose messages the driver may have dropped, also count as unacknowledged."""
         for one in range(self._last + 1, tag + 1):
             self._tags[one] = None
         self._last = tag
 
     def forget(self, tag: int) -> None:
-        """One has come that needs no acknowledgement."""
+        """Record a delivery that needs no acknowledgement."""
         self.take(tag)
         del self._tags[tag]
 
     def finish(self, tags: Collection[int]) -> None:
-        """The broker may forget these."""
+        """Acknowledge these deliveries, with one command for all that precede the earliest one still in flight."""
         for tag in tags:
             self._tags.pop(tag, None)
         earliest = next(iter(self._tags), math.inf)
-        together = [tag for tag in tags if tag < earliest]
-        if together:
-            self._channel.basic_ack(max(together), multiple=True)
+        batch = [tag for tag in tags if tag < earliest]
+        if batch:
+            self._channel.basic_ack(max(batch), multiple=True)
         for tag in tags:
             if tag > earliest:
                 self._channel.basic_ack(tag)
 
     def give_back(self, tags: Collection[int]) -> None:
-        """Others may have these; the earliest comes first again."""
+        """Requeue these deliveries in their original order."""
         for tag in sorted(tags):
             self._tags.pop(tag, None)
             self._channel.basic_nack(tag, requeue=True)
@@ -57,7 +57,7 @@ class Hands:
         self._channel.basic_qos(prefetch_count=1, callback=callback)
 
     def drop(self, tag: int) -> None:
-        """The broker is to do with this one what its queue says of rejected messages."""
+        """Reject a delivery without requeueing it, so that its queue's dead-letter settings apply."""
         self._tags.pop(tag, None)
         self._channel.basic_reject(tag, requeue=False)
 

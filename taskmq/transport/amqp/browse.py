@@ -1,7 +1,7 @@
-"""Looking through a queue of the broker: dead letters, and what workers say of themselves.
+"""Scan a broker queue, such as the dead letters or the worker registry.
 
-A broker finds no message by its id, so whoever looks for one takes them all, one by one, and gives back what it does
-not want, in the old order.
+A broker cannot look up a message by id. A scan therefore fetches the messages one by one and requeues those that it
+keeps, in their original order.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from taskmq.transport.amqp.rpc import Steps, getting, publishing
 from taskmq.transport.amqp.topology import MAX_RETURNS
 
 MOST = 10_000
-"""Most messages of a queue that are looked at."""
+"""The maximum number of messages that one scan fetches and requeues."""
 PATIENCE = 60.0
 _COUNTS = ("x-delivery-count", "x-acquired-count")
 _POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
@@ -33,7 +33,7 @@ Judge = Callable[[bytes, pika.BasicProperties], bool | Parcel]
 
 
 def sift(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> int:
-    """Show the messages of a queue to ``judge``, oldest first. Return the highest delivery count among those kept."""
+    """Pass a queue's messages to ``judge``, oldest first. Return the highest delivery count among those kept."""
 
     def work(channel: Channel) -> Steps[int]:
         get, publish = getting(channel), publishing(channel)
@@ -50,19 +50,19 @@ def sift(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lamb
             channel.basic_ack(method.delivery_tag)
         for tag in kept:
             channel.basic_nack(tag, requeue=True)
-        yield partial(channel.queue_declare, queue, passive=True)  # the answer comes after all that was sent before
+        yield partial(channel.queue_declare, queue, passive=True)  # the reply confirms all earlier commands
         return max(kept.values(), default=0)
 
     try:
         return link.ask(work, PATIENCE)
     except ChannelClosedByBroker as error:
-        if error.reply_code != 404:  # there have never been any
+        if error.reply_code != 404:  # 404 means that the queue was never created
             raise
         return 0
 
 
 def _sift_and_renew(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> None:
-    """Sift a queue, then replace its messages by copies if reading them has raised their delivery counts too far."""
+    """Scan a queue, then replace its messages by copies if reading them has raised their delivery counts too far."""
     if sift(link, queue, judge, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
         link.ask(partial(_renew, queue), PATIENCE)
 
@@ -91,7 +91,7 @@ def copy_of(properties: pika.BasicProperties) -> pika.BasicProperties:
 
 
 def _dead_letter(body: bytes, properties: pika.BasicProperties) -> StoredTask:
-    """Decode a dead letter. One that has not ended was moved here by the broker, and gets its reason now."""
+    """Decode a dead letter. If the broker moved an unfinished task here, fill in the reason."""
     task = decode(body)
     if task.ended_at is None and (death := last_death(properties)) is not None:
         policy = _POLICY_KEYS.get(death[0], death[0])
@@ -101,27 +101,27 @@ def _dead_letter(body: bytes, properties: pika.BasicProperties) -> StoredTask:
 
 
 def browse(link: Link, queue: str, now: int) -> list[StoredTask]:
-    """The dead letters in this queue; those whose retention is over are deleted."""
+    """Return the dead letters in a broker queue, and delete those whose retention has expired."""
     found: list[StoredTask] = []
 
     def see(body: bytes, properties: pika.BasicProperties) -> bool:
         task = _dead_letter(body, properties)
-        over = (task.ended_at or now) + task.kept(TaskState.FAILED) <= now
-        if not over:
+        expired = (task.ended_at or now) + task.kept(TaskState.FAILED) <= now
+        if not expired:
             found.append(task)
-        return over
+        return expired
 
     _sift_and_renew(link, queue, see)
     return found
 
 
 def deaths(link: Link, queue: str, now: int) -> Counter[tuple[str, int]]:
-    """How many notices of death there are in this queue, by a task's id and its replays."""
+    """Count the crash notices in a broker queue, by task id and replay number."""
     return Counter((task.id, task.replays) for task in browse(link, queue, now))
 
 
 def replay(link: Link, queue: str, wanted: Collection[str], again: Callable[[StoredTask], Parcel] | None) -> set[str]:
-    """Send these dead letters again, or to nobody, and forget them here; the ids of those that were found."""
+    """Remove these dead letters, publishing them again unless ``again`` is None. Return the ids that were found."""
     done: set[str] = set()
 
     def see(body: bytes, _properties: object) -> bool | Parcel:

@@ -1,22 +1,23 @@
-"""Which unpartitioned task is next for this process. Essay: pull, or be pushed.
+"""Choose the next unpartitioned tasks for this process.
 
-The lines of the queues stand in the order of their priorities, and a claim *walks* them from the top until it has
-enough. There are two ways to know what a line has. ``basic.get`` asks for one task; it keeps nothing from others, but
-each is a write to the broker's log. A consumer is pushed what comes, so its line needs no asking, and an idle worker
-hears of new work; but what lies here nobody else can start.
+Each queue has one ready list (a broker queue) per priority. A claim scans the ready lists from the highest priority
+down until it has enough tasks. There are two ways to read a ready list. ``basic.get`` fetches one task and withholds
+nothing from other workers, but each call is a write to the broker's log. A consumer needs no polling and wakes an idle
+worker, but no other worker can start a task that is buffered here.
 
-So a claim leaves consumers where it found nothing, and ends those on lines that had something, once it has enough. An
-idle worker has one on each line; one that works off a backlog asks that line, and hears of more urgent tasks by itself.
+A claim therefore leaves consumers on the ready lists that were empty and, once it has enough tasks, cancels those on
+the others. An idle worker has a consumer on every ready list. A worker with a backlog polls that list, and its
+consumers notify it of more urgent tasks.
 
-Among tasks that take less than a few milliseconds a round trip is dear. After ``BRISK`` claims at full speed, consumers
-have three times the credit that a claim asks for, and claims are served from what lies here, highest line first. Such a
-claim says when it may have left something. One that finds nothing is sure: it has asked each line of which it was not
-known that all it had was here.
+For tasks that take only a few milliseconds, a round trip per task is too expensive. After ``FAST_CLAIMS`` consecutive
+fast claims, consumers prefetch three times the claim's limit, and claims are served from the local buffers, highest
+priority first. Such a claim reports when more tasks may be available. An empty result is exact, because the claim has
+polled every ready list that was not known to be fully buffered.
 
-What lies here while nobody takes it would be late: after ``HOLD`` seconds it goes back, and all consumers end. It goes
-in the order in which it came, for the broker serves returned messages first, in the order of their return.
+If no claim is made for ``BUFFER_TIMEOUT`` seconds, buffered tasks are requeued and all consumers are cancelled. Tasks
+are requeued in order of arrival, because the broker delivers returned messages first, in the order of their return.
 
-Buffers and consumers belong to the I/O thread; what others read of them is under ``lock``.
+Buffers and consumers belong to the I/O thread. Other threads access them under ``lock``.
 """
 
 from __future__ import annotations
@@ -51,32 +52,35 @@ from taskmq.transport.amqp.unsupported import missing
 log = logging.getLogger("taskmq.amqp")
 
 HOLD = 0.050
-"""Seconds that a task may lie here untaken."""
+"""Seconds without a claim after which buffered tasks are requeued."""
 QUICK = 0.010
-"""Seconds that a task takes a worker at full speed, from claim to claim."""
+"""A claim is fast if it follows the previous claim within this many seconds per task."""
 BRISK = 30
-"""So many such claims in a row, and tasks are pushed."""
+"""The number of consecutive fast claims after which prefetching starts."""
 MANY = 32
-"""A claim of more than this is of a worker at full speed, too."""
+"""A claim for more than this many tasks starts prefetching immediately."""
 SOON = 0.020
-"""Seconds that such a claim waits for what is on its way, before it asks."""
+"""Seconds that a prefetching claim waits for deliveries before it polls."""
 MOST = 1000
-"""Most unacknowledged messages of one consumer."""
+"""The maximum number of unacknowledged messages per consumer."""
 SILENT = 60.0
-"""Seconds for which nothing is asked of a queue that has not answered."""
+"""Seconds for which an unresponsive broker queue is skipped."""
 LOOK = 0.5
-"""Seconds between two looks for a directory that is not there."""
+"""Seconds between attempts to read a missing queue registry."""
 
 
 class Held:
-    """A message that the broker has given us, from its queue ``source``.
+    """A message that was delivered from the broker queue ``source``.
 
-    ``returns``  how often it came back before   ``epoch``  of its newest delivery to a worker
-    ``will``     the tag of what stands for it since it may not come back as it was (``crash_guard.py``)
-    ``arrived_at``  when it left the delay queues, in seconds by the broker's clock
-    ``hands``    the unacknowledged messages of the channel on which an unpartitioned task arrived
-    ``shown``    whether there is a row of it, because it runs
-    ``marked``   whether it is a last attempt that was started
+    Attributes:
+        returns: How often the message was requeued before.
+        epoch: The epoch of its latest delivery to a worker.
+        will: The delivery tag of the crash guard that has replaced the message, if any (``crash_guard.py``).
+        arrived_at: When it left the delay queues, in seconds by the broker's clock.
+        hands: The acknowledgement tracker of the channel on which an unpartitioned task arrived.
+        shown: Whether the state database has a row for the running task.
+        marked: Whether it is a last attempt that has started.
+
     """
 
     __slots__ = (
@@ -105,7 +109,7 @@ class Held:
         self.source = source
         self.tag = tag
         self.task = task
-        # From RabbitMQ 4.3 on only the first counts hand-backs, and epochs must grow by those, too.
+        # Since RabbitMQ 4.3, only x-acquired-count includes hand-backs, which must also increase the epoch.
         self.returns = int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
         self.arrived_at = death[1] if headers and (death := last_death(properties)) else None
         self.open = True
@@ -126,10 +130,14 @@ def by_channel(messages: Iterable[Held]) -> Iterable[tuple[Hands, list[int]]]:
 
 
 class Pushed:
-    """A line, and what of it lies here.
+    """A ready list with its consumer and its buffered messages.
 
-    ``tag`` is its consumer's; of at most ``credit`` unacknowledged messages that has ``out``. ``empty``: it was asked
-    and had nothing, and its consumer has had credit to spare ever since.
+    Attributes:
+        tag: The consumer tag, or None without a consumer.
+        credit: The consumer's prefetch limit.
+        out: The number of the consumer's unacknowledged messages.
+        empty: Whether a poll found nothing and the consumer has stayed below its prefetch limit since.
+
     """
 
     __slots__ = ("credit", "empty", "line", "name", "out", "ready", "tag")
@@ -144,29 +152,29 @@ class Pushed:
 
     @property
     def hears(self) -> bool:
-        """Whether it is pushed whatever comes."""
+        """Whether the consumer would receive a new message immediately."""
         return self.tag is not None and self.out < self.credit
 
     @property
     def expects(self) -> bool:
-        """Whether more may be on its way."""
+        """Whether more deliveries may be in transit."""
         return self.tag is not None and not self.empty
 
     @property
     def lies_here(self) -> bool:
-        """Whether all that it has is known to lie here."""
+        """Whether all of the ready list's messages are known to be buffered here."""
         return self.empty and self.hears
 
 
 class Turns:
-    """Whose turn it is between queues of one priority: the rule of the model, counted by this process."""
+    """Weighted fair selection among queues at one priority, as in docs/model.md but counted per process."""
 
     def __init__(self) -> None:
         self.weights: dict[str, int] = {}
         self._served: dict[str, float] = {}
 
     def next(self, lines: Sequence[Pushed]) -> Pushed:
-        """The line that is next."""
+        """Return the ready list whose turn it is."""
         if len(lines) == 1:
             return lines[0]
         shares = {one.line.queue: self._share(one.line.queue) for one in lines}
@@ -177,13 +185,13 @@ class Turns:
         return self._served.get(queue, 0.0) / self.weights.get(queue, 1)
 
     def took(self, queue: str, rivals: Collection[str]) -> None:
-        """It has had a turn, while these had something, too."""
+        """Count a turn for ``queue``. ``rivals`` are the queues that competed for the turn."""
         floor = max(map(self._share, rivals), default=0.0) - CATCH_UP
         self._served[queue] = max(self._served.get(queue, 0.0), floor * self.weights.get(queue, 1)) + 1
 
 
 class Claims:
-    """The unpartitioned tasks that this process takes, over its working connection."""
+    """Claims unpartitioned tasks for this process over its consumer connection."""
 
     def __init__(
         self, names: Names, directory: Directory, on_contents: Callable[[Contents, Collection[str]], None]
@@ -205,35 +213,35 @@ class Claims:
         self._lines: list[Pushed] = []
         self._reads: Callable[[Line], bool] = lambda line: line.pair is None
         self._idle = False
-        """Whether the last claim found too little."""
+        """Whether the last claim found fewer tasks than it requested."""
         self._numbers = itertools.count()
         self._brisk = 0
         self._asked = 0.0
         self._taken = 0
-        """Tasks of the last claim."""
+        """The number of tasks that the last claim returned."""
         self._ticking = False
         self._unanswered: dict[str, None] = {}
-        """Queues of the broker of which something was asked, the earliest first."""
+        """Broker queues with an outstanding request, oldest first."""
         self._silent: dict[str, float] = {}
-        """Those that did not answer, and until when (monotonic) they are left alone."""
+        """Unresponsive broker queues, with the monotonic time until which each is skipped."""
         self._missing: str | None = None
-        """One that the broker had not when it was asked."""
+        """The broker queue whose absence closed the last channel, if any."""
         self._oriented = threading.Event()
-        """Whether it knows what there is."""
+        """Set when the queue registry has been read on the current connection."""
 
     # ── the connection, on the I/O thread ──
 
     def opened(self) -> None:
-        """There is a new connection."""
+        """Load the queue registry on a new connection."""
         self._orient()
 
     def _orient(self) -> None:
-        """Hear of changes from now on, and then read what there is."""
-        ear = f"{self._names.prefix}.ear.{secrets.token_hex(8)}"
+        """Subscribe to changes of the queue registry, then read its current contents."""
+        notifications = f"{self._names.prefix}.ear.{secrets.token_hex(8)}"
 
         def work(channel: Channel) -> Steps[Contents]:
-            yield partial(channel.queue_declare, ear, exclusive=True)
-            yield partial(channel.queue_bind, ear, self._names.news)
+            yield partial(channel.queue_declare, notifications, exclusive=True)
+            yield partial(channel.queue_bind, notifications, self._names.news)
             contents = yield from self._directory.reading(channel)
             entries = [(queue, contents.queues[queue]) for queue in self._queues if queue in contents.queues]
             lines = {self._names.line(line): line for queue, entry in entries for line in entry.lines(queue)}
@@ -245,18 +253,18 @@ class Claims:
         def then(contents: Contents | None, error: BaseException | None) -> None:
             link = self.link
             if contents is not None and link.channel is not None:
-                link.channel.basic_consume(ear, self._heard, auto_ack=True)
+                link.channel.basic_consume(notifications, self._heard, auto_ack=True)
                 self._contents = Contents(-1)
                 self.take_in(contents)
                 self._oriented.set()
-            elif link.channel is not None:  # somebody has emptied the broker
-                log.debug("the directory cannot be read yet: %s", error)
+            elif link.channel is not None:  # the namespace was deleted from the broker
+                log.debug("cannot read the queue registry yet: %s", error)
                 link.loop.call_later(LOOK, self._orient)
 
         self.link.start(work, then)
 
     def lost(self) -> None:
-        """The connection is gone, and with it all that lay here."""
+        """Discard all buffers and consumers after the connection was lost."""
         self._oriented.clear()
         self._unanswered.clear()
         self._missing = missing(self.link.why)
@@ -272,14 +280,14 @@ class Claims:
         self.take_in(decode(body))
 
     def take_in(self, contents: Contents) -> None:
-        """These are the queues now; on the I/O thread."""
+        """Apply a revision of the queue registry unless it is outdated. Runs on the I/O thread."""
         if contents.revision < self._contents.revision:
             return
         self._contents = contents
         self.arrange()
 
     def arrange(self) -> None:
-        """Put the lines of the queues that are asked for in order, and drop those that are paused or gone."""
+        """Sort the ready lists of the subscribed queues by priority, and drop those of paused or deleted queues."""
         self._on_contents(self._contents, self._queues)
         old = {one.line: one for one in self._lines}
         lines: list[Pushed] = []
@@ -306,7 +314,7 @@ class Claims:
     # ── consumers, on the I/O thread ──
 
     def _consume(self, lines: Collection[Pushed], credit: int) -> None:
-        """Let the broker push up to so many tasks of each of these lines."""
+        """Consume these ready lists, each with a prefetch limit of at least ``credit``."""
         credit = min(max(credit, 1), MOST)
         if self.link.channel is None:
             return
@@ -335,7 +343,7 @@ class Claims:
             consumers.when_open(self.arrange)
 
     def cancelled(self, frame: Any) -> None:
-        """The broker has ended a consumer: somebody has deleted its queue, or a task took too long for it."""
+        """Restore a consumer that the broker cancelled because its queue was deleted or a task timed out."""
         ended = [line for line in self._lines if line.tag == frame.method.consumer_tag]
         for line in ended:
             line.tag, line.credit = None, 0
@@ -355,14 +363,14 @@ class Claims:
                 line.empty = line.empty and line.out < line.credit
             with self.lock:
                 line.ready.append(held)
-                if len(line.ready) == 1:  # else they know
+                if len(line.ready) == 1:  # otherwise the waiters were already notified
                     self.news.notify_all()
             self._tick_later()
 
         return receive
 
     def answered(self, held: Held) -> None:
-        """The broker was told what became of it: its consumer may have another."""
+        """Record that a message was acknowledged or requeued, which frees one prefetch slot of its consumer."""
         if held.pushed is not None and held.pushed[0].tag == held.pushed[1]:
             held.pushed[0].out -= 1
 
@@ -372,7 +380,7 @@ class Claims:
             self.link.loop.call_later(HOLD, self._tick)
 
     def _tick(self) -> None:
-        """What has lain here for too long goes back."""
+        """Requeue the buffered messages if no claim has been made recently."""
         self._ticking = False
         if not any(line.ready for line in self._lines):
             return
@@ -383,7 +391,7 @@ class Claims:
             self._tick_later()
 
     def _stop(self, lines: Collection[Pushed]) -> None:
-        """End the consumers of these lines, and give back what lies here."""
+        """Cancel the consumers of these ready lists and requeue their buffered messages."""
         channel = self.link.channel
         with self.lock:
             held = [one for line in lines for one in line.ready]
@@ -398,7 +406,7 @@ class Claims:
     # ── claims, on the threads of workers ──
 
     def subscribe(self, queues: Sequence[str]) -> None:
-        """Look at these queues, too; waits until it is known what there is."""
+        """Add these queues to the subscription, waiting until the queue registry has been read."""
         self.link.connect(PATIENCE)
         if not self._oriented.wait(PATIENCE):
             raise TransportUnavailable(f"{self._names.directory} cannot be read on RabbitMQ; try again")
@@ -407,12 +415,12 @@ class Claims:
             self.link.ask(self._arranged, own_channel=False)
 
     def unsubscribe(self) -> None:
-        """Nobody here works any more: let others have everything."""
+        """Unsubscribe from all queues and release their tasks to other workers."""
         self._queues = frozenset()
         self.link.do(self.arrange)
 
     def config(self, queue: str) -> QueueConfig:
-        """The settings of a queue, as far as it has been heard of them."""
+        """Return the last known settings of a queue."""
         return self._configs.get(queue) or QueueConfig()
 
     def _arranged(self, _channel: Channel) -> Steps[None]:
@@ -423,10 +431,10 @@ class Claims:
     def take(
         self, queues: Sequence[str], limit: int, can: Callable[[Pair], bool], least: int = 0
     ) -> tuple[list[Held], bool]:
-        """The next tasks of these queues, at most so many, from lines that this claim can run.
+        """Return up to ``limit`` tasks of these queues, from the ready lists that ``can`` accepts.
 
-        Also whether there may be more, for it has taken only what lay here. ``least``: of no lower priority; something
-        of that one is at hand.
+        The second result is true if more tasks may be available because only buffered tasks were taken. ``least`` is
+        the lowest priority to consider; the caller already has a task of that priority.
         """
 
         def reads(line: Line) -> bool:
@@ -436,9 +444,9 @@ class Claims:
             return line.priority >= least and reads(line)
 
         self._reads = reads
-        brisk = self._is_brisk(limit)
+        prefetch = self._is_brisk(limit)
         found: list[Held] = []
-        if brisk:
+        if prefetch:
             with self.lock:
                 found = list(self._lying(mine, limit))
                 if not found and any(line.expects and mine(line.line) for line in self._lines):
@@ -449,7 +457,7 @@ class Claims:
             return found, len(found) < limit
         with self._walking:
             try:
-                ask = partial(self._walk, mine, limit, brisk)
+                ask = partial(self._walk, mine, limit, prefetch)
                 found = self.link.ask(ask, own_channel=False, late=self._put_back)
                 self._taken = len(found)
                 return found, False
@@ -460,7 +468,7 @@ class Claims:
                 self._asked = time.monotonic()
 
     def _is_brisk(self, limit: int) -> bool:
-        """Whether the worker that claims so many is at full speed."""
+        """Record a claim, and return whether the worker is fast enough for prefetching."""
         now = time.monotonic()
         if limit > MANY:
             self._brisk = BRISK + 1
@@ -472,21 +480,21 @@ class Claims:
         return self._brisk > BRISK
 
     def _lying(self, mine: Callable[[Line], bool], limit: int) -> Iterator[Held]:
-        """Take what lies here, in the right order; under the lock."""
+        """Yield buffered tasks in claim order. The caller must hold the lock."""
         while limit:
             ready = [line for line in self._lines if line.ready and mine(line.line)]
-            rivals = [line for line in ready if line.line.priority == ready[0].line.priority]
-            if not rivals:
+            candidates = [line for line in ready if line.line.priority == ready[0].line.priority]
+            if not candidates:
                 return
-            line = self._turns.next(rivals)
-            if len(rivals) > 1:
-                self._turns.took(line.line.queue, {one.line.queue for one in rivals})
-            for _ in range(1 if len(rivals) > 1 else min(limit, len(line.ready))):
+            line = self._turns.next(candidates)
+            if len(candidates) > 1:
+                self._turns.took(line.line.queue, {one.line.queue for one in candidates})
+            for _ in range(1 if len(candidates) > 1 else min(limit, len(line.ready))):
                 yield line.ready.popleft()
                 limit -= 1
 
-    def _walk(self, mine: Callable[[Line], bool], limit: int, brisk: bool, _channel: Channel) -> Steps[list[Held]]:
-        """From the top, line by line."""
+    def _walk(self, mine: Callable[[Line], bool], limit: int, prefetch: bool, _channel: Channel) -> Steps[list[Held]]:
+        """Claim tasks from the ready lists, highest priority first."""
         found: list[Held] = []
         empty: list[Pushed] = []
         lines = [line for line in self._lines if mine(line.line) and not self._is_silent(line)]
@@ -494,13 +502,13 @@ class Claims:
         for consumers in self._channels(lines):
             if not consumers.channel.is_open:
                 yield consumers.when_open
-        if brisk:
+        if prefetch:
             self._consume(lines, 3 * limit)
         for consumers in self._channels(line for line in lines if line.hears):
             yield consumers.hands.flush
         while lines and len(found) < limit:
-            rivals = [line for line in lines if line.line.priority == lines[0].line.priority]
-            line = self._turns.next(rivals)
+            candidates = [line for line in lines if line.line.priority == lines[0].line.priority]
+            line = self._turns.next(candidates)
             held = self._take_ready(line)
             if held is None and not line.lies_here:
                 yield from self._look(line)
@@ -510,16 +518,16 @@ class Claims:
                 empty.append(line)
                 continue
             found.append(held)
-            self._turns.took(line.line.queue, {one.line.queue for one in rivals})
+            self._turns.took(line.line.queue, {one.line.queue for one in candidates})
         missing = limit - len(found)
         self._idle = missing > 0
-        if not missing and not brisk:
+        if not missing and not prefetch:
             self._stop([line for line in self._lines if line not in empty and self._reads(line.line)])
         self._consume(self._lines if missing else empty, missing)
         return found
 
     def _look(self, line: Pushed) -> Steps[None]:
-        """Ask for the next task of a line; what was pushed before it comes first."""
+        """Poll a ready list for one task. Messages that its consumer received earlier stay ahead of that task."""
         consumers = self.link.consumers.of(line.name)
         self._unanswered[line.name] = None
         answer = yield consumers.get(line.name)
@@ -534,8 +542,8 @@ class Claims:
     def _channels(self, lines: Iterable[Pushed]) -> set[ConsumerChannel]:
         return {self.link.consumers.of(line.name) for line in lines}
 
-    # A queue that was made in the last moments before a power cut may be there again and never answer. Nor does the
-    # channel then on which it was asked.
+    # A queue that was declared just before a power failure may exist after the restart but never respond. A request to
+    # such a queue also blocks its channel.
 
     def _answers(self, name: str, _: object = None) -> None:
         self._unanswered.pop(name, None)
@@ -544,7 +552,7 @@ class Claims:
         return self._silent.get(line.name, 0.0) > time.monotonic()
 
     def _leave_out(self) -> None:
-        """Go on without the queue that has not answered, over a new connection."""
+        """Skip the unresponsive broker queue for a while, and reconnect."""
         if self.link.channel is not None and self._unanswered:
             name = next(iter(self._unanswered))
             self._silent[name] = time.monotonic() + SILENT
@@ -568,11 +576,11 @@ class Claims:
             return line.ready.popleft() if line.ready else None
 
     def something(self, queues: Sequence[str]) -> bool:
-        """Whether something of these queues lies here; under the lock."""
+        """Return whether any task of these queues is buffered. The caller must hold the lock."""
         return any(line.ready and line.line.queue in queues for line in self._lines)
 
     def listen(self) -> None:
-        """Somebody waits for work."""
+        """Start consumers on all ready lists, because a worker is waiting for tasks."""
         self._asked = time.monotonic()
         if not self._idle:
             self._idle = True

@@ -1,14 +1,14 @@
-"""One connection to the broker, on a thread of its own. Essay: who touches what.
+"""Run a connection to the broker on a dedicated thread.
 
-pika is not thread-safe, so only the connection's own thread, the *I/O thread*, touches it. All others put work into a
-deque and wake that thread, once for many. It reads and writes, answers heartbeats whatever handlers do, and connects
-again when the connection is lost.
+pika is not thread-safe, so only the connection's *I/O thread* uses it. Other threads append work to a deque and wake
+the I/O thread, once for any number of items. The I/O thread reads, writes, sends heartbeats regardless of what handlers
+do, and reconnects when the connection is lost.
 
-Two kinds of work. ``publish`` sends a batch at full speed and waits on a *ticket*, which the confirm of its last
-message ends; so a batch costs one round trip, and batches of several threads travel together. ``ask`` is for all else,
-and runs a generator that asks the broker one thing after another, see ``rpc.py``.
+There are two kinds of work. ``publish`` sends a batch without pausing and waits until all its messages are confirmed,
+so a batch costs one round trip and batches of several threads overlap. ``ask`` handles everything else: it runs a
+generator that makes one request after another (see ``rpc.py``).
 
-When the connection is lost, whoever waits learns that the outcome is unknown; nothing is sent again by itself.
+When the connection is lost, waiting callers get ``OutcomeUnknown``. Nothing is resent automatically.
 """
 
 from __future__ import annotations
@@ -47,23 +47,24 @@ T = TypeVar("T")
 log = logging.getLogger("taskmq.amqp")
 
 PATIENCE = 10.0
-"""Seconds for an answer or a confirm."""
+"""Seconds to wait for a reply or a publisher confirm."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.05, 1.0
-"""Seconds between two tries to connect."""
+"""The minimum and maximum delay between connection attempts, in seconds."""
 BLOCKED_LOOK = 0.02
 LAST_WORDS = 0.5
-"""Seconds that the broker has to take what was sent over a connection that is given up."""
+"""Seconds that the broker is given to process pending commands before a connection is dropped."""
 
 _REPLY = re.compile(r"\((\d+)\) (['\"])(.*)\2")
 """pika reports a rejected login only as the text of the broker's reply."""
 _LOGIN_REJECTED = ("403", "530")
 """Reply codes for wrong credentials and for a virtual host that is missing or forbidden."""
 
-logging.getLogger("pika").setLevel(logging.CRITICAL)  # it logs each lost connection, with a traceback; we say it once
+# pika logs a traceback for every lost connection; taskmq reports the outage once.
+logging.getLogger("pika").setLevel(logging.CRITICAL)
 
 
 class Parcel(NamedTuple):
-    """A message to be published. What is returned as undeliverable is known by its ``message_id``."""
+    """A message to publish. If the broker returns it as unroutable, its ``message_id`` identifies it."""
 
     exchange: str
     key: str
@@ -72,12 +73,12 @@ class Parcel(NamedTuple):
 
 
 def message(queue: str, body: bytes, message_id: str, exchange: str = "", **properties: Any) -> Parcel:
-    """One for this queue, or by this exchange, that survives the broker."""
+    """Return a persistent message. With ``exchange``, ``queue`` is the routing key."""
     return Parcel(exchange, queue, pika.BasicProperties(delivery_mode=2, message_id=message_id, **properties), body)
 
 
 class _Ticket:
-    """A batch of messages on its way."""
+    """A published batch that is waiting for confirms."""
 
     __slots__ = ("done", "error", "first_tag", "left", "parcels", "rejected", "returned")
 
@@ -96,10 +97,10 @@ class _Ticket:
 
 
 class Link:
-    """A connection to one of the broker's nodes, made at its first use and again whenever it was lost.
+    """A connection to one of the broker's nodes, opened on first use and reopened whenever it is lost.
 
     ``on_open``, ``on_lost`` and ``on_cancel`` (the broker cancelled a consumer) are called on the I/O thread.
-    ``generation`` counts connections.
+    ``generation`` increases with each new connection.
     """
 
     def __init__(
@@ -114,15 +115,15 @@ class Link:
         self.connection: SelectConnection | None = None
         self.channel: Channel | None = None
         self.hands: Hands
-        """What has come over ``channel``."""
+        """The unacknowledged deliveries of ``channel``."""
         self.consumers: ConsumerChannels
         self.loop: IOLoop
         self.generation = 0
         self.version = ""
         self.release: tuple[int, ...] = ()
-        """The version as numbers."""
+        """The broker's major and minor version."""
         self.patience = PATIENCE
-        """Seconds that a publish, or another answer, may take."""
+        """Seconds to wait for a confirm or a reply."""
         self.node: pika.ConnectionParameters | None = None
         self._purpose = purpose
         self._on_open, self._on_lost, self._on_cancel = on_open, on_lost, on_cancel
@@ -131,23 +132,23 @@ class Link:
         renew_in_forks(self, Link._begin)
 
     def _begin(self) -> None:
-        """As new. A forked process has the connection of its parent, and leaves it alone."""
+        """Reset the state. A forked process keeps a reference to its parent's connection but never uses it."""
         self._inherited.append((self._connections, getattr(self, "loop", None)))
         self._connections = {}
-        """Everything on our thread, this connection and those of shards, and who is told of its end."""
+        """All connections on the I/O thread, including those of shards, with their close callbacks."""
         self._dismissed: set[SelectConnection] = set()
-        """Those of them that end when the broker has taken what was sent."""
+        """Connections that will be dropped once the broker has processed their pending commands."""
         self._ending: set[SelectConnection] = set()
-        """Those whose sockets are dropped just now."""
+        """Connections whose sockets are being dropped."""
         self.connection = self.channel = None
         self.generation += 1
         self._starting = threading.Lock()
         self._thread: threading.Thread | None = None
         self._turn = threading.Condition()
-        """Told when one of the next three changes."""
+        """Notified when ``is_up``, ``_tried`` or ``_closing`` changes."""
         self.is_up = False
         self.answered = 0.0
-        """When (monotonic) we asked what the broker has last answered."""
+        """The monotonic time at which the last answered liveness probe was sent."""
         self._tried = False
         """Whether a connection has succeeded, or every node has been tried once."""
         self._closing = False
@@ -165,7 +166,7 @@ class Link:
         self._tag = 0
         self._lowest = 1
 
-    # ── life, on the I/O thread ──
+    # ── connection lifecycle, on the I/O thread ──
 
     def _run(self) -> None:
         self._connect()
@@ -173,11 +174,11 @@ class Link:
             try:
                 self.loop.start()
                 break
-            except Exception as error:  # of a callback: who knows what it has left undone
+            except Exception as error:  # a callback failed, so the connection's state is unknown
                 log.exception("the connection to RabbitMQ is given up")
                 self.why = error
                 for connection, ended in list(self._connections.items()):
-                    if connection.is_closed:  # and nobody was told, because of this
+                    if connection.is_closed:  # the exception prevented its close callback
                         ended(connection, error)
                     else:
                         self._drop(connection)
@@ -194,7 +195,7 @@ class Link:
     def join(
         self, opened: Callable[[SelectConnection], object], over: Callable[[SelectConnection, Any], object]
     ) -> SelectConnection:
-        """Begin another connection to the same node, on this thread; ``over`` is told when that fails, or it ends."""
+        """Open another connection to the same node on this thread. Call ``over`` when it fails or closes."""
 
         def ended(connection: SelectConnection, why: Any) -> None:
             self._connections.pop(connection, None)
@@ -244,7 +245,7 @@ class Link:
         self._become(up=True)
 
     def _ask_for_life(self, generation: int) -> None:
-        """See that the broker answers, again and again."""
+        """Send a liveness probe, and schedule the next one when the broker replies."""
         if generation != self.generation or self.channel is None or not self.channel.is_open:
             return
         asked = time.monotonic()
@@ -256,9 +257,10 @@ class Link:
         self.channel.basic_qos(prefetch_count=1, callback=alive)
 
     def make_sure(self) -> None:
-        """Find out whether a connection that says it is up still is, if we may have slept too long to know.
+        """Verify the connection with a round trip if the broker has not answered a probe recently.
 
-        A process that was frozen goes on as if nothing had happened, while the broker has given away what it holds.
+        After the process was suspended, the connection can appear open although the broker has already redelivered its
+        messages to other workers.
         """
         if self.is_up and time.monotonic() - self.answered > self.settings.heartbeat / 2:
             with suppress(TransportError):
@@ -297,19 +299,19 @@ class Link:
         tickets, self._tickets = set(self._tickets.values()), {}
         for ticket in tickets:
             ticket.end(OutcomeUnknown(f"RabbitMQ went away before it confirmed: {self._reason()}"))
-        errands, self._errands = self._errands, set()
-        for errand in errands:
-            errand.fail(OutcomeUnknown(f"RabbitMQ went away before it answered: {self._reason()}"))
+        calls, self._errands = self._errands, set()
+        for call in calls:
+            call.fail(OutcomeUnknown(f"RabbitMQ went away before it answered: {self._reason()}"))
         if was_up:
             self._on_lost()
 
-    # ── others' threads ──
+    # ── called from other threads ──
 
-    def do(self, work: Callable[..., object], *words: Any) -> None:
-        """Call it on the I/O thread, soon; ``channel`` is None while there is no connection."""
+    def do(self, work: Callable[..., object], *args: Any) -> None:
+        """Schedule a call on the I/O thread. ``work`` must expect ``channel`` to be None while disconnected."""
         if self._thread is None:
             return  # nothing was ever connected
-        self._work.append((work, words))
+        self._work.append((work, args))
         if not self._woken:
             self._woken = True
             self.loop.add_callback_threadsafe(self._drain)
@@ -317,11 +319,11 @@ class Link:
     def _drain(self) -> None:
         self._woken = False
         while self._work:
-            work, words = self._work.popleft()
+            work, args = self._work.popleft()
             try:
-                work(*words)
-            except AMQPError:  # the connection is on its way out, and so is what was meant for it
-                log.debug("the connection ends", exc_info=True)
+                work(*args)
+            except AMQPError:  # the connection is closing, so this work is obsolete
+                log.debug("the connection to RabbitMQ is closing", exc_info=True)
 
     def connect(self, patience: float = 0.0) -> None:
         """Wait for a connection: until every node has been tried once, then for ``patience`` more seconds.
@@ -392,7 +394,7 @@ class Link:
         return ticket.returned
 
     def post(self, parcels: Sequence[Parcel]) -> threading.Event:
-        """Publish these, and do not wait: the event tells when it is known what has become of them."""
+        """Publish messages without waiting. Return an event that is set when they are confirmed or have failed."""
         ticket = _Ticket(parcels)
         self.do(self._publish, ticket, parcels)
         return ticket.done
@@ -405,35 +407,35 @@ class Link:
         own_channel: bool = True,
         late: Callable[[T], object] = lambda value: None,
     ) -> T:
-        """Run this generator on the I/O thread, on a channel of its own, and return what it returns.
+        """Run a generator on the I/O thread, by default on a new channel, and return its result.
 
-        ``late`` is given what it returns when nobody waits for it any more.
+        If the result arrives after the timeout (``patience``), it is passed to ``late``.
         """
         patience = patience or self.patience
         self.connect(patience)
         given_up = False
 
-        def then(errand: Errand[T]) -> None:
-            if given_up and errand.error is None:
-                late(errand.value)  # type: ignore[arg-type]
+        def then(call: Errand[T]) -> None:
+            if given_up and call.error is None:
+                late(call.value)  # type: ignore[arg-type]
 
-        errand = Errand(work, own_channel=own_channel, then=then)
-        self.do(self._begin_errand, errand)
-        if not errand.done.wait(patience):
+        call = Errand(work, own_channel=own_channel, then=then)
+        self.do(self._begin_errand, call)
+        if not call.done.wait(patience):
             given_up = True
             raise OutcomeUnknown(f"RabbitMQ did not answer within {patience:g} s")
-        if errand.error is not None:
-            raise errand.error
-        return errand.value  # type: ignore[return-value]
+        if call.error is not None:
+            raise call.error
+        return call.value  # type: ignore[return-value]
 
     def start(
         self, work: Callable[[Channel], Steps[T]], then: Callable[[T | None, BaseException | None], None]
     ) -> None:
-        """The same from the I/O thread, which does not wait: ``then`` is given the value, or the error."""
-        self._begin_errand(Errand(work, then=lambda errand: then(errand.value, errand.error)))
+        """Start a generator from the I/O thread without waiting. ``then`` receives its result or its error."""
+        self._begin_errand(Errand(work, then=lambda call: then(call.value, call.error)))
 
     def close(self) -> None:
-        """End the connection, for good."""
+        """Close the connection permanently."""
         with self._starting, self._turn:
             self._closing = True
             self._turn.notify_all()
@@ -455,12 +457,12 @@ class Link:
                 self._drop(connection)
 
     def renew(self) -> None:
-        """Give up this connection, and make another."""
+        """Drop the current connection, which causes a reconnect."""
         if self.connection is not None:
             self._drop(self.connection)
 
     def dismiss(self, connection: SelectConnection, channel: Channel | None) -> None:
-        """Drop the socket as soon as the broker has taken what was sent: acknowledgements may be among that."""
+        """Drop the socket once the broker has processed the pending commands, which may include acknowledgements."""
         if channel is None or not channel.is_open:
             self._drop(connection)
             return
@@ -473,12 +475,12 @@ class Link:
             self._ending.add(connection)
             drop(connection)
 
-    def _begin_errand(self, errand: Errand[Any]) -> None:
+    def _begin_errand(self, call: Errand[Any]) -> None:
         if self.connection is None or self.channel is None:
-            errand.fail(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
+            call.fail(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
             return
-        self._errands = {one for one in self._errands if not one.done.is_set()} | {errand}
-        errand.begin(self.connection, self.channel)
+        self._errands = {one for one in self._errands if not one.done.is_set()} | {call}
+        call.begin(self.connection, self.channel)
 
     def _publish(self, ticket: _Ticket, parcels: Sequence[Parcel]) -> None:
         channel = self.channel
@@ -494,18 +496,18 @@ class Link:
         self._tag = tag
 
     def _returned(self, _channel: Channel, _method: object, properties: pika.BasicProperties, _body: bytes) -> None:
-        # Its confirm follows. Whose it was, the sender knows by the id.
+        # The confirm follows. Each publisher recognizes its own messages by their ids.
         for ticket in set(self._tickets.values()):
             ticket.returned.add(str(properties.message_id))
 
     def _confirmed(self, frame: Any) -> None:
-        last, refused = frame.method.delivery_tag, frame.method.NAME == "Basic.Nack"
+        last, nacked = frame.method.delivery_tag, frame.method.NAME == "Basic.Nack"
         for tag in range(self._lowest, last + 1) if frame.method.multiple else (last,):
             ticket = self._tickets.pop(tag, None)
             if ticket is None:
                 continue
             ticket.left -= 1
-            if refused:
+            if nacked:
                 ticket.rejected.append(ticket.parcels[tag - ticket.first_tag])
             if not ticket.left:
                 ticket.end()
@@ -514,14 +516,15 @@ class Link:
 
 
 def has_alarm(settings: Settings, nowhere: str) -> bool:
-    """Whether the broker takes no publishes; it tells only who tries, and then reads nothing more of him.
+    """Return whether a memory or disk alarm blocks publishing.
 
-    ``nowhere``: the name of no queue.
+    The broker reports an alarm only to a connection that publishes, and then stops reading from it, so the check uses a
+    temporary connection. ``nowhere`` must be the name of a queue that does not exist.
     """
     with closing(Link(settings, "checkup")) as link:
         link.connect()
         end = time.monotonic() + PATIENCE
-        for _ in range(2):  # the first may pass
+        for _ in range(2):  # the first message may be confirmed despite an alarm
             confirmed = link.post([message(nowhere, b"?", "")])
             while not link._blocked and time.monotonic() < end and not confirmed.wait(BLOCKED_LOOK):
                 pass
@@ -533,7 +536,7 @@ def _look(channel: Channel) -> Steps[None]:
 
 
 def _innermost(why: BaseException | None) -> BaseException | None:
-    """The driver wraps what the system says several times."""
+    """Return the root cause of an error, which pika wraps several times."""
     inner = [*getattr(why, "exceptions", ()), getattr(why, "exception", None), *(why.args if why else ())]
     found = [one for one in inner if isinstance(one, BaseException)]
     return _innermost(found[-1]) if found else why
@@ -547,7 +550,7 @@ def _rejection(ticket: _Ticket) -> TaskMQError:
 
 
 def drop(connection: Any) -> None:
-    """Drop the socket, without a word to the broker; pika has no public way to do that."""
+    """Close the socket without the AMQP closing handshake. pika has no public method for this."""
     connection._terminate_stream(ConnectionAbortedError("given up"))
 
 

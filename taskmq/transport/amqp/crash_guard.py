@@ -1,14 +1,16 @@
-"""Wills. Essay: what a broker does when a worker dies with a task that must not simply run again.
+"""Control what happens to a task if its worker dies.
 
-An unacknowledged message comes back as it was, however often its worker dies. That is wrong for two: a last attempt,
-which never starts twice, and a task that kills whoever runs it. Before such a task starts, its worker leaves a *will*:
-a message that says what the task becomes if the worker dies. It lies in a queue of the worker's own, from which the
-worker itself takes it, and holds it; then the task's old message is acknowledged. Who ends the task acknowledges the
-will. When the worker dies, the will comes back to a queue in which it has outlived its time, and the broker sends it on
-by the routing key that it has: to the dead letters, or to the task's line.
+The broker redelivers an unacknowledged message unchanged, however often its worker dies. That is wrong for a last
+attempt, which must never start twice, and for a task that crashes every worker. Before such a task starts, its worker
+publishes a *crash guard*: a message with the state that the task should have after a crash.
 
-A task of an ordered partition would lose its place by that. Where only deaths are to be counted, it keeps its message,
-and the will is a mere *notice*, which goes to a queue where the shard's next workers count them.
+The guard goes to a queue that only this worker consumes. The worker holds the guard unacknowledged and acknowledges the
+task's original message. Settling the task acknowledges the guard. If the worker dies, the guard returns to its queue,
+where it has already expired, and the broker dead-letters it by its routing key: to the dead letters or to the task's
+ready list.
+
+A task of an ordered partition would lose its position this way. When crashes only need to be counted, such a task keeps
+its message, and the guard is a *crash notice* that is routed to a queue where the shard's later workers count it.
 """
 
 from __future__ import annotations
@@ -33,9 +35,9 @@ from taskmq.transport.amqp.shards import InLane, Notice
 from taskmq.transport.amqp.topology import CONSUMER_TIMEOUT, QUORUM, Names
 
 TTL = 100
-"""Milliseconds for which a will may lie in its queue. The worker that it belongs to gets it at once."""
+"""Milliseconds after which an unconsumed crash guard expires. A live worker receives its guards immediately."""
 UNUSED = 3_600_000
-"""Milliseconds after which the queue of a worker that is gone is deleted."""
+"""Milliseconds after which the guard queue of a stopped worker is deleted."""
 QUEUE = {
     **QUORUM,
     "x-message-ttl": TTL,
@@ -48,7 +50,7 @@ QUEUE = {
 
 
 class Wills:
-    """The wills of this process, held over its working connection."""
+    """The crash guards of this process, held unacknowledged on its consumer connection."""
 
     def __init__(self, working: Link, sending: Link, names: Names) -> None:
         self._working, self._sending = working, sending
@@ -59,31 +61,31 @@ class Wills:
         self._news = threading.Condition()
         self._making = threading.Lock()
         self._arrived: dict[str, int] = {}
-        """Delivery tags by task, of wills that nobody has taken over yet."""
+        """The delivery tags of guards that have arrived but are not yet attached to their tasks, by task id."""
         self._name = ""
         self._generation = -1
 
     def leave(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> None:
-        """From now on the broker has, for each of these, what the task becomes if we die, and where that goes."""
+        """Replace messages by crash guards. Each item is (message, task after a crash, destination queue)."""
         tags = self._deposit(wills)
         self._working.ask(partial(self._exchange, [held for held, _, _ in wills], tags), own_channel=False)
 
     def leave_notices(self, notices: Sequence[tuple[InLane, StoredTask, str]]) -> list[Notice]:
-        """The same for tasks that keep their own messages."""
+        """Publish crash notices for tasks that keep their own messages."""
         return [Notice(self._generation, tag) for tag in self._deposit(notices)]
 
-    def _deposit(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> list[int]:
-        """The tags by which we hold them."""
+    def _deposit(self, guards: Sequence[tuple[Held, StoredTask, str]]) -> list[int]:
+        """Publish crash guards, wait until they are delivered back, and return their delivery tags."""
         self._prepare()
-        self._sending.publish([parcel(task, target, self._name) for _, task, target in wills])
-        ids = [task.id for _, task, _ in wills]
+        self._sending.publish([parcel(task, target, self._name) for _, task, target in guards])
+        ids = [task.id for _, task, _ in guards]
         with self._news:
             if not self._news.wait_for(lambda: self._arrived.keys() >= set(ids), PATIENCE):
                 raise OutcomeUnknown(f"RabbitMQ has not delivered within {PATIENCE:g} s what was sent to {self._name}")
             return [self._arrived.pop(task_id) for task_id in ids]
 
     def _exchange(self, tasks: Sequence[Held], tags: Sequence[int], _channel: Channel) -> Steps[None]:
-        """Acknowledge the tasks' own messages; the answer comes when the broker has done it."""
+        """Acknowledge the tasks' previous messages, and wait until the broker has processed the acknowledgements."""
         used: set[Hands] = {self._working.hands}
         for held, tag in zip(tasks, tags, strict=True):
             before, held.will = held.will, tag
@@ -100,13 +102,13 @@ class Wills:
             yield hands.flush
 
     def _prepare(self) -> None:
-        """Make this connection's queue, when it is first needed."""
+        """Create the guard queue of the current connection on first use."""
         with self._making:
             self._working.connect(PATIENCE)
             if self._generation == self._working.generation:
                 return
             with self._news:
-                self._arrived.clear()  # these tags were of an earlier connection
+                self._arrived.clear()  # these tags belong to an earlier connection
             name = f"{self._names.prefix}.will.{secrets.token_hex(8)}"
             self._working.ask(partial(self._declare, name), own_channel=False)
             self._name, self._generation = name, self._working.generation

@@ -1,10 +1,10 @@
-"""Delays. Essay: a ladder of queues.
+"""Delay tasks with a chain of queues that have fixed TTLs.
 
-A quorum queue lets go what has outlived the queue's time to live, and hands it on. One queue for each delay would be
-thousands; one queue with a time for each message would let a long one block a short one behind it. So there is a queue
-for each power of two, in units of 100 ms, and a delay is the sum of its bits: a task climbs down, staying on the steps
-that its headers name, and past the others through the exchange of each. The last step keeps everything for one unit and
-sends it to its line, by the routing key that it has had from the beginning.
+A quorum queue dead-letters messages that exceed its TTL. One queue per delay would need thousands of queues, and
+per-message TTLs in one queue would let a long delay block a shorter one. Instead there is one delay queue for each
+power of two, in units of 100 ms, and a delay is the sum of its bits. A task moves from the longest queue to the
+shortest. It waits in the queues that its headers name and bypasses the others through their exchanges. The last queue
+holds every task for one unit and then sends it to its ready list, using the original routing key.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from taskmq.transport.amqp.topology import QUORUM, Names
 UNIT = 100_000
 """Microseconds."""
 TOP = 26
-"""The highest step, of 38 days: the broker takes no longer time to live. What is due later climbs down again."""
+"""The longest delay queue (38 days); the broker rejects the next larger TTL. Longer delays take several passes."""
 LONGEST = 2**TOP * UNIT
 CHECKED = 5_000_000
 """Microseconds. Longer delays are checked against the broker's clock when the task arrives."""
@@ -33,7 +33,7 @@ STEP = {**QUORUM, "x-dead-letter-strategy": "at-least-once", "x-overflow": "reje
 
 
 class Ladder:
-    """The steps of a namespace, made when they are first needed."""
+    """The delay queues of a namespace, created on first use."""
 
     def __init__(self, names: Names, directory: Directory, clock: BrokerClock) -> None:
         self._clock = clock
@@ -42,11 +42,11 @@ class Ladder:
         self._made = 0
 
     def forget(self) -> None:
-        """Somebody may have deleted the steps."""
+        """Declare the delay queues again on next use, because they may have been deleted."""
         self._made = 0
 
     def parcel(self, task: StoredTask, line: str, delay: int) -> Parcel:
-        """The task as a message that reaches this line after so many microseconds, never before."""
+        """Return a message that reaches the ready list ``line`` no earlier than ``delay`` microseconds from now."""
         if delay > LONGEST:
             task, delay = msgspec.structs.replace(task, later=delay - LONGEST), LONGEST
         if not task.released_early:
@@ -72,7 +72,7 @@ class Ladder:
     def _declare(self, top: int, channel: Channel) -> Steps[None]:
         for step in range(self._made, top + 1):
             name, below = self._names.later(step), self._names.later(step - 1) if step else ""
-            stay = 2 ** max(0, step - 1) * UNIT // 1000
+            ttl = 2 ** max(0, step - 1) * UNIT // 1000
             yield partial(
                 channel.exchange_declare,
                 name,
@@ -80,7 +80,7 @@ class Ladder:
                 durable=True,
                 arguments={"alternate-exchange": below} if step else None,
             )
-            arguments = {**STEP, "x-message-ttl": stay, "x-dead-letter-exchange": below}
+            arguments = {**STEP, "x-message-ttl": ttl, "x-dead-letter-exchange": below}
             yield partial(channel.queue_declare, name, durable=True, arguments=arguments)
             match = {"x-match": "all", f"b{step}": True} if step else None
             yield partial(channel.queue_bind, name, name, "", arguments=match)

@@ -1,4 +1,4 @@
-"""What operators ask of RabbitMQ, and what it can answer."""
+"""Inspection and administration operations of the RabbitMQ store."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ from taskmq.transport.listing import Moment, brief, page, place_of
 from taskmq.transport.queue_config import Difference, StoredConfig, change, config_drift, follow
 
 NEWS = 0.2
-"""Seconds in which workers have heard that a queue is gone."""
+"""Seconds that workers are given to learn that a queue was deleted."""
 OLD = (3, 12)
 """Before this version a queue has no consumer timeout of its own, and dead-lettering can stall after a failover: the
 broker keeps sending to the failed node, if the target queue has not elected a new leader by the first message."""
 
 
 class AmqpInspect:
-    """The half of the store that operators use."""
+    """The inspection and administration methods of ``AmqpTransport``."""
 
     _settings: Settings
     _names: Names
@@ -61,7 +61,7 @@ class AmqpInspect:
     # ── queues ──
 
     def queue_names(self) -> list[str]:
-        """The names of all queues, in order."""
+        """Return the names of all queues, sorted."""
         with self._told():
             return sorted(self._directory.read().queues)
 
@@ -121,7 +121,7 @@ class AmqpInspect:
         return drift
 
     def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
-        """Set these queues as the app has them, except for what operators have set since; what differed before."""
+        """Apply the app's queue settings, except those that operators have overridden. Return the differences."""
         found: list[Difference] = []
         for name, config in queues.items():
             unsupported.check_config(name, config)
@@ -162,7 +162,7 @@ class AmqpInspect:
         self.change_queue(queue, {"paused": paused})
 
     def delete_queue(self, queue: str) -> bool:
-        """Publishers of the queue should have stopped: a broker cannot look and delete in one step."""
+        """Delete an empty queue. Stop its producers first, because the check and the deletion are not atomic."""
         with self._told():
             contents = self._directory.read()
             entry = contents.queues.get(queue)
@@ -177,17 +177,17 @@ class AmqpInspect:
             return True
 
     def _refuse_unseen(self, queue: str, entry: QueueEntry, steps: int) -> None:
-        """Raise ConfigError where a queue may have tasks that are not counted as its own."""
+        """Raise ConfigError if the queue may have tasks that its message counts do not include."""
         unsure = f"amqp:// cannot tell whether queue {queue!r} is empty"
         shards = [self._names.shard(queue, number) for number in range(SHARDS) if entry.shards]
         if any(counts(self._working, shards, consumers=True).values()):
             raise ConfigError(f"{unsure} while workers hold its ordered partitions: pause the queue first")
-        # Besides, the ladder would stand still, for all queues, behind tasks that have no line to go to.
+        # A delayed task whose ready list was deleted would also block the delay queues for every other queue.
         if entry.lines(queue) and any(counts(self._working, map(self._names.later, range(steps))).values()):
             raise ConfigError(f"{unsure} while tasks of any queue are delayed: delete it when none is")
 
     def _queues_of(self, queue: str, entry: QueueEntry) -> list[str]:
-        """Where its tasks lie on the broker."""
+        """Return the broker queues that hold a queue's tasks and dead letters."""
         return [*entry.task_queues(self._names, queue), *([self._names.dead(queue)] if entry.dead else ())]
 
     def _delete(self, queues: Sequence[str], exchanges: Sequence[str] = ()) -> None:
@@ -219,7 +219,7 @@ class AmqpInspect:
     # ── tasks ──
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """Dead letters; raises ConfigError for others."""
+        """Return the dead letters with these ids. Raise ConfigError if an id is not a dead letter."""
         dead = {task.id: info(task, TaskState.FAILED) for task in self._dead_letters()}
         if any(task_id not in dead for task_id in task_ids):
             raise ConfigError(f"amqp:// keeps no results, only dead letters: {unsupported.STATE}")
@@ -232,7 +232,7 @@ class AmqpInspect:
             return [task for name in names for task in browse.browse(self._working, self._names.dead(name), self.now())]
 
     def find(self, params: Find) -> Found:
-        """Without a database beside the broker: dead letters, newest first."""
+        """Return one page of dead letters, newest first. Other states require a state database."""
         if list(params.states) != [TaskState.FAILED]:
             raise ConfigError(f"amqp:// can list dead letters alone (state FAILED): {unsupported.STATE}")
         found = [info(task, TaskState.FAILED) for task in self._dead_letters(params.queue)]
@@ -245,7 +245,7 @@ class AmqpInspect:
         raise ConfigError(f"amqp:// keeps no results: {unsupported.STATE}")
 
     def purge(self, task_ids: Sequence[str]) -> int:
-        """Without a database beside the broker: of dead letters."""
+        """Delete these dead letters, and return how many were found."""
         return sum(self._replay(task_ids, None, None))
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
@@ -269,8 +269,8 @@ class AmqpInspect:
         return [task_id in done for task_id in task_ids]
 
     def _make_room(self, queue: str, tasks: Sequence[StoredTask]) -> None:
-        """Make sure that this queue can take these tasks."""
-        self._directory.forget()  # somebody may have deleted the queue
+        """Declare the broker queues that ``queue`` needs for these tasks."""
+        self._directory.forget()  # the queue may have been deleted
         lines = {Line(queue, task.priority) for task in tasks if task.partition is None}
         self._directory.have(lines, {queue for task in tasks if task.partition is not None})
 
@@ -282,7 +282,7 @@ class AmqpInspect:
         raise NotImplementedError
 
     def _renewed(self, task: StoredTask) -> StoredTask:
-        """A dead task with a new budget."""
+        """Return a copy of a dead task with a new retry budget."""
         return msgspec.structs.replace(
             task,
             attempt=1,
@@ -300,7 +300,7 @@ class AmqpInspect:
             released_early=False,
         )
 
-    # ── what a broker has not ──
+    # ── operations that a broker supports partly or not at all ──
 
     def partitions(
         self,
@@ -321,7 +321,7 @@ class AmqpInspect:
         return [None] * len(slots)
 
     def line(self, params: base.Line) -> Found:
-        """Dead letters, the latest first; raises ConfigError for other states."""
+        """Return one page of dead letters, most recent failure first. Raise ConfigError for other states."""
         if params.state is not TaskState.FAILED:
             unsupported.refuse("amqp:// shows no waiting task")
         start = place_of(params.after, Moment)

@@ -1,6 +1,6 @@
-"""What of the model RabbitMQ cannot do: families of the conformance suite, and single scenarios, with the reason.
+"""The conformance families and scenarios that RabbitMQ does not support, with the reasons.
 
-Those whose reason is ``CLOCK`` are asked in real time by ``tests/amqp``.
+``tests/amqp`` covers those with the reason ``CLOCK`` in real time.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ _REMEMBERED = """
     processes_share_out_the_tasks publish_of_conflicting_keys_accepts_one publish_of_one_key_makes_one_task
     settle_from_two_threads_is_accepted_once
 """
-"""Families and scenarios that a database beside the broker brings, but for those of the next table."""
+"""Families and scenarios that a state database enables, except for those in ``_STATEFUL_EXCEPTIONS``."""
 _NOT_REMEMBERED = {
     CLOCK: "publish_keeps_a_key_taken_while_its_task_lives publish_of_a_duplicate_changes_nothing",
     WAITING: """
@@ -124,10 +124,10 @@ def _limitations(*parts: Mapping[str, str]) -> dict[str, str]:
 
 
 ALONE = _limitations(_FAMILIES, _SCENARIOS)
-"""Without a database beside the broker."""
+"""The limitations without a state database."""
 REMEMBERING = {name: why for name, why in ALONE.items() if name not in _REMEMBERED.split()} | _limitations(
     _NOT_REMEMBERED
 )
-"""With one."""
+"""The limitations with a state database."""
 
 __all__ = ["ALONE", "CLOCK", "OTHERS", "REMEMBERING", "STATE"]

@@ -1,7 +1,7 @@
-"""Upgrade a namespace from layout 1 to layout 2, and repair it after a policy removed its canary or directory.
+"""Upgrade a namespace from layout 1 to layout 2, and repair it after a policy removed its canary or queue registry.
 
-RabbitMQ cannot change the arguments of a queue. So each queue is rebuilt: its messages move to a temporary queue, the
-queue is declared again, and they move back. A message is acknowledged only after its copy is confirmed. An
+RabbitMQ cannot change the arguments of a queue, so each queue is rebuilt: its messages move to a temporary queue, the
+queue is declared again, and the messages move back. A message is acknowledged only after its copy is confirmed. An
 interrupted upgrade therefore loses nothing and continues when it is run again, but may repeat one batch of tasks.
 """
 
@@ -42,28 +42,28 @@ class AmqpMigrator:
 
     def status(self) -> SchemaStatus:
         """Return the layout that the namespace has, and the one that this release creates."""
-        with self._connected() as (_, directory):
-            if directory.has_marker(self._names.migrating):
+        with self._connected() as (_, registry):
+            if registry.has_marker(self._names.migrating):
                 found = 1
             else:
-                directory.read()
-                found = directory.read_layout()
+                registry.read()
+                found = registry.read_layout()
         return SchemaStatus(found=found, needed=LAYOUT, steps=[] if found == LAYOUT else [_UPGRADE])
 
     def up(self) -> list[str]:
         """Upgrade and repair the namespace, and return the steps that were applied."""
-        with self._connected() as (link, directory):
+        with self._connected() as (link, registry):
             if not take_lock(link, self._names.lock("migration")):
                 raise ConfigError("another taskmq migrate up is running on this namespace; wait for it to finish")
             steps = []
-            if not directory.has_marker(self._names.migrating):
-                if directory.repair():
+            if not registry.has_marker(self._names.migrating):
+                if registry.repair():
                     steps.append("recreate the list of queues")
-                if directory.layout == LAYOUT:
+                if registry.layout == LAYOUT:
                     return steps
-                self._require_no_consumers(link, directory)
+                self._require_no_consumers(link, registry)
                 link.ask(lambda channel: _ask(channel.exchange_declare, self._names.migrating, "fanout", durable=True))
-            self._upgrade(link, directory)
+            self._upgrade(link, registry)
             link.ask(lambda channel: _ask(channel.exchange_declare, self._names.layout, "fanout", durable=True))
             link.ask(lambda channel: _ask(channel.exchange_delete, self._names.migrating))
         return [*steps, _UPGRADE]
@@ -79,20 +79,20 @@ class AmqpMigrator:
         entries = contents.queues.items()
         return {name: queue for queue, entry in entries for name in entry.task_queues(self._names, queue)}
 
-    def _require_no_consumers(self, link: Link, directory: Directory) -> None:
-        for name, consumers in counts(link, self._task_queues(directory.read()), consumers=True).items():
+    def _require_no_consumers(self, link: Link, registry: Directory) -> None:
+        for name, consumers in counts(link, self._task_queues(registry.read()), consumers=True).items():
             if consumers:
                 raise ConfigError(f"{name} still has consumers: stop all workers and producers, then run this again")
 
-    def _upgrade(self, link: Link, directory: Directory) -> None:
+    def _upgrade(self, link: Link, registry: Directory) -> None:
         self._rebuild(link, self._names.directory, None)
-        directory.layout = LAYOUT
-        contents = directory.read()
+        registry.layout = LAYOUT
+        contents = registry.read()
         if contents.steps:
             self._hold_delayed_tasks(link)
         for queue in contents.queues:
             self._rebuild(link, self._names.dead(queue), None)
-        directory.have(dead=contents.queues)
+        registry.have(dead=contents.queues)
         for name, queue in self._task_queues(contents).items():
             self._rebuild(link, name, queue)
 

@@ -1,4 +1,4 @@
-"""The store of an ``amqp://`` or ``amqps://`` URL."""
+"""Open the store for an ``amqp://`` or ``amqps://`` URL."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskmq.transport.amqp.transport import AmqpTransport
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> AmqpTransport:
-    """The store, on a broker that answers."""
+    """Return a store that is connected to the broker."""
     store = _store(Settings(url), namespace, clock)
     try:
         store.open()

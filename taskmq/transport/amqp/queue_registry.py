@@ -1,14 +1,15 @@
-"""What there is in a namespace: its queues, their settings, and the lines on the broker that hold their tasks.
+"""Record the queues of a namespace, their settings, and the broker queues that hold their tasks.
 
-AMQP can list nothing, so this is one message in a queue of its own, the *directory*. Whoever takes that message has
-it alone until it is given back: so it is its own lock, for a few milliseconds. To change it is to publish the next
-revision and then acknowledge the one that was taken; if somebody dies between the two, both lie there, and the next
-one keeps the newer. Each change is also told to all workers, by a fanout exchange.
+AMQP cannot list queues, so the *queue registry* is a single message in a dedicated broker queue. A client that fetches
+the message holds it exclusively until it requeues it a few milliseconds later, so the message is also the lock. To
+change the registry, a client publishes the next revision and then acknowledges the old one. If the client dies in
+between, the next reader finds both and keeps the newer. A fanout exchange broadcasts every change to all workers.
 
-A line is declared and written down before anybody publishes to it, so that no task lies where no worker looks; and
-the broker must know it for good by then, see ``registered``.
+A ready list is declared and registered before any task is published to it, so that workers know every broker queue that
+holds tasks. The declaration must also be durable by then (see ``persist_declarations``).
 
-The exchange is made last. Where it is, there is a directory; where it is not, one client at a time makes both.
+The fanout exchange is created last, so its existence implies that the registry was created. If the exchange is missing,
+one client at a time creates both.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from taskmq.transport.queue_config import StoredConfig
 
 SHORT_LIVED = {**QUORUM, "x-expires": 60_000}
 BUSY = 5.0
-"""Seconds to wait for somebody who has the directory's message."""
+"""Seconds to wait while another client holds the registry's message."""
 PAUSE = 0.010
 WORN = 100_000
 """In layout 1, the message is published again after this many reads, before it reaches the queue's delivery limit."""
@@ -47,18 +48,23 @@ _REPAIR = "exempt the queues ^taskmq\\. from that policy, then run taskmq migrat
 
 
 class _DirectoryEmpty(TransportUnavailable):
-    """The directory's message is held by another client, or is gone."""
+    """The registry's message is held by another client, or is gone."""
 
 
 class _DirectoryMissing(ConfigError):
-    """The directory's queue is gone."""
+    """The registry's broker queue is gone."""
 
 
 class QueueEntry(msgspec.Struct):
-    """A queue. ``config`` None: nobody has configured it.
+    """The registry entry of one queue.
 
-    ``priorities``  for which it has a line   ``pairs``  for which it has others, by priority
-    ``shards``      whether it has ordered partitions   ``dead``  whether it has had dead letters
+    Attributes:
+        config: The queue's settings, or None if it was never configured.
+        priorities: The priorities that have a ready list.
+        pairs: The (priority, handler, version) of each ready list that is reserved for one handler.
+        shards: Whether the queue has ordered partitions.
+        dead: Whether the queue has a dead-letter queue.
+
     """
 
     config: dict[str, Any] | None = None
@@ -69,7 +75,7 @@ class QueueEntry(msgspec.Struct):
     dead: bool = False
 
     def lines(self, queue: str) -> list[Line]:
-        """Its lines."""
+        """Return the queue's ready lists."""
         plain = [Line(queue, priority) for priority in self.priorities]
         return plain + [Line(queue, priority, (handler, version)) for priority, handler, version in self.pairs]
 
@@ -79,7 +85,7 @@ class QueueEntry(msgspec.Struct):
         return [*map(names.line, self.lines(queue)), *shards]
 
     def settings(self) -> StoredConfig:
-        """Its settings; fields that this version does not know are dropped."""
+        """Return the queue's settings, ignoring fields that this version does not know."""
         known = {field.name for field in fields(QueueConfig)}
         values = {name: value for name, value in (self.config or {}).items() if name in known}
         try:
@@ -90,25 +96,25 @@ class QueueEntry(msgspec.Struct):
             return StoredConfig(QueueConfig())
 
     def set(self, stored: StoredConfig) -> None:
-        """Give it these settings."""
+        """Replace the queue's settings."""
         self.config, self.marked = asdict(stored.config), sorted(stored.marked or ())
 
 
 class Contents(msgspec.Struct):
-    """The directory's message."""
+    """The body of the registry's message."""
 
     revision: int = 0
     queues: dict[str, QueueEntry] = {}
     steps: int = 0
-    """Of the ladder of delays."""
+    """The number of delay queues."""
 
     def entry(self, queue: str) -> QueueEntry:
-        """The entry of a queue, a new one if need be."""
+        """Return the entry of a queue, creating it if necessary."""
         return self.queues.setdefault(queue, QueueEntry())
 
 
 Declare = Callable[[Channel], Steps[None]]
-"""Work that declares queues of the broker."""
+"""A generator function that declares broker queues."""
 
 _PERSISTENT = pika.BasicProperties(delivery_mode=2)
 _encode = msgspec.json.Encoder().encode
@@ -116,15 +122,15 @@ decode = msgspec.json.Decoder(Contents).decode
 
 
 class Directory:
-    """The directory of a namespace, read and changed over one link."""
+    """The queue registry of a namespace, accessed over one connection."""
 
     def __init__(self, link: Link, names: Names) -> None:
         self._link = link
         self._names = names
         self.layout = 1
-        """Until ``read_layout`` is called, the one in which the directory's message is never rejected."""
+        """Layout 1, in which the registry's message is never rejected, is assumed until ``read_layout`` is called."""
         self._known: set[str] = set()
-        """Names that are declared and written down."""
+        """Broker queues that are known to be declared and registered."""
         renew_in_forks(self, Directory._make_lock)
 
     def _make_lock(self) -> None:
@@ -133,7 +139,7 @@ class Directory:
     # ── reading and changing ──
 
     def read(self) -> Contents:
-        """The contents as they are now."""
+        """Return the current contents."""
         return self.change(lambda _: False)
 
     def read_layout(self) -> int:
@@ -146,7 +152,7 @@ class Directory:
         return self._link.ask(partial(_are_there, Channel.exchange_declare, [exchange]))
 
     def change(self, edit: Callable[[Contents], bool]) -> Contents:
-        """Let ``edit`` change the contents, if it says True."""
+        """Call ``edit`` on the contents, store them if it returns True, and return them."""
         return self._change(partial(self._work, edit=edit))
 
     def _change(self, work: Callable[[Channel], Steps[Contents]]) -> Contents:
@@ -167,13 +173,16 @@ class Directory:
             ) from error
 
     def reading(self, channel: Channel) -> Steps[Contents]:
-        """The same as a part of other work."""
+        """Read the contents from within another generator."""
         return (yield from self._work(channel, lambda _: False))
 
     def _work(
         self, channel: Channel, edit: Callable[[Contents], bool], declare: Declare | None = None, new: bool = False
     ) -> Steps[Contents]:
-        """``declare``: before; ``new``: that makes something, as far as we know."""
+        """Fetch, edit and release the registry's message.
+
+        ``declare`` runs first. ``new`` means that it is expected to create a broker queue.
+        """
         names, get, publish = self._names, getting(channel), publishing(channel)
         yield partial(channel.exchange_declare, names.news, passive=True)
         if declare is not None:
@@ -186,13 +195,13 @@ class Directory:
                     f"error persists, a policy with message-ttl or delivery-limit removed the message: {_REPAIR}"
                 )
             yield _pause(channel, PAUSE * random.uniform(0.5, 1.5))
-        while (more := (yield get(names.directory))) is not None:  # somebody died while changing it
+        while (more := (yield get(names.directory))) is not None:  # a client died while changing the registry
             older, taken = sorted((taken, more), key=lambda one: decode(one[2]).revision)
             channel.basic_ack(older[0].delivery_tag)
         method, properties, body = taken
         contents = decode(body)
         changed = edit(contents)
-        if declare is not None and (new or changed):  # who has made it may have died, or not have come so far
+        if declare is not None and (new or changed):  # the client that declared the queue may not have persisted it
             yield from registered(channel, names)
         returns = (properties.headers or {}).get("x-delivery-count", 0)
         if changed or returns > WORN:
@@ -210,17 +219,17 @@ class Directory:
             channel.basic_nack(method.delivery_tag, requeue=True)
         return contents
 
-    # ── making it ──
+    # ── creation ──
 
     def _make(self) -> None:
-        """Make the directory, or wait until somebody else has."""
+        """Create the registry, or wait until another client has created it."""
         names, deadline = self._names, time.monotonic() + BUSY
-        there = partial(_are_there, Channel.exchange_declare, [names.news])
+        exists = partial(_are_there, Channel.exchange_declare, [names.news])
         with self._making:
-            while not self._link.ask(there):
+            while not self._link.ask(exists):
                 if take_lock(self._link, names.lock("directory")):
                     try:
-                        if not self._link.ask(there):
+                        if not self._link.ask(exists):
                             self._link.ask(self._seed)
                     finally:
                         give_lock(self._link, names.lock("directory"))
@@ -237,7 +246,7 @@ class Directory:
         yield partial(channel.exchange_declare, self._names.news, "fanout", durable=True)
 
     def _creating(self, channel: Channel, *, directory: bool) -> Steps[None]:
-        """Create the queue of workers and a fresh canary, and with ``directory`` an empty directory."""
+        """Create the worker registry's queue and a fresh canary, and with ``directory`` an empty queue registry."""
         names, publish = self._names, publishing(channel)
         messages = [("", names.canary, b"canary", _PERSISTENT)]
         yield from self._declaring({names.relay: None}, channel)
@@ -252,7 +261,7 @@ class Directory:
         yield publish(*messages)
 
     def repair(self) -> bool:
-        """Restore what a policy removed, and return whether the directory's contents were lost.
+        """Restore what a policy removed, and return whether the registry's contents were lost.
 
         The replacement has revision 0. If the old message was merely held by a slow client, the old one prevails.
         """
@@ -265,10 +274,10 @@ class Directory:
         self._link.ask(partial(self._creating, directory=lost))
         return lost
 
-    # ── lines ──
+    # ── broker queues ──
 
     def have(self, lines: Iterable[Line] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
-        """Make sure that there are these lines, the shards of these queues, and places for their dead letters."""
+        """Ensure that these ready lists exist, as well as the shards and dead-letter queues of the named queues."""
         writes = {self._names.line(line): (line.queue, partial(_write_line, line)) for line in lines}
         for queue in shards:
             for number in range(SHARDS):
@@ -288,18 +297,18 @@ class Directory:
         self._known.update(queues)
 
     def have_unlisted(self, name: str) -> None:
-        """Make sure that there is a queue of the broker which holds no tasks, and so need not be written down."""
+        """Ensure that a broker queue exists, without registering it. The broker queue must not hold tasks."""
         if name not in self._known:
             self.make([name], partial(self._declaring, {name: None}), lambda _: False)
             self._known.add(name)
 
     def make(self, queues: Collection[str], declare: Declare, write: Callable[[Contents], bool]) -> None:
-        """Declare these queues of the broker, and write them down; it knows them for good then."""
+        """Declare these broker queues durably and register them."""
         new = not self._link.ask(partial(_are_there, Channel.queue_declare, queues))
         self._change(partial(self._work, edit=write, declare=declare, new=new))
 
     def restoring(self, channel: Channel, lines: Iterable[Line]) -> Steps[None]:
-        """Declare deleted queues again, as a part of other work."""
+        """Declare deleted ready lists again, from within another generator."""
         yield from self._declaring({self._names.line(line): line.queue for line in lines}, channel)
         yield from registered(channel, self._names)
 
@@ -310,20 +319,20 @@ class Directory:
             yield partial(channel.queue_declare, name, durable=True, arguments=arguments)
 
     def forget(self, names: Iterable[str] | None = None) -> None:
-        """These queues of the broker, or all, may have been deleted."""
+        """Remove these broker queues, or all, from the cache because they may have been deleted."""
         self._known = set() if names is None else self._known - set(names)
 
 
 def _write_line(line: Line, contents: Contents) -> bool:
     entry = contents.entry(line.queue)
     if line.pair is None:
-        place: list[Any] = entry.priorities
+        values: list[Any] = entry.priorities
         value: Any = line.priority
     else:
-        place, value = entry.pairs, (line.priority, *line.pair)
-    if value in place:
+        values, value = entry.pairs, (line.priority, *line.pair)
+    if value in values:
         return False
-    place.append(value)
+    values.append(value)
     return True
 
 
@@ -335,7 +344,7 @@ def _write_flag(queue: str, flag: str, contents: Contents) -> bool:
     return True
 
 
-# ── questions ──
+# ── broker requests ──
 
 
 def _pause(channel: Channel, seconds: float) -> Question:
@@ -344,10 +353,11 @@ def _pause(channel: Channel, seconds: float) -> Question:
 
 
 def registered(channel: Channel, names: Names) -> Steps[None]:
-    """Wait until the broker knows for good which queues were declared before.
+    """Wait until the broker has persisted all earlier queue declarations.
 
-    RabbitMQ writes down that there is a new quorum queue when the next one is declared, or about a second later. Killed
-    before that, it has the queue again, but empty, and it never answers. So one more is declared, and deleted.
+    RabbitMQ persists a new quorum queue when the next one is declared, or about a second later. If the broker is killed
+    before that, the queue exists after the restart but is empty and never responds. Declaring and deleting a temporary
+    queue forces the write.
     """
     name = f"{names.prefix}.next.{secrets.token_hex(8)}"
     yield partial(channel.queue_declare, name, durable=True, arguments=SHORT_LIVED)
@@ -356,7 +366,7 @@ def registered(channel: Channel, names: Names) -> Steps[None]:
 
 
 def _are_there(declare: Callable[..., object], names: Iterable[str], channel: Channel) -> Steps[bool]:
-    """Whether the broker has all of these queues, or exchanges."""
+    """Return whether all of these queues or exchanges exist."""
     try:
         for name in names:
             yield partial(declare, channel, name, passive=True)
@@ -382,17 +392,17 @@ def _declare_lock(queue: str, channel: Channel) -> Steps[bool]:
 
 
 def take_lock(link: Link, name: str) -> bool:
-    """Take a named lease, which its connection has until it ends: a queue that only one connection can have."""
+    """Try to acquire a named lock. The lock is an exclusive queue, so it is released when the connection closes."""
     return link.ask(partial(_declare_lock, name))
 
 
 def give_lock(link: Link, name: str) -> None:
-    """Give it back."""
+    """Release a named lock."""
     link.ask(partial(_delete, name))
 
 
 def counts(link: Link, queues: Iterable[str], *, consumers: bool = False) -> dict[str, int]:
-    """How many messages, or consumers, wait in these queues of the broker, as far as they exist."""
+    """Return the number of ready messages, or of consumers, for each of these broker queues that exists."""
     found: dict[str, int] = {}
     left = list(queues)
 

@@ -1,4 +1,4 @@
-"""A task as it travels through the broker, and what a worker gets of it."""
+"""Encode tasks as broker messages, and convert them to deliveries and task records."""
 
 from __future__ import annotations
 
@@ -18,19 +18,22 @@ MILLISECOND = 1000
 EVICTED = "evicted"
 """The reason of a dead letter that a policy of the broker removed from its queue."""
 UNREADABLE = "unreadable"
-"""Handler, and reason of the death, of a message that is no task."""
+"""The handler name and failure reason of a message that is not a task."""
 
 
 class StoredTask(msgspec.Struct, array_like=True):
-    """The body of a message: an array, to which later versions add at the end.
+    """The body of a task's message. It is encoded as an array, so new fields must be added at the end.
 
-    ``epoch``     claims up to the one that wrote this; those since then the broker has counted
-    ``deaths``    workers that died while they had it, since it is ``watched``: it had come back too often
-    ``later``     microseconds for which it is to be delayed again, because the ladder of delays is too short
-    ``copy``      of a task that the database beside the broker has a row of: which of its messages this is
-    ``broker_due``  of a delayed task: its due time in seconds by the broker's clock, rounded down
-    ``released_early``  whether a policy has cut its delay short before
-    ``reason``    why it is dead, with ``error`` and ``traceback``
+    Attributes:
+        epoch: The number of claims before this message was published. The broker counts later ones.
+        deaths: The number of worker crashes since ``watched`` was set.
+        watched: Whether crashes are counted, because the task was redelivered too often.
+        later: Microseconds of delay that remain after this pass through the delay queues.
+        copy: Distinguishes the messages of a task that has a row in the state database.
+        broker_due: The due time of a delayed task, in seconds by the broker's clock, rounded down.
+        released_early: Whether a policy has cut the task's delay short before.
+        reason: Why the task failed. ``error`` and ``traceback`` give the details.
+
     """
 
     id: str
@@ -63,7 +66,7 @@ class StoredTask(msgspec.Struct, array_like=True):
     released_early: bool = False
 
     def kept(self, state: TaskState) -> int:
-        """Microseconds for which the record of a task that ended so is kept."""
+        """Return the retention, in microseconds, for a task that finished in ``state``."""
         default = DEFAULT_RETENTION_OK if state is TaskState.SUCCEEDED else DEFAULT_RETENTION_BAD
         return default if self.retention is None else self.retention
 
@@ -73,7 +76,7 @@ decode = msgspec.msgpack.Decoder(StoredTask).decode
 
 
 def received(body: bytes, queue: str) -> StoredTask:
-    """The task in a message; for that of another program a stand-in, whose argument is the body in Base64."""
+    """Decode a task. For a foreign message, return a placeholder task whose argument is the body in Base64."""
     try:
         return decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -83,7 +86,7 @@ def received(body: bytes, queue: str) -> StoredTask:
 
 
 def stored(message: Message, now: int) -> StoredTask:
-    """A message as it is stored."""
+    """Convert a message to its stored form."""
     return StoredTask(
         message.id,
         message.queue,
@@ -105,12 +108,12 @@ def stored(message: Message, now: int) -> StoredTask:
 
 
 def parcel(task: StoredTask, key: str, exchange: str = "", **properties: Any) -> Parcel:
-    """The task as a message that survives the broker."""
+    """Return the task as a persistent broker message."""
     return message(key, encode(task), task.id, exchange, **properties)
 
 
 def delivery(task: StoredTask, claims: int, token: object) -> Delivery:
-    """The task in a worker's hands, who is the one after so many claims that the broker knows of."""
+    """Return a delivery of the task. ``claims`` is the number of earlier claims of this broker message."""
     return Delivery(
         id=task.id,
         queue=task.queue,
@@ -133,7 +136,7 @@ def delivery(task: StoredTask, claims: int, token: object) -> Delivery:
 
 
 def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
-    """The task as users see it; ``known``: what else is known of it."""
+    """Return the task's public record. ``known`` adds or overrides fields."""
     envelope = codec.decode(task.body)
     last = task.attempts[-1] if task.attempts else None
     fields: dict[str, Any] = {

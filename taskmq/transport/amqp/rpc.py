@@ -1,12 +1,12 @@
-"""Work that asks the broker one thing after another, written as a generator.
+"""Write a sequence of broker requests as a generator.
 
-It yields *questions*, and gets the answers back:
+The generator yields requests and receives their replies::
 
     def count(channel):
-        answer = yield partial(channel.queue_declare, "taskmq.default.q.mail.0", passive=True)
-        return answer.method.message_count
+        reply = yield partial(channel.queue_declare, name, passive=True)
+        return reply.method.message_count
 
-``Link.ask`` runs it.
+``BrokerConnection.ask`` runs the generator.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from pika.connection import Connection
 T = TypeVar("T")
 
 Question = Callable[..., object]
-"""What takes a ``callback``, for the broker's answer."""
+"""A callable that sends a request and passes the reply to its ``callback`` argument."""
 Steps = Generator[Question, Any, T]
 
 FULL = "a queue is at a length limit that a policy has set, or has lost its leader"
-"""Why the broker refuses a message."""
+"""The possible reasons for a ``basic.nack``."""
 
 
 class Errand(Generic[T]):
-    """A generator that asks the broker one thing after another, on a channel of its own or on the connection's.
+    """Runs a generator of broker requests, on a new channel or on the connection's main channel.
 
-    ``then``: told when it has ended, on the I/O thread.
+    ``then`` is called on the I/O thread when the generator has finished.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Errand(Generic[T]):
             self._advance(lambda steps: steps.send(answer))
 
     def fail(self, why: BaseException) -> None:
-        """The channel is closed; the work may make an answer of it."""
+        """Raise the error that closed the channel inside the generator, which may catch it and return a result."""
         if self.done.is_set():
             return
         if self._steps is None:
@@ -91,9 +91,9 @@ class Errand(Generic[T]):
 
 
 def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: None) -> Callable[[str], Question]:
-    """``basic.get`` as a question: its answer is None, or (method, properties, body). One goes after the other.
+    """Return a function that builds ``basic.get`` requests, which are sent one at a time.
 
-    ``arrived`` is told the delivery tag of whatever comes.
+    Each reply is None or (method, properties, body). ``arrived`` is called with the delivery tag of every message.
     """
     waiting: deque[tuple[str, Callable[..., object]]] = deque()
 
@@ -123,15 +123,15 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
 
 
 def publishing(channel: Channel) -> Callable[..., Question]:
-    """Return a function that publishes messages as a question, which is answered when all are confirmed.
+    """Return a function that builds publish requests, which complete when all their messages are confirmed.
 
-    Each message is a tuple of ``basic_publish`` arguments. A first call without messages turns confirms on:
+    Each message is a tuple of ``basic_publish`` arguments. A first call without messages turns confirms on::
 
         publish = publishing(channel)
         yield publish()
         yield publish(("", queue, body, properties))
 
-    A message that is rejected, or that is mandatory and has no queue, closes the channel. So the message that it was
+    A message that is rejected, or that is mandatory and has no queue, closes the channel, so the message that it was
     meant to replace is never acknowledged.
     """
     waiting: list[Callable[..., Any]] = []

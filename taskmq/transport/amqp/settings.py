@@ -1,4 +1,4 @@
-"""An AMQP URL and its options, as RabbitMQ's own clients have them, and ours."""
+"""Parse an AMQP URL, with the options of RabbitMQ's own clients and those of taskmq."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 
 HEARTBEAT = 10
-"""Seconds; after two of them without a sign of life, a connection is over and its tasks go to others."""
+"""Seconds. After two missed heartbeats, the broker closes the connection and redelivers its tasks."""
 CONNECT_TIMEOUT = 5.0
 _FILES = ("cacertfile", "certfile", "keyfile")
 _OPTIONS = ("state", "heartbeat", "management", *_FILES, "verify", "server_name_indication")
@@ -19,11 +19,13 @@ _PORTS = {"amqp": 5672, "amqps": 5671}
 
 
 class Settings:
-    """An ``amqp://`` or ``amqps://`` URL. Raises ConfigError if it is wrong.
+    """A parsed ``amqp://`` or ``amqps://`` URL. Raises ConfigError if the URL is invalid.
 
-    ``nodes``  the brokers of one cluster: whichever answers is used
-    ``state``  the URL of the database beside it, if one is named
-    ``management``  the URL of RabbitMQ's management API, if one is named
+    Attributes:
+        nodes: The nodes of one cluster. The first that accepts a connection is used.
+        state: The URL of the state database, if any.
+        management: The URL of RabbitMQ's management API, if any.
+
     """
 
     def __init__(self, url: str) -> None:

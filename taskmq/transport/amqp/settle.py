@@ -1,7 +1,7 @@
-"""What becomes of a task when its delivery ends: what is sent to the broker first, and what is written down.
+"""Compute a task's new state when its delivery is settled.
 
-The rule is that of all stores (``policy/transitions.py``). A retry of an unpartitioned task is a new message, for the
-broker can neither change one nor delay what it has; in an ordered partition the task stays where it is.
+The rules are the same for all stores (``policy/transitions.py``). A retry of an unpartitioned task is a new message,
+because the broker can neither change nor delay an existing one. In an ordered partition, the task keeps its message.
 """
 
 from __future__ import annotations
@@ -23,14 +23,16 @@ from taskmq.transport.base import Settlement
 
 @dataclass(slots=True)
 class Ending:
-    """How one delivery ends.
+    """The result of settling one delivery.
 
-    ``state``    in which it ends; None: it goes on
-    ``task``     as it is from now on
-    ``delay``    microseconds until it may start again
-    ``back``     it goes back as it was, in its place
-    ``started_at``  when it was started, if it was
-    ``moves``    to the line that only workers read who know its handler
+    Attributes:
+        task: The updated task.
+        state: The terminal state, or None if the task will run again.
+        delay: Microseconds until the task may start again.
+        back: Whether the original message is requeued unchanged.
+        moves: Whether the task moves to the ready list that is reserved for workers with its handler.
+        started_at: When the attempt started, if it did.
+
     """
 
     held: Held
@@ -44,7 +46,7 @@ class Ending:
 
 
 def end(held: Held, settlement: Settlement, now: int, worker: str) -> Ending:
-    """How this delivery ends."""
+    """Return the result of applying a settlement to a message."""
     delivery, outcome = settlement.delivery, settlement.outcome
     old = held.task
     forced = forced_state(cancel_requested=False, deadline_at=old.deadline_at, now=now)
@@ -66,7 +68,7 @@ def end(held: Held, settlement: Settlement, now: int, worker: str) -> Ending:
     if isinstance(outcome, Yield):
         return Ending(held, task, back=True)
     assert isinstance(outcome, Retry | Defer)
-    assert not isinstance(outcome, Await), "workflows are refused when they are started"
+    assert not isinstance(outcome, Await), "workflows are rejected when they are started"
     if isinstance(outcome, Retry):
         _log(task, settlement, now, worker)
         task.attempt += 1
@@ -94,18 +96,18 @@ def _log(task: StoredTask, settlement: Settlement, now: int, worker: str) -> Non
 
 
 def dead(held: Held, now: int, reason: str, error: str) -> Ending:
-    """A task that ends without another delivery."""
+    """Return the result for a task that fails without another delivery."""
     task = msgspec.structs.replace(held.task, ended_at=now, reason=reason, error=error)
     return Ending(held, task, TaskState.FAILED)
 
 
 def expired(held: Held, now: int) -> Ending:
-    """A task that was not started in time."""
+    """Return the result for a task that was not started in time."""
     return Ending(held, msgspec.structs.replace(held.task, ended_at=now), TaskState.EXPIRED)
 
 
 def holds(held: Held, delivery: Delivery) -> bool:
-    """Whether this delivery is the newest one of a message that is in our hands."""
+    """Return whether this is the latest delivery of an unsettled message."""
     return held.open and held.epoch == delivery.epoch
 
 

@@ -1,26 +1,27 @@
-"""Ordered partitions. Essay: how order survives kills.
+"""Keep ordered partitions in order, even when workers are killed.
 
-The ordered partitions of a queue are spread over ``SHARDS`` queues of the broker, each with a *single active consumer*:
-one worker gets all of it, in order, and the others wait in line. In the worker each partition is a *lane*, of which one
-task runs at a time. What was pushed stays unacknowledged until it has ended; so a retry keeps its place, and when the
-worker dies, all goes in the old order to the next consumer, before anything newer.
+The ordered partitions of a queue are hashed to ``SHARDS`` broker queues. Each has a *single active consumer*: one
+worker receives all its messages in order while the others stand by. The worker buffers each partition separately and
+runs one of its tasks at a time. A message stays unacknowledged until its task has finished. A retry therefore keeps its
+position, and if the worker dies, the next consumer receives all its messages in their original order, before newer
+ones.
 
-Three rules, each learnt from a broken order:
+The order depends on three rules:
 
-* *Never leave politely.* After ``basic.cancel``, ``channel.close`` or ``connection.close`` the next consumer is served
-  before what was unacknowledged here has returned. After a dropped socket it is not. So each shard has a connection of
-  its own, and is given away by dropping that.
-* *One window for all consumers, for ever.* What returns is served first; a consumer with a smaller window would take a
-  part of it, and what it returns would stand behind the rest.
-* *One connection a shard.* A second one that was forgotten swallows messages.
+* Never close gracefully. After ``basic.cancel``, ``channel.close`` or ``connection.close``, the broker serves the next
+  consumer before it has requeued the unacknowledged messages. After a dropped socket, it requeues them first. Each
+  shard therefore has its own connection, and is released by dropping that connection.
+* Use the same prefetch limit for all consumers, in all versions. Requeued messages are delivered first. A consumer with
+  a smaller limit would receive only some of them, and would requeue those behind the rest.
+* Use one connection per shard. A leaked second connection would receive messages that are never processed.
 
-Sharing. The first worker gets all shards. About once a second each compares how many it works on with its share; if it
-has more, it starts nothing new in one of them, lets what runs there end, drops the socket and queues up again. It does
-the same with a shard that has something to do while all its hands are full, or whose tasks it cannot run. It keeps one
-in which a last attempt waits to go on: the broker has only the will of that (``crash_guard.py``), and no place in the
-line.
+The first worker receives all shards. About once a second, each worker compares its number of active shards with its
+fair share. If it has too many, it stops starting tasks from one shard, waits for the running ones, drops the socket and
+reconnects as a standby consumer. It also releases a shard with ready tasks if all its slots are busy or it cannot run
+those tasks. It never releases a shard in which a last attempt is waiting to continue, because the broker has only that
+task's crash guard (``crash_guard.py``), which has no position in the shard.
 
-All of this belongs to the I/O thread; what others touch, lanes, is under the lock of ``claims.py``.
+This state belongs to the I/O thread. Other threads access the partition buffers under the lock of ``claims.py``.
 """
 
 from __future__ import annotations
@@ -46,38 +47,36 @@ from taskmq.transport.amqp.topology import QUORUM, SHARDS, Names, Pair
 from taskmq.transport.amqp.worker_registry import Waiting
 
 WINDOW = 64
-"""Unacknowledged messages of a shard: the same for every consumer, in every version of this program."""
+"""The prefetch limit of a shard. It must be the same for every consumer and in every version of taskmq."""
 CLAIMS = 20
-"""Bits of an epoch that count claims between two returns of a message."""
+"""The number of low bits of an epoch that count the claims between two redeliveries of a message."""
 PATIENCE = 1.0
-"""Seconds for which a worker that asks for nothing keeps a shard that has something to do."""
+"""Seconds for which a worker that makes no claims keeps a shard with ready tasks."""
 MAX_BALANCING_RETURNS = 5
 """A shard is not handed over for load balancing once one of its messages has been returned this often. Each handover
 counts against the ``delivery-limit`` that a policy may set."""
 DEAF = 5.0
-"""Seconds after which nobody waits for a shard that has not answered."""
+"""Seconds after which an unresponsive shard is no longer waited for."""
 FOREIGN = 5.0
-"""Seconds for which a worker keeps a shard in which it can run nothing; longer each time, for perhaps nobody can."""
+"""Seconds for which a worker keeps a shard whose tasks it cannot run. Doubles each time, in case no worker can."""
 LONGEST_FOREIGN = 300.0
 MOST_FOREIGN = 10
-"""Most partitions that a worker names because it cannot run what is next there."""
+"""The maximum number of partitions that a worker reports because it cannot run their next task."""
 AGAIN, AWAY = 0.05, 0.25
-"""Seconds until a shard's connection is made again: at once, and while the broker is away."""
+"""Seconds before a shard reconnects: normally, and while the broker is unreachable."""
 
 _turns = itertools.count()
 
 
 class Notice(NamedTuple):
-    """What tells of our death while a task is handed out (``crash_guard.py``): its tag on one of the working
-    connections.
-    """
+    """The crash notice of a claimed task (``crash_guard.py``), identified by connection generation and delivery tag."""
 
     generation: int
     tag: int
 
 
 class InLane(Held):
-    """A message of a shard, in its lane until it has ended."""
+    """A message of a shard. It stays in its partition's buffer until the task has finished."""
 
     __slots__ = ("claims", "life", "notice", "shard")
 
@@ -90,7 +89,7 @@ class InLane(Held):
 
 
 class Lane:
-    """A partition: its tasks in order, whether the first one runs, and until when (monotonic) it waits."""
+    """The buffered tasks of one partition, whether the first is running, and until when (monotonic) it is blocked."""
 
     __slots__ = ("busy", "line", "turn", "until")
 
@@ -98,24 +97,24 @@ class Lane:
         self.line: deque[InLane] = deque()
         self.busy = False
         self.turn = next(_turns)
-        """Among lanes of one priority, the lowest number goes next, whichever queue and shard they are in."""
+        """Among partitions of equal priority, the lowest number goes next, regardless of queue and shard."""
         self.until = 0.0
 
 
 class Shard:
-    """One of the broker's queues with ordered partitions, and our connection to it."""
+    """A broker queue that holds ordered partitions, and this process's connection to it."""
 
     def __init__(self, link: Link, queue: str, name: str, news: threading.Condition) -> None:
         self.queue = queue
         self.name = name
         self.life = 0
-        """Counts connections, so that what came over an earlier one is known to be lost."""
+        """Increases with each lost connection, to identify messages that arrived on an earlier one."""
         self.lanes: dict[str, Lane] = {}
         self.leaving = False
         self.paused = False
         self.closed = False
         self.deaths: Counter[tuple[str, int]] | None = None
-        """Of the workers before us, by task and replay; None: nobody has asked."""
+        """Crash counts of earlier workers, by task id and replay number. None until they are first needed."""
         self.foreign_since: float | None = None
         self.foreign_for = FOREIGN
         self._link = link
@@ -124,11 +123,11 @@ class Shard:
         self._connection: SelectConnection | None = None
         self._ready = False
         self._asked = time.monotonic()
-        """When it began to connect."""
+        """When the current connection attempt began."""
         self._waiting: list[Callable[..., object]] = []
 
     def open(self) -> None:
-        """Queue up at the end of the shard's consumers."""
+        """Connect and join the shard's consumers in the last position."""
         link = self._link
         if self.closed:
             return
@@ -138,7 +137,7 @@ class Shard:
         self.leaving, self.foreign_since, self._asked = False, None, time.monotonic()
 
         def over(connection: SelectConnection, why: object) -> None:
-            if self._connection is connection:  # both "it did not open" and "it is closed" may be told
+            if self._connection is connection:  # pika may report both a failed open and a close
                 self._forget()
                 link.loop.call_later(AGAIN, self.open)
 
@@ -149,7 +148,7 @@ class Shard:
             drop(channel.connection)
             return
         self._channel = channel
-        # The queue was deleted, or a task has taken longer than the broker's patience.
+        # These callbacks run when the queue is deleted or a task exceeds the broker's consumer timeout.
         channel.add_on_close_callback(lambda *_: self._renew_later(channel))
         channel.add_on_cancel_callback(lambda *_: self._renew(channel))
         channel.basic_qos(prefetch_count=WINDOW)
@@ -166,9 +165,9 @@ class Shard:
             self.after_all(told)
 
     def after_all(self, callback: Callable[..., Any]) -> None:
-        """Call this when all has arrived that the broker has sent so far."""
+        """Call ``callback`` when every message that the broker has sent so far has arrived."""
         if not self._ready and time.monotonic() - self._asked > DEAF:
-            callback(None)  # it does not answer
+            callback(None)  # the shard is unresponsive
         elif self._channel is None or not self._ready:
             self._waiting.append(callback)
         else:
@@ -185,7 +184,7 @@ class Shard:
             self._news.notify_all()
 
     def _forget(self) -> None:
-        """What came over this connection is not ours any more."""
+        """Discard the messages that arrived on the current connection, and reject their crash guards and notices."""
         self._connection = self._channel = None
         self._ready = False
         with self._news:
@@ -199,7 +198,7 @@ class Shard:
                 self._link.hands.drop(tag)
         for one in held:
             if one.will is not None and self._link.channel is not None and one.generation == self._link.generation:
-                self._link.hands.drop(one.will)  # the shard does not know it any more
+                self._link.hands.drop(one.will)  # the original message is no longer in the shard
 
     def _renew_later(self, channel: Channel) -> None:
         self._link.loop.call_later(AWAY, partial(self._renew, channel))
@@ -209,7 +208,7 @@ class Shard:
             self.leave()
 
     def leave(self) -> None:
-        """Give the shard away, and queue up again at its end."""
+        """Release the shard, then rejoin its consumers in the last position."""
         connection, channel = self._connection, self._channel
         self._forget()
         if connection is not None:
@@ -217,12 +216,12 @@ class Shard:
         self._link.loop.call_later(AGAIN, self.open)
 
     def acknowledge(self, held: InLane) -> None:
-        """The broker may forget it."""
+        """Acknowledge a message, unless its connection was lost."""
         if held.life == self.life and self._channel is not None and self._channel.is_open:
             self._channel.basic_ack(held.tag)
 
     def end(self, tasks: Sequence[InLane]) -> None:
-        """These are over. The next ones start when the broker has heard that: else a kill could repeat these."""
+        """Acknowledge finished tasks. Their successors wait for the broker's reply, or a crash could reorder them."""
         for held in tasks:
             if held.will is None:
                 self.acknowledge(held)
@@ -239,11 +238,11 @@ class Shard:
     # ── under the lock ──
 
     def idle(self) -> bool:
-        """Whether nothing of it runs here."""
+        """Return whether no task of this shard is running here."""
         return not any(lane.busy for lane in self.lanes.values())
 
     def is_bound(self) -> bool:
-        """Whether a task waits here that has a will: it would be dead if the shard were given away."""
+        """Return whether a waiting task has a crash guard. Releasing the shard would make that task a dead letter."""
         return any(lane.line[0].will is not None for lane in self.lanes.values() if lane.line and not lane.busy)
 
     def most_returns(self) -> int:
@@ -251,26 +250,26 @@ class Shard:
         return max((held.returns for lane in self.lanes.values() for held in lane.line), default=0)
 
     def heads(self, now: float) -> Iterator[Lane]:
-        """Lanes of which something may start."""
+        """Yield the partitions whose first task may start."""
         if not self.leaving and not self.paused:
             for lane in self.lanes.values():
                 if lane.line and not lane.busy and lane.until <= now:
                     yield lane
 
     def owns(self, held: InLane) -> bool:
-        """Whether it is in our hands still, and runs."""
+        """Return whether this process still holds the message and its task is claimed."""
         lane = self.lanes.get(held.task.partition or "")
         return held.life == self.life and lane is not None and lane.busy and lane.line[0] is held
 
     def release(self, held: InLane, delay: int) -> None:
-        """It stays first in its lane, which waits so many microseconds."""
+        """Keep a task at the head of its partition, and block the partition for ``delay`` microseconds."""
         lane = self.lanes[held.task.partition or ""]
         lane.busy, lane.until = False, time.monotonic() + delay / 1e6
         self.leaving = self.leaving and held.will is None
         self._news.notify_all()
 
     def _finish(self, held: InLane) -> None:
-        """The next one of its lane may start."""
+        """Remove a finished task, so that the next task of its partition may start."""
         lane = self.lanes[held.task.partition or ""]
         lane.line.popleft()
         lane.busy, lane.until = False, 0.0
@@ -279,7 +278,7 @@ class Shard:
 
 
 class Shards:
-    """The shards of all queues that this process takes tasks from."""
+    """The shards of all queues from which this process claims tasks."""
 
     def __init__(self, link: Link, names: Names, news: threading.Condition) -> None:
         self._link = link
@@ -288,7 +287,7 @@ class Shards:
         self._queues: dict[str, list[Shard]] = {}
         self._asked = time.monotonic()
         self._enrolled: set[str] = set()
-        """Queues of whose workers this one is counted."""
+        """Queues for which this worker is counted as a member."""
         self._balancing = False
 
     def _all(self) -> list[Shard]:
@@ -297,11 +296,11 @@ class Shards:
     # ── on the I/O thread ──
 
     def lost(self) -> None:
-        """The working connection is gone, over which workers are counted."""
+        """Reset the memberships after the consumer connection, which carries them, was lost."""
         self._enrolled.clear()
 
     def serve(self, queues: Collection[str], paused: Collection[str] = ()) -> None:
-        """Take ordered partitions of these queues, and of no others; of those that are paused, what runs may end."""
+        """Consume the shards of exactly these queues. In paused queues, only let the running tasks finish."""
         for queue in self._queues.keys() - set(queues):
             self._close(queue)
         with self._news:
@@ -360,7 +359,7 @@ class Shards:
                     channel.queue_declare(name, durable=True, arguments=QUORUM, callback=partial(self._counted, queue))
 
     def _counted(self, queue: str, answer: Any) -> None:
-        """So many workers want this queue's partitions."""
+        """Mark shards for release, given the broker's reply with the number of workers on this queue."""
         workers = answer.method.consumer_count
         if workers < 2:
             return
@@ -381,12 +380,12 @@ class Shards:
                         shard.foreign_for = min(2 * shard.foreign_for, LONGEST_FOREIGN)
 
     def end(self, tasks: Sequence[InLane]) -> None:
-        """Tell the broker that these are over, each by its shard's connection."""
+        """Acknowledge finished tasks, each on the connection of its shard."""
         for shard in {held.shard for held in tasks}:
             shard.end([held for held in tasks if held.shard is shard])
 
     def after_all(self, queues: Collection[str], callback: Callable[..., object]) -> None:
-        """Call this when all of these queues has arrived that the broker has sent so far."""
+        """Call ``callback`` when every message that the broker has sent for these queues has arrived."""
         shards = [shard for queue in queues for shard in self._queues.get(queue, ())]
         left = len(shards)
 
@@ -402,32 +401,32 @@ class Shards:
     # ── under the lock, on the threads of workers ──
 
     def serve_any(self, queues: Collection[str]) -> bool:
-        """Whether any of these queues has ordered partitions that are claimed here."""
+        """Return whether this process consumes the shards of any of these queues."""
         return any(queue in self._queues for queue in queues)
 
     def ask(self) -> None:
-        """Somebody looks for work."""
+        """Record that a worker is ready for more tasks."""
         self._asked = time.monotonic()
 
     def best(self, queues: Collection[str], can: Callable[[Pair], bool]) -> int | None:
-        """The priority of the most urgent task that may start; None: none may."""
+        """Return the highest priority among the tasks that may start, or None if there are none."""
         now = time.monotonic()
         shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
         heads = (lane.line[0].task for shard in shards for lane in shard.heads(now))
         return max((task.priority for task in heads if can((task.handler, task.version))), default=None)
 
     def take(self, queues: Collection[str], limit: int, can: Callable[[Pair], bool]) -> list[InLane]:
-        """The first tasks of so many partitions, the more urgent ones first."""
+        """Claim the first task of up to ``limit`` partitions, highest priority first."""
         now = time.monotonic()
         found: list[Lane] = []
         for queue in queues:
             for shard in self._queues.get(queue, ()):
                 heads = list(shard.heads(now))
-                able = [lane for lane in heads if can((lane.line[0].task.handler, lane.line[0].task.version))]
-                found += able
-                if able or not heads:
+                runnable = [lane for lane in heads if can((lane.line[0].task.handler, lane.line[0].task.version))]
+                found += runnable
+                if runnable or not heads:
                     shard.foreign_since = None
-                    shard.foreign_for = FOREIGN if able else shard.foreign_for
+                    shard.foreign_for = FOREIGN if runnable else shard.foreign_for
                 elif shard.foreign_since is None:
                     shard.foreign_since = now
         found.sort(key=lambda lane: (-lane.line[0].task.priority, lane.turn))
@@ -440,7 +439,7 @@ class Shards:
         return taken
 
     def foreign(self) -> list[Waiting]:
-        """Ordered partitions whose next tasks nobody here can run."""
+        """Return the ordered partitions whose next task no worker in this process can run."""
         shards = [(queue, shard) for queue, shards in self._queues.items() for shard in shards]
         return [
             Waiting(queue, code, lane.line[0].task.handler)
@@ -451,7 +450,7 @@ class Shards:
         ][:MOST_FOREIGN]
 
     def due(self) -> float | None:
-        """When the next delay in a lane is over (monotonic)."""
+        """Return the monotonic time at which the next blocked partition becomes ready, if any."""
         now = time.monotonic()
         times = (lane.until for shard in self._all() for lane in shard.lanes.values() if lane.line and not lane.busy)
         return min((until for until in times if until > now), default=None)

@@ -1,13 +1,14 @@
-"""The database beside the broker. Essay: what is remembered, and what follows from that.
+"""The state database, which stores the records that a broker cannot keep.
 
-The broker alone has the tasks that wait; a database that had them, too, would better be the store itself. What a broker
-cannot do is remember. So there is a row for each task that has *ended*, written before the broker forgets the task; for
-each that *runs*, from its first heartbeat on; and for each whose twin must be recognised, those with a key and those of
-schedules, from before they are sent.
+Waiting tasks are stored only in the broker. The database has a row for:
 
-These last ones are an outbox: a row that is not ``placed`` has not been confirmed by the broker, and housekeeping sends
-it again. That can make a second message of one task. A claim sees by the row that the task has ended, or that another
-message of it has been claimed, and drops the twin.
+* each finished task, written before its message is acknowledged;
+* each running task, from its first heartbeat on;
+* each task with an idempotency key or from a schedule, written before it is sent so that duplicates can be detected.
+
+Rows of the last kind form an outbox. A row that is not ``placed`` has not been confirmed by the broker, and maintenance
+sends it again. This can create a second message for one task. A claim drops such a duplicate if the row shows that the
+task has finished or that another of its messages was claimed.
 """
 
 from __future__ import annotations
@@ -36,18 +37,18 @@ from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, W
 T = TypeVar("T")
 
 GONE = "GONE"
-"""The state of a task that has ended and of which nothing is kept."""
+"""The state of a finished task whose retention is zero."""
 LINGER = 60_000_000
-"""Microseconds for which that is remembered all the same: somebody may wait for it."""
+"""Microseconds for which a ``GONE`` row is kept, because a caller may be waiting for the task."""
 GRACE = 5_000_000
-"""Microseconds after which somebody else sends what its publisher has not."""
+"""Microseconds after which maintenance sends a task that its producer has not marked as placed."""
 TRIES = 5
 BATCH = 500
 ENDED = [*(state.value for state in TaskState if state.terminal), GONE]
 
 
 class Accepted(NamedTuple):
-    """What became of a message: the task that it stands for, whether that is an earlier one, and what is to be sent."""
+    """The result of accepting a message: the task's id, whether it is a duplicate, and the task to send, if any."""
 
     id: str
     duplicate: bool
@@ -55,7 +56,7 @@ class Accepted(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """A task that has ended, and how."""
+    """A finished task and its outcome."""
 
     task: StoredTask
     state: TaskState
@@ -63,11 +64,11 @@ class Ended(NamedTuple):
     worker: str
     started_at: int | None
     known: bool
-    """Whether it has a row."""
+    """Whether the task already has a row."""
 
 
 class Memory:
-    """The rows of one namespace."""
+    """The state database of one namespace."""
 
     def __init__(self, url: str, namespace: str, now: Callable[[], int]) -> None:
         self._database = open_database(url)
@@ -77,18 +78,18 @@ class Memory:
         self._closed = False
 
     def open(self) -> None:
-        """Make the tables, if they are not there."""
+        """Create the tables if they do not exist."""
         with self._database.write() as connection:
             try:
                 metadata.create_all(connection)
                 return
-            except (IntegrityError, ProgrammingError):  # somebody else makes them just now
+            except (IntegrityError, ProgrammingError):  # another process is creating them
                 pass
         with self._database.write() as connection:
             metadata.create_all(connection)
 
     def close(self) -> None:
-        """Close every connection, for good."""
+        """Close all connections permanently."""
         self._closed = True
         self._database.close()
 
@@ -98,7 +99,7 @@ class Memory:
         return cast(AbstractContextManager[Connection], self._database.read())
 
     def _write(self, work: Callable[[Connection], T]) -> T:
-        """In a transaction; again if somebody else has written the same at the same time."""
+        """Run ``work`` in a transaction, and retry if a concurrent transaction inserted the same rows."""
         for _ in range(TRIES):
             try:
                 with self._database.write() as connection:
@@ -110,7 +111,7 @@ class Memory:
     # ── publish ──
 
     def accept(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Accepted]:
-        """Take the keys of these messages, or find who has them; raises IdempotencyConflict."""
+        """Reserve the keys of these messages, or find the tasks that hold them. Raises IdempotencyConflict."""
         return self._write(lambda connection: self._accept(connection, batch, now))
 
     def _accept(self, connection: Connection, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Accepted]:
@@ -174,39 +175,41 @@ class Memory:
         }
 
     def placed(self, task_ids: Sequence[str]) -> None:
-        """The broker has these."""
+        """Record that the broker has confirmed these tasks."""
         if task_ids:
             change = update(tasks).where(self._mine, tasks.c.id.in_(task_ids)).values(placed=1)
             self._write(lambda connection: connection.execute(change))
 
     def unplaced(self) -> list[StoredTask]:
-        """What nobody has sent who should have; who asks sends it."""
+        """Return the overdue tasks of the outbox. The caller must send them."""
         now = self._now()
         late = select(tasks.c.id, tasks.c.body).where(self._mine, tasks.c.placed == 0, tasks.c.send_at <= now)
         with self._read() as connection:
             rows = connection.execute(late.limit(BATCH)).all()
         return [_copy(row) for row in rows]
 
-    # ── what runs and ends ──
+    # ── running and finished tasks ──
 
     def twins(self, claimed: Mapping[str, int]) -> set[str]:
-        """Which of these tasks, given with the copy that was claimed, are not to be started."""
+        """Record the claimed copy of each task, and return the ids of duplicates that must not start."""
         wanted = self._mine, tasks.c.id.in_(list(claimed))
 
         def work(connection: Connection) -> set[str]:
             seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*wanted).order_by(tasks.c.id)
             rows = connection.execute(seen.with_for_update()).all()
-            over = {row.id for row in rows if row.state in ENDED or row.copy not in (None, claimed[row.id])}
-            new = [{"at": row.id, "which": claimed[row.id]} for row in rows if row.copy is None and row.id not in over]
+            finished = {row.id for row in rows if row.state in ENDED or row.copy not in (None, claimed[row.id])}
+            new = [
+                {"at": row.id, "which": claimed[row.id]} for row in rows if row.copy is None and row.id not in finished
+            ]
             if new:
                 change = update(tasks).where(self._mine, tasks.c.id == bindparam("at"))
                 connection.execute(change.values(copy=bindparam("which"), placed=1), new)
-            return over
+            return finished
 
         return self._write(work)
 
     def running(self, started: Sequence[tuple[StoredTask, str, Progress | None]], until: int) -> None:
-        """These run, and their worker is believed to have them until then."""
+        """Record that these tasks are running, with leases that end at ``until``."""
         now = self._now()
 
         def work(connection: Connection) -> None:
@@ -234,7 +237,7 @@ class Memory:
         self._write(work)
 
     def end(self, ended: Sequence[Ended]) -> None:
-        """Write how these have ended; a repetition changes nothing."""
+        """Record the outcomes of these tasks. Repeating the call changes nothing."""
         rows = [(one, self._end_row(one)) for one in ended]
         new = [row for one, row in rows if not one.known]
         old = [(one, row) for one, row in rows if one.known]
@@ -243,7 +246,7 @@ class Memory:
                 if new:
                     connection.execute(insert(tasks), new)
                 self._end_known(connection, old)
-        except IntegrityError:  # it was done, and the answer was lost
+        except IntegrityError:  # an earlier call succeeded, but its response was lost
             self._write(lambda connection: self._end_known(connection, rows))
 
     def _end_row(self, one: Ended) -> dict[str, Any]:
@@ -268,7 +271,7 @@ class Memory:
             connection.execute(update(tasks).where(*at, free).values(key_hash=None))
 
     def again(self, task: StoredTask) -> None:
-        """A dead task has a new life."""
+        """Reset the row of a replayed task to QUEUED."""
         values = {
             "queue": task.queue,
             "state": "QUEUED",
@@ -284,14 +287,14 @@ class Memory:
     # ── operators ──
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """The tasks of these ids, as far as they are remembered."""
+        """Return the record of each task, or None if the database has none."""
         with self._read() as connection:
             rows = connection.execute(select(tasks).where(*self._shown(), tasks.c.id.in_(list(task_ids)))).all()
         found = {row.id: self._info(row) for row in rows}
         return [found.get(task_id) for task_id in task_ids]
 
     def _shown(self) -> list[ColumnElement[bool]]:
-        """Records whose retention is not over; a key may live longer."""
+        """Return the conditions that select records within their retention. A row may be kept longer for its key."""
         return [self._mine, tasks.c.state != GONE, or_(tasks.c.delete_at.is_(None), tasks.c.delete_at > self._now())]
 
     def _info(self, row: Any) -> TaskInfo:
@@ -312,13 +315,13 @@ class Memory:
         )
 
     def find(self, params: Find) -> Found:
-        """One page, newest first."""
+        """Return one page of matching tasks, newest first."""
         wanted = self._shown()
         if params.queue is not None:
             wanted.append(tasks.c.queue == params.queue)
         if params.handler is not None:
             wanted.append(tasks.c.handler == params.handler)
-        if params.states:  # one that waits or runs may be called otherwise by now
+        if params.states:  # the reported state of an unfinished task may differ from the stored one
             waits_or_runs = [] if all(state.terminal for state in params.states) else ["QUEUED", "RUNNING"]
             wanted.append(tasks.c.state.in_([*map(str, params.states), *waits_or_runs]))
         found: list[TaskInfo] = []
@@ -335,12 +338,12 @@ class Memory:
         return Found(tasks=shown, cursor=shown[-1].id if len(found) > len(shown) else None)
 
     def purge(self, task_ids: Sequence[str]) -> int:
-        """Forget ended tasks."""
-        over = delete(tasks).where(self._mine, tasks.c.id.in_(list(task_ids)), tasks.c.state.in_(ENDED))
-        return self._write(lambda connection: connection.execute(over).rowcount)
+        """Delete the records of these tasks if they have finished, and return how many were deleted."""
+        finished = delete(tasks).where(self._mine, tasks.c.id.in_(list(task_ids)), tasks.c.state.in_(ENDED))
+        return self._write(lambda connection: connection.execute(finished).rowcount)
 
     def ended(self, task_id: str) -> bool:
-        """Whether the task is known to have ended."""
+        """Return whether the task is recorded as finished."""
         with self._read() as connection:
             state = connection.scalar(select(tasks.c.state).where(self._mine, tasks.c.id == task_id))
         return state in ENDED
@@ -353,7 +356,7 @@ class Memory:
             return [decode(body) for body in connection.scalars(lost)]
 
     def sweep(self, limit: int) -> int:
-        """Delete records whose retention is over, and keys with them; how many."""
+        """Delete up to ``limit`` records whose retention and key have expired, and return how many."""
         now = self._now()
         old = select(tasks.c.id).where(self._mine, tasks.c.delete_at <= now)
         old = old.where(or_(tasks.c.key_until.is_(None), tasks.c.key_until <= now)).limit(limit)
@@ -364,11 +367,11 @@ class Memory:
         return len(ids)
 
     def forget_queue(self, queue: str) -> None:
-        """Delete what is remembered of a queue, keys included."""
+        """Delete all records of a queue, including their keys."""
         self._write(lambda connection: connection.execute(delete(tasks).where(self._mine, tasks.c.queue == queue)))
 
     def flush(self) -> None:
-        """Delete everything of this namespace."""
+        """Delete all records and schedules of this namespace."""
 
         def work(connection: Connection) -> None:
             connection.execute(delete(tasks).where(self._mine))
@@ -379,7 +382,7 @@ class Memory:
     # ── schedules ──
 
     def write_schedules(self, writes: Sequence[WriteSchedule], batch: Mapping[str, StoredTask]) -> list[bool]:
-        """Do these writes; the tasks that follow from them, by id in ``batch``, are in the outbox then."""
+        """Apply these writes and add their tasks, given by id in ``batch``, to the outbox. Return which succeeded."""
         return self._write(lambda connection: [self._write_schedule(connection, write, batch) for write in writes])
 
     def _write_schedule(self, connection: Connection, write: WriteSchedule, batch: Mapping[str, StoredTask]) -> bool:
@@ -410,7 +413,7 @@ class Memory:
         return True
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
-        """These, or all, by name."""
+        """Return the named schedules, or all, sorted by name."""
         wanted = select(schedules).where(schedules.c.namespace == self._namespace).order_by(schedules.c.name)
         if names:
             wanted = wanted.where(schedules.c.name.in_(list(names)))
@@ -418,18 +421,18 @@ class Memory:
             return [_schedule(row) for row in connection.execute(wanted)]
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
-        """What somebody must look at now."""
+        """Return the schedules that need to be evaluated now."""
         now, due = self._now(), schedules.c.due_at
-        mine = schedules.c.namespace == self._namespace
-        wanted = select(schedules).where(mine, or_(due <= now - params.late, due > now + params.horizon))
+        in_namespace = schedules.c.namespace == self._namespace
+        wanted = select(schedules).where(in_namespace, or_(due <= now - params.late, due > now + params.horizon))
         with self._read() as connection:
             rows = connection.execute(wanted.order_by(due, schedules.c.name).limit(params.limit)).all()
-            next_at = connection.scalar(select(func.min(due)).where(mine, due > now))
+            next_at = connection.scalar(select(func.min(due)).where(in_namespace, due > now))
         return DueSchedules(now=now, rows=[_schedule(row) for row in rows], next_at=next_at)
 
 
 def is_held_back(task: StoredTask, now: int) -> bool:
-    """Whether it is sent when it is due: an ordered partition on the broker has no delays."""
+    """Return whether a task must stay in the outbox until it is due, because ordered partitions support no delays."""
     return task.partition is not None and task.available_at > now
 
 
@@ -438,7 +441,7 @@ def _schedule(row: Any) -> ScheduleRow:
 
 
 def _copy(row: Any) -> StoredTask:
-    """Another message of a task, in case the first one was never sent."""
+    """Return a new copy of a task, to send in case its first message never reached the broker."""
     return msgspec.structs.replace(decode(row.body), copy=secrets.randbits(53))
 
 

@@ -1,4 +1,4 @@
-"""RabbitMQ with a database beside it, ``?state=``: what a broker alone cannot do because it forgets."""
+"""The RabbitMQ store with a state database (``?state=``)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ CLOCK_TOLERANCE = 300_000_000
 
 
 class RememberingTransport(AmqpTransport):
-    """The same, with results, keys, listings of what runs and has ended, and schedules."""
+    """A RabbitMQ store that adds results, idempotency keys, schedules, and records of running and finished tasks."""
 
     limitations: Mapping[str, str] = REMEMBERING
 
@@ -70,7 +70,7 @@ class RememberingTransport(AmqpTransport):
     # ── publish ──
 
     def _publish(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Receipt]:
-        """First the keys are taken; who repeats a publish that broke off sends the task that has the key."""
+        """Reserve the keys, then send the tasks. Repeating an interrupted call sends the task that holds the key."""
         keyed = [(message, msgspec.structs.replace(task, copy=0)) for message, task in batch if message.key is not None]
         accepted = (
             dict(zip((message.id for message, _ in keyed), self._memory.accept(keyed, now), strict=True))
@@ -96,7 +96,7 @@ class RememberingTransport(AmqpTransport):
         ]
 
     def _send_late(self, tasks: Sequence[StoredTask]) -> None:
-        """Send from the outbox; what cannot be sent now, housekeeping sends."""
+        """Send tasks from the outbox. If that fails, maintenance sends them later."""
         if not tasks:
             return
         try:
@@ -113,9 +113,11 @@ class RememberingTransport(AmqpTransport):
             if one.task.copy is not None:
                 known.setdefault(one.task.id, one.task.copy)
         over = self._memory.twins(known) if known else set()
-        twins = [one for one in held if one.task.id in over or known.get(one.task.id, one.task.copy) != one.task.copy]
-        self._finish([Ending(one, one.task, TaskState.CANCELLED) for one in twins])
-        return [one for one in held if one not in twins]
+        duplicates = [
+            one for one in held if one.task.id in over or known.get(one.task.id, one.task.copy) != one.task.copy
+        ]
+        self._finish([Ending(one, one.task, TaskState.CANCELLED) for one in duplicates])
+        return [one for one in held if one not in duplicates]
 
     def _remember(self, over: Sequence[Ending]) -> None:
         for one in over:
@@ -137,7 +139,7 @@ class RememberingTransport(AmqpTransport):
             self._memory.end(ended)
 
     def extend(self, params: Extend) -> list[Renewed]:
-        """Renew leases, and write down what runs."""
+        """Renew leases, and record the running tasks in the database."""
         answers = super().extend(params)
         shown = [
             (one, answer.lease_until)
@@ -155,7 +157,7 @@ class RememberingTransport(AmqpTransport):
         return answers
 
     def maintain(self, params: Maintain) -> Maintained:
-        """Send what others have not, and delete what is old."""
+        """Send overdue tasks from the outbox, record lost tasks, and delete expired records."""
         super().maintain(params)
         late = self._memory.unplaced()
         self._send_late(late)
@@ -168,7 +170,7 @@ class RememberingTransport(AmqpTransport):
     # ── schedules ──
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Write what is still as it was seen, and publish what follows from it."""
+        """Apply the writes whose schedules have not changed since they were read, and enqueue their tasks."""
         now = self.now()
         batch: dict[str, StoredTask] = {}
         for write in writes:
@@ -183,25 +185,25 @@ class RememberingTransport(AmqpTransport):
         return done
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
-        """The schedules of these names, or all, ordered by name."""
+        """Return the named schedules, or all, sorted by name."""
         return self._memory.schedules(names)
 
     def schedule_names(self) -> list[str]:
-        """The names of all schedules, in order."""
+        """Return the names of all schedules, sorted."""
         return [row.name for row in self._memory.schedules()]
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
-        """What somebody must look at now."""
+        """Return the schedules that need to be evaluated now."""
         return self._memory.due_schedules(params)
 
     # ── operators ──
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """What runs or has ended, or has a key; None for others."""
+        """Return the records of running, finished and keyed tasks, and None for other tasks."""
         return self._memory.get(task_ids)
 
     def find(self, params: Find) -> Found:
-        """One page of what runs or has ended, or has a key."""
+        """Return one page of running, finished and keyed tasks."""
         if TaskState.FAILED in params.states and params.after is None:
             self._record_evicted()
         return self._memory.find(params)

@@ -1,7 +1,7 @@
-"""The tables of the database beside the broker, made when it is first opened.
+"""The tables of the state database, created when it is first opened.
 
-``taskmq_amqp_tasks`` has what must be remembered: tasks with a key, those of schedules, those that run, and ended ones.
-``taskmq_amqp_schedules`` has the schedules. Times are microseconds since the epoch.
+``taskmq_amqp_tasks`` holds keyed, running and finished tasks, and the tasks of schedules. ``taskmq_amqp_schedules``
+holds the schedules. Times are microseconds since the epoch.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _MYSQL: dict[str, Any] = {
 
 
 def _bytes(length: int) -> TypeEngine[str]:
-    """Text that is compared and ordered as bytes."""
+    """Return a string type that is compared and sorted bytewise."""
     return String(length).with_variant(String(length, collation="C"), "postgresql")
 
 

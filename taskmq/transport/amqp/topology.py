@@ -1,7 +1,7 @@
-"""What our queues and exchanges on the broker are called, and how they are declared.
+"""Define the names and arguments of taskmq's queues and exchanges on the broker.
 
-Everything begins with ``taskmq.<namespace>.``. Names that users give have no ``!``, ``@``
-or ``|``; a dot in a namespace becomes the last of these, so that no two namespaces share a queue.
+Every name begins with ``taskmq.<namespace>.``. User-supplied names cannot contain ``!``, ``@`` or ``|``. A dot in a
+namespace is replaced by ``|``, so that no two namespaces share a queue.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ import zlib
 from typing import Any, NamedTuple
 
 SHARDS = 8
-"""Queues that hold the ordered partitions of one queue of ours: so many workers at most share them."""
+"""The number of broker queues for the ordered partitions of one queue, and so the most workers that can share them."""
 
 PERMISSIONS = r"^(taskmq\.|amq\.default$)"
 """The pattern that a user needs for configure, write and read. RabbitMQ calls the default exchange ``amq.default``."""
 
 RETURNS = 1_000_000
-"""How often a message may come back. Never -1: on 4.x that is "unlimited", on 3.10 "drop it at its first return"."""
+"""The delivery limit of a message. Do not use -1: it means "unlimited" on 4.x, but "drop on first return" on 3.10."""
 CONSUMER_TIMEOUT = 10**10
-"""Milliseconds that a task may take before the broker gives it to another; versions before 3.12 have one for all."""
+"""Milliseconds that a task may run before the broker redelivers it. Versions before 3.12 have only a global setting."""
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": RETURNS}
 LINE = {**QUORUM, "x-consumer-timeout": CONSUMER_TIMEOUT}
 BOUNDED = {**LINE, "x-overflow": "reject-publish"}
@@ -36,7 +36,7 @@ Pair = tuple[str, str]
 
 
 class Line(NamedTuple):
-    """A line of unpartitioned tasks: of one queue and priority, and, if ``pair`` is set, for workers that know it."""
+    """The ready list of one queue and priority. With ``pair``, it is reserved for workers that have that handler."""
 
     queue: str
     priority: int
@@ -44,7 +44,7 @@ class Line(NamedTuple):
 
 
 class Names:
-    """The names of one namespace."""
+    """The names of the broker queues and exchanges of one namespace."""
 
     def __init__(self, namespace: str) -> None:
         self.prefix = f"taskmq.{namespace.replace('.', '|')}"
@@ -72,7 +72,7 @@ class Names:
         return BOUNDED | shard | ({} if queue is None else dead_lettering(self.dead(queue)))
 
     def line(self, line: Line) -> str:
-        """Where tasks wait."""
+        """Return the broker queue of a ready list."""
         name = f"{self.prefix}.q.{line.queue}.{line.priority}"
         if line.pair is None:
             return name
@@ -80,7 +80,7 @@ class Names:
         return f"{name}@{digest}"
 
     def shard(self, queue: str, number: int) -> str:
-        """Where some of the ordered partitions of a queue wait."""
+        """Return the broker queue of one shard of a queue's ordered partitions."""
         return f"{self.prefix}.q.{queue}.!{number}"
 
     def members(self, queue: str) -> str:
@@ -92,24 +92,24 @@ class Names:
         return [self.members(queue), f"{self.prefix}.roll.{queue}", self.deaths(queue)]
 
     def deaths(self, queue: str) -> str:
-        """Where it is noted with which tasks of a queue's ordered partitions workers have died."""
+        """Return the broker queue that collects the crash notices of a queue's ordered partitions."""
         return f"{self.prefix}.deaths.{queue}"
 
     def dead(self, queue: str) -> str:
-        """Where the dead letters of a queue lie."""
+        """Return the broker queue that holds a queue's dead letters."""
         return f"{self.prefix}.dead.{queue}"
 
     def later(self, step: int) -> str:
-        """A step of the ladder that delayed tasks climb down."""
+        """Return the name of a delay queue, which is also the name of its exchange."""
         return f"{self.prefix}.later.{step}"
 
     def lock(self, name: str) -> str:
-        """A named lease."""
+        """Return the exclusive queue that implements a named lock."""
         return f"{self.prefix}.lock.{name}"
 
 
 def shard_of(code: str) -> int:
-    """Which shard an ordered partition belongs to: for ever the same."""
+    """Return the shard of an ordered partition. This mapping must never change."""
     return zlib.crc32(code.encode()) % SHARDS
 
 

@@ -1,15 +1,15 @@
-"""RabbitMQ as a store. Essay: where the truth is.
+"""The RabbitMQ store.
 
-The broker alone holds unfinished tasks: each is a message, acknowledged when it has ended, and what follows from it –
-a retry, a dead letter – is confirmed before that. So a kill at any moment repeats work at most. A lease is the
-connection: when it ends, the broker gives to others what was unacknowledged.
+Each unfinished task is a message in the broker. The message is acknowledged when the task has finished, and only after
+any follow-up message (a retry or a dead letter) is confirmed. A crash can therefore repeat work but cannot lose it. A
+lease lasts as long as the connection: when that closes, the broker redelivers its unacknowledged messages.
 
-Three connections. One publishes, for a broker that is short of memory or disk stops reading from connections that
-publish. One claims and acknowledges, which must go on then. And each shard of ordered partitions has its own, see
-``shards.py``. Unpartitioned tasks: ``claims.py``; delays: ``delay_queues.py``; what there is at all:
-``queue_registry.py``.
+There are three kinds of connection. One publishes, because a broker that is low on memory or disk stops reading from
+connections that publish. The consumer connection claims and acknowledges, which must continue during such an alarm.
+Each shard of ordered partitions also has its own connection (``shards.py``).
 
-What a broker cannot do is refused when it is asked for, see ``unsupported.py``.
+See ``claims.py`` for unpartitioned tasks, ``delay_queues.py`` for delays, ``queue_registry.py`` for the list of queues,
+and ``unsupported.py`` for the features that are rejected.
 """
 
 from __future__ import annotations
@@ -68,18 +68,18 @@ from taskmq.transport.base import (
 log = logging.getLogger("taskmq.amqp")
 
 HEARING = 5.0
-"""Seconds that a claim which has found nothing waits at most for connections to ordered partitions."""
+"""The maximum number of seconds that an empty claim waits for the connections of shards."""
 SUSPECT = 5
-"""After so many returns the deaths of a task's workers are counted."""
+"""The number of redeliveries after which worker crashes are counted for a task."""
 SUSPECT_IN_LANE = 10
-"""The same in an ordered partition, where tasks also return whenever workers share anew."""
+"""The threshold in ordered partitions, where rebalancing also causes redeliveries."""
 POLICY_CHECK_INTERVAL = 60.0
 RETURNED = 3
-"""How often a batch is sent again whose queue somebody deletes meanwhile."""
+"""How often a batch is sent before giving up, if its broker queue keeps being deleted."""
 
 
 class AmqpTransport(AmqpInspect):
-    """One namespace on a RabbitMQ."""
+    """The store for one namespace on a RabbitMQ broker."""
 
     name = "amqp"
     limitations: Mapping[str, str] = ALONE
@@ -113,7 +113,7 @@ class AmqpTransport(AmqpInspect):
         self._locking = threading.Lock()
 
     def open(self) -> None:
-        """Make sure that the broker can be reached and lets us work. Raises ConfigError and TransportError."""
+        """Check that the broker is reachable and safe to use. Raises ConfigError or TransportError."""
         self._sending.connect()
         with self._told():
             legacy = self._directory.read_layout() < LAYOUT
@@ -124,7 +124,7 @@ class AmqpTransport(AmqpInspect):
                 self._directory.read_layout()  # the namespace may have been created just now
             policies.reject_unsafe(self._check_policies(contents))
 
-    # ── what the links tell ──
+    # ── connection callbacks ──
 
     def _forget_names(self) -> None:
         self._directory.forget()
@@ -136,7 +136,7 @@ class AmqpTransport(AmqpInspect):
         self._locks.clear()
 
     def _take_in(self, contents: Contents, queues: Iterable[str]) -> None:
-        """These are the queues now, and of these tasks are claimed; on the I/O thread."""
+        """Update the shards of the subscribed queues from the queue registry. Runs on the I/O thread."""
         ordered = {queue: entry for queue in queues if (entry := contents.queues.get(queue)) and entry.shards}
         self._shards.serve(ordered, [queue for queue, entry in ordered.items() if entry.settings().config.paused])
 
@@ -174,7 +174,7 @@ class AmqpTransport(AmqpInspect):
                 returned = self._sending.publish([*parcels, *more], rejected)
                 if not returned:
                     return
-                self._forget_names()  # somebody has deleted a queue: make it again
+                self._forget_names()  # a queue was deleted, so declare it again
                 tasks = [one for one in tasks if one[0].id in returned]
                 more = [one for one in more if one.properties.message_id in returned]
         unsupported.refuse("RabbitMQ has no queue for the tasks although it was just made")
@@ -193,35 +193,35 @@ class AmqpTransport(AmqpInspect):
         with self._told():
             self._claims.subscribe(params.queues)
             held, more = self._take(params, can)
-        fit, over = [], []
+        runnable, results = [], []
         back = held
         try:
             for one in held:
                 one.worker = params.worker
                 ending = self._unfit(one, can, now)
                 if ending is None:
-                    fit.append(one)
+                    runnable.append(one)
                 else:
-                    over.append(ending)
-            fit = self._without_twins(fit)
-            back = [*fit, *(one.held for one in over)]
-            self._carry_out(over, now)
-            back = fit
-            self._watch(fit, now)
+                    results.append(ending)
+            runnable = self._without_twins(runnable)
+            back = [*runnable, *(one.held for one in results)]
+            self._carry_out(results, now)
+            back = runnable
+            self._watch(runnable, now)
         except BaseException:
             self._finish([Ending(one, one.task, back=True) for one in back])
             raise
-        deliveries = [self._hand_over(one, params, now) for one in fit]
-        return Reserved(deliveries=deliveries, more=more or bool(over), next_due=self._next_due())
+        deliveries = [self._hand_over(one, params, now) for one in runnable]
+        return Reserved(deliveries=deliveries, more=more or bool(results), next_due=self._next_due())
 
     def _without_twins(self, held: list[Held]) -> list[Held]:
-        """Without second messages of the same task."""
+        """Drop duplicate messages. Without a state database, duplicates cannot be detected."""
         return held
 
     def _take(self, params: Reserve, can: Callable[[Pair], bool]) -> tuple[list[Held], bool]:
-        """The more urgent ones first; of one priority, half from ordered partitions while both have some.
+        """Return tasks in priority order, and whether more may be available.
 
-        Also whether there may be more than this.
+        At equal priority, half of the tasks come from ordered partitions as long as both kinds are available.
         """
         queues, limit = params.queues, params.limit
 
@@ -248,7 +248,7 @@ class AmqpTransport(AmqpInspect):
         return found + self._rest(params, can, limit - len(found)), more
 
     def _rest(self, params: Reserve, can: Callable[[Pair], bool], limit: int) -> list[Held]:
-        """Fill the places that are left from ordered partitions."""
+        """Fill the remaining slots from ordered partitions."""
         if not limit or not self._shards.serve_any(params.queues):
             return []
         with self._claims.lock:
@@ -260,7 +260,7 @@ class AmqpTransport(AmqpInspect):
         return [*found]
 
     def _hear(self, queues: Sequence[str]) -> None:
-        """Let arrive what the broker has sent of ordered partitions; a new worker connects first."""
+        """Wait for the shard messages that the broker has already sent. A new worker connects to the shards first."""
 
         def work(_: object) -> Steps[None]:
             yield partial(self._shards.after_all, queues)
@@ -269,7 +269,7 @@ class AmqpTransport(AmqpInspect):
             self._working.ask(work, HEARING, own_channel=False)
 
     def _able(self, params: Reserve) -> Callable[[Pair], bool]:
-        """Which tasks this claim can run, as far as it says so."""
+        """Return a predicate for the (handler, version) pairs that this claim accepts."""
         wanted = None if params.handlers is None else frozenset(params.handlers)
         without = frozenset(params.without)
         return lambda pair: pair not in without and (wanted is None or pair in wanted)
@@ -279,7 +279,7 @@ class AmqpTransport(AmqpInspect):
         return row is None or not row.handlers or handler in row.handlers
 
     def _unfit(self, held: Held, can: Callable[[Pair], bool], now: int) -> Ending | None:
-        """What becomes of a task that is not to be started by this claim; None: it is."""
+        """Return how to settle a task that this claim must not start, or None if the task may start."""
         task = held.task
         if task.reason == UNREADABLE:
             return endings.dead(held, now, UNREADABLE, f"a message in {held.source} is no task: publish with taskmq")
@@ -306,25 +306,25 @@ class AmqpTransport(AmqpInspect):
                 known = held.shard.deaths = deaths(self._working, self._names.deaths(held.task.queue), now)
         return known[held.task.id, held.task.replays] >= MAX_BLAMED
 
-    def _watch(self, fit: Sequence[Held], now: int) -> None:
-        """Have deaths counted of tasks that have come back too often: they may kill whoever runs them.
+    def _watch(self, runnable: Sequence[Held], now: int) -> None:
+        """Add crash guards to tasks that were redelivered too often, because they may be crashing their workers.
 
-        Until then nobody knows why a message came back.
+        Without a guard, a crash cannot be distinguished from other causes of redelivery.
         """
-        self._give_notice([one for one in fit if one.returns >= SUSPECT_IN_LANE and isinstance(one, InLane)], now)
-        wills = []
-        for held in fit:
+        self._give_notice([one for one in runnable if one.returns >= SUSPECT_IN_LANE and isinstance(one, InLane)], now)
+        guards = []
+        for held in runnable:
             task = held.task
             if (not task.watched and held.returns < SUSPECT) or isinstance(held, InLane):
                 continue
             died = task.deaths + 1
             if died >= MAX_BLAMED:
-                wills.append((held, endings.dead(held, now, POISON, DIED).task, self._names.dead(task.queue)))
+                guards.append((held, endings.dead(held, now, POISON, DIED).task, self._names.dead(task.queue)))
             else:
                 after = msgspec.structs.replace(task, watched=True, deaths=died, epoch=task.epoch + held.returns + 1)
-                wills.append((held, after, self._names.line(Line(task.queue, task.priority, self._pair(held)))))
+                guards.append((held, after, self._names.line(Line(task.queue, task.priority, self._pair(held)))))
             held.task = msgspec.structs.replace(task, watched=True)
-        self._leave(wills)
+        self._leave(guards)
 
     def _give_notice(self, suspects: Sequence[InLane], now: int) -> None:
         if not suspects:
@@ -343,18 +343,18 @@ class AmqpTransport(AmqpInspect):
                     self._working.do(self._withdraw, notice)
 
     def _withdraw(self, notice: Notice) -> None:
-        """We have outlived its task; on the I/O thread."""
+        """Acknowledge a crash notice that is no longer needed. Runs on the I/O thread."""
         if self._working.channel is not None and notice.generation == self._working.generation:
             self._working.hands.finish([notice.tag])
 
-    def _leave(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> None:
-        if wills:
+    def _leave(self, guards: Sequence[tuple[Held, StoredTask, str]]) -> None:
+        if guards:
             with self._told():
-                self._directory.have(dead={task.queue for _, task, _ in wills})
-                self._wills.leave(wills)
+                self._directory.have(dead={task.queue for _, task, _ in guards})
+                self._wills.leave(guards)
 
     def _pair(self, held: Held) -> Pair | None:
-        """Whose line it came from; None: everybody's."""
+        """Return the handler and version for which the message's ready list is reserved, or None if it is shared."""
         return (held.task.handler, held.task.version) if "@" in held.source else None
 
     def _hand_over(self, held: Held, params: Reserve, now: int) -> Delivery:
@@ -375,7 +375,7 @@ class AmqpTransport(AmqpInspect):
     # ── settle ──
 
     def settle(self, params: Settle) -> list[bool]:
-        now, answers, over = self.now(), [], []
+        now, answers, results = self.now(), [], []
         self._working.make_sure()
         for settlement in params.items:
             held: Held = settlement.delivery.token
@@ -386,47 +386,47 @@ class AmqpTransport(AmqpInspect):
                 ending = endings.end(held, settlement, now, held.worker)
                 if type(settlement.outcome) is Yield and not self._knows(held.worker, held.task.handler):
                     ending.moves = True
-                over.append(ending)
+                results.append(ending)
         try:
-            self._carry_out(over, now)
+            self._carry_out(results, now)
         except BaseException:
-            for ending in over:
+            for ending in results:
                 ending.held.open = True
             raise
         return answers
 
     def _owns(self, held: Held) -> bool:
-        """Whether the broker still thinks that it is in our hands."""
+        """Return whether the broker still considers the message delivered to this process."""
         connected = self._working.is_up and held.generation == self._working.generation
         if isinstance(held, InLane):
             with self._claims.lock:
                 return held.shard.owns(held) and (connected or held.will is None)
         return connected
 
-    def _carry_out(self, over: Sequence[Ending], now: int) -> None:
-        """First everything new is safe, then the broker forgets the old."""
-        self._remember(over)
+    def _carry_out(self, results: Sequence[Ending], now: int) -> None:
+        """Record outcomes and publish follow-up messages, and only then acknowledge the original messages."""
+        self._remember(results)
         tasks: list[tuple[StoredTask, Pair | None]] = []
-        letters: list[Parcel] = []
-        for one in over:
+        dead_letters: list[Parcel] = []
+        for one in results:
             task, held = one.task, one.held
             if one.state is TaskState.FAILED and task.kept(TaskState.FAILED):
-                letters.append(self._letter(task))
+                dead_letters.append(self._letter(task))
             if one.state is not None or isinstance(held, InLane) or (one.back and not one.moves and held.will is None):
                 continue
             one.back = False
             tasks.append((task, (task.handler, task.version) if one.moves else self._pair(held)))
-        if letters:
+        if dead_letters:
             with self._told():
-                self._directory.have(dead={one.task.queue for one in over if one.state is TaskState.FAILED})
-        if tasks or letters:
+                self._directory.have(dead={one.task.queue for one in results if one.state is TaskState.FAILED})
+        if tasks or dead_letters:
             rejected: list[Parcel] = []
-            self._send(tasks, now, letters, rejected)
+            self._send(tasks, now, dead_letters, rejected)
             if rejected:
-                self._send_to_full_queues(rejected, over)
-        self._finish(over)
+                self._send_to_full_queues(rejected, results)
+        self._finish(results)
 
-    def _send_to_full_queues(self, rejected: Sequence[Parcel], over: Sequence[Ending]) -> None:
+    def _send_to_full_queues(self, rejected: Sequence[Parcel], results: Sequence[Ending]) -> None:
         """Handle retries and dead letters whose queues are at a policy's length limit.
 
         A worker must not wait for room, because only workers make room. The delay queues hold such messages instead. If
@@ -437,23 +437,23 @@ class AmqpTransport(AmqpInspect):
             detours = [self._ladder.detour(message) for message in rejected if not message.exchange]
             self._sending.publish(detours, unsent)
         ids = {message.properties.message_id for message in unsent}
-        for ending in over:
+        for ending in results:
             if ending.task.id in ids:
                 log.warning("RabbitMQ's queues are at their length limit, so task %s runs again", ending.task.id)
                 ending.task, ending.state, ending.back = ending.held.task, None, True
 
-    def _remember(self, over: Sequence[Ending]) -> None:
-        """Write down how these have ended, where there is something to write it in."""
+    def _remember(self, results: Sequence[Ending]) -> None:
+        """Record the outcomes of finished tasks. Does nothing without a state database."""
 
     def _letter(self, task: StoredTask) -> Parcel:
         kept = str(task.kept(TaskState.FAILED) // MILLISECOND)
         return parcel(task, self._names.dead(task.queue), expiration=kept)
 
-    def _finish(self, over: Sequence[Ending]) -> None:
+    def _finish(self, results: Sequence[Ending]) -> None:
         acks: list[Held] = []
         backs: list[Held] = []
         with self._claims.lock:
-            for one in over:
+            for one in results:
                 held = one.held
                 if not isinstance(held, InLane):
                     (backs if one.back else acks).append(held)
@@ -470,7 +470,7 @@ class AmqpTransport(AmqpInspect):
             self._working.do(self._answer, acks, backs)
 
     def _answer(self, acks: Sequence[Held], backs: Sequence[Held]) -> None:
-        """Tell the broker; on the I/O thread."""
+        """Acknowledge ``acks`` and requeue ``backs``. Runs on the I/O thread."""
         self._shards.end([held for held in acks if isinstance(held, InLane)])
         link = self._working
         if link.channel is None:
@@ -484,9 +484,9 @@ class AmqpTransport(AmqpInspect):
             hands.give_back(tags)
         for held in backs:
             if held.will is not None:
-                link.hands.drop(held.will)  # its own message is gone
+                link.hands.drop(held.will)  # the original message was already acknowledged
         for held in (*acks, *backs):
-            held.will = None  # or whoever loses a shard now would answer for it once more
+            held.will = None  # otherwise losing the shard would reject the guard a second time
             self._claims.answered(held)
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
@@ -517,7 +517,7 @@ class AmqpTransport(AmqpInspect):
             held.marked = True
         return answers
 
-    # ── the rest ──
+    # ── other operations ──
 
     def maintain(self, params: Maintain) -> Maintained:
         if time.monotonic() - self._policies_checked > POLICY_CHECK_INTERVAL:
@@ -583,12 +583,12 @@ class AmqpTransport(AmqpInspect):
         if before is None or before.handlers != worker.handlers:
             self._working.do(self._claims.arrange)
         if before is None:
-            with suppress(TransportError):  # a hint
+            with suppress(TransportError):  # the version check is only advisory
                 for finding in self._check_version():
                     log.warning("%s: %s", finding.text, finding.fix)
 
     def forget(self, worker_id: str) -> None:
-        """The last worker of this process lets go all that others may want."""
+        """Unregister a worker. After the last worker of this process, release all buffered tasks and shards."""
         self._workers.pop(worker_id, None)
         self._sending.connect()
         self._roster.strike(worker_id)

@@ -1,4 +1,4 @@
-"""What RabbitMQ cannot do: said when it is asked for, with the way out."""
+"""Reject features that RabbitMQ does not support, and translate the broker's errors."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ _NAME = re.compile(r"(?:queue|exchange) '([^']*)'")
 
 
 def check_message(message: Message, now: int, *, keys: bool, later: bool = False) -> None:
-    """Raise InvalidArgument for a task that this store cannot keep its word about.
+    """Raise InvalidArgument if the task needs a guarantee that this store cannot provide.
 
-    ``later``: somebody sends it when it is due.
+    ``later`` means that the outbox holds the task until it is due.
     """
     partition = message.partition
     if message.key is not None and not keys:
@@ -39,7 +39,7 @@ def check_message(message: Message, now: int, *, keys: bool, later: bool = False
 
 
 def check_config(queue: str, config: QueueConfig) -> None:
-    """Raise ConfigError for a setting that would have to hold over all workers."""
+    """Raise ConfigError for a setting that would have to be enforced across workers."""
     asked = {
         'order="aging"': config.order == "aging",
         "rate": config.rate is not None,
@@ -53,12 +53,12 @@ def check_config(queue: str, config: QueueConfig) -> None:
 
 
 def refuse(what: str) -> NoReturn:
-    """Raise ConfigError for a verb that a broker has no answer to."""
+    """Raise ConfigError for an unsupported operation, naming the stores that support it."""
     raise ConfigError(f"{what}; {OTHERS}")
 
 
 def missing(why: BaseException | None) -> str | None:
-    """The queue that the broker has not, if that has ended a channel."""
+    """Return the name of the missing queue or exchange if ``why`` is a 404 channel error, otherwise None."""
     found = _NAME.search(why.reply_text) if isinstance(why, ChannelClosed) and why.reply_code == 404 else None
     return None if found is None else found.group(1)
 
@@ -75,7 +75,7 @@ def translated(user: str) -> Iterator[None]:
 
 
 def explained(error: ChannelClosed, user: str) -> TaskMQError:
-    """What the broker does not do for us, in our words."""
+    """Return the taskmq error for a channel that the broker closed."""
     found = _NAME.search(error.reply_text)
     name = found.group(1) if found else "its queues"
     if error.reply_code == 403:

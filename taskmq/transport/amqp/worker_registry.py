@@ -1,6 +1,6 @@
-"""The live workers: each says now and then how it stands, in messages that the broker forgets after a while.
+"""Track live workers through heartbeat messages that expire.
 
-Who reads them takes them all and gives them back, so readers take turns.
+A reader fetches all messages and requeues them, so a lock allows only one reader at a time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from taskmq.transport.base import WorkerInfo
 PATIENCE = 5.0
 PAUSE = 0.02
 ARRIVAL = 1.0
-"""Seconds that a reader waits at most for what was said here before."""
+"""The maximum number of seconds that a reader waits for this process's last heartbeat to be confirmed."""
 
 
 class Waiting(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Row(msgspec.Struct):
-    """What a worker said at ``seen_at``; without ``worker`` it has stopped."""
+    """A worker's heartbeat at ``seen_at``. If ``worker`` is None, the worker has stopped."""
 
     id: str
     seen_at: int
@@ -52,37 +52,37 @@ _decode = msgspec.json.Decoder(Row).decode
 
 
 class Roster:
-    """The workers of a namespace."""
+    """The worker registry of a namespace."""
 
     def __init__(self, link: Link, names: Names, now: Callable[[], int]) -> None:
         self._link, self._names, self._now = link, names, now
         self._ttl = 0
-        """For so long what was said of any worker here may still be there."""
+        """The longest TTL of any heartbeat that this process has sent."""
         renew_in_forks(self, Roster._begin)
 
     def _begin(self) -> None:
         self._reading = threading.Lock()
-        """The broker's lock is that of a connection, which all threads share."""
+        """Serializes local readers, because the broker's lock belongs to a connection that all threads share."""
         self._said: threading.Event | None = None
-        """Set when the broker has what was said last."""
+        """Set when the last heartbeat has been confirmed or has failed."""
 
     def write(self, worker: WorkerInfo, ttl: int, waiting: list[Waiting], claimed: list[tuple[str, int, int]]) -> None:
-        """Say how a worker stands."""
+        """Publish a worker's heartbeat."""
         now, self._ttl = self._now(), max(ttl, self._ttl)
         self._post(Row(worker.id, now, now + ttl, worker, waiting, claimed), ttl)
 
     def strike(self, worker_id: str) -> None:
-        """It has stopped."""
+        """Record that a worker has stopped."""
         now, ttl = self._now(), self._ttl
         self._post(Row(worker_id, now, now + ttl), ttl)
 
     def _post(self, row: Row, ttl: int) -> None:
-        """Nobody waits for it: a broker that is short of memory takes nothing, and the work goes on."""
+        """Publish a row without waiting, so that workers keep running while an alarm blocks publishing."""
         text = msgspec.json.encode(row)
         self._said = self._link.post([message(self._names.workers, text, row.id, expiration=str(ttl // 1000))])
 
     def read(self) -> list[Row]:
-        """The rows of live workers, by id."""
+        """Return the rows of live workers, sorted by id."""
         rows: dict[str, Row] = {}
 
         def see(body: bytes, _properties: object) -> bool:
