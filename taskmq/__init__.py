@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 __version__ = "0.1.0"
 
-sys.meta_path.append(_compat.MovedModuleFinder())
+sys.meta_path.insert(0, _compat.MovedModuleFinder())
 
 __all__ = [
     "App",

@@ -8,6 +8,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.conformance import conformance
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
+from tests.sizes import size
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
 
@@ -19,4 +20,4 @@ def _opened(clock: FakeClock, place: Path) -> Store:
 
 
 FAMILIES = ("publish", "idempotency", "settle", "runs", "limits")
-globals().update(conformance(_opened, supports=FAMILIES))
+globals().update(conformance(_opened, supports=size(("publish", "settle"), FAMILIES)))

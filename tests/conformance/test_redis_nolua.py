@@ -1,7 +1,7 @@
-"""Redis without Lua keeps every promise of the conformance suite."""
+"""Redis without Lua keeps every promise of the conformance suite. ``make test`` runs every third family."""
 
 from taskmq.testing.conformance import FAMILIES, conformance
 from tests.sizes import size
 from tests.stores import STORES
 
-globals().update(conformance(STORES["redis-nolua"], set(FAMILIES) - size({"crowds", "concurrency"}, set())))
+globals().update(conformance(STORES["redis-nolua"], size(FAMILIES[::3], FAMILIES)))

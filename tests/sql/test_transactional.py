@@ -274,7 +274,7 @@ def test_what_is_no_transaction_is_refused(place: Place, tmp_path: Path) -> None
 
 def test_other_stores_say_that_they_cannot() -> None:
     """Memory has no transactions of users."""
-    with closing(App(Config(url="memory://"))) as app, pytest.raises(InvalidArgument, match="SQL database"):
+    with closing(App(Config(url="memory://"))) as app, pytest.raises(InvalidArgument, match="requires a SQL store"):
         app.ref("h").using(connection=object()).enqueue()
 
 

@@ -93,7 +93,7 @@ def test_who_does_not_use_it_pays_nothing(tmp_path: Path) -> None:
     """
     ran = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=True)
     plain, used = ran.stdout.splitlines()[-2:]
-    assert plain == "['taskmq', 'taskmq.testing', 'taskmq.testing.plugin']"
+    assert plain == "['taskmq', 'taskmq._compat', 'taskmq.testing', 'taskmq.testing.plugin']"
     assert used == str(
         [f"taskmq.testing.{name}" for name in ("clock", "enqueued", "inline", "plugin", "sandbox", "sandbox_store")]
     )

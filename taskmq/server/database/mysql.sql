@@ -113,10 +113,10 @@ CREATE TABLE IF NOT EXISTS taskmq_quotas (
     most INTEGER COMMENT 'so many, of a rate in per_us; NULL: no quota',
     per_us BIGINT COMMENT 'microseconds of a rate',
     burst INTEGER COMMENT 'of a rate: so many at once',
-    booked BIGINT NOT NULL COMMENT 'of a rate: until when its tokens are taken (policy/pace.py)',
+    booked BIGINT NOT NULL COMMENT 'of a rate: until when its tokens are taken (policy/key_rate.py)',
     revision INTEGER NOT NULL COMMENT 'of the application''s quotas: grows with every change',
     PRIMARY KEY (application_id, name)
-) COMMENT='what applications may have and do; whoever adds to it locks its row (verbs/quotas.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='what applications may have and do; whoever adds to it locks its row (operations/quotas.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_connections (
     connection_id VARCHAR(32) COLLATE utf8mb4_bin NOT NULL COMMENT 'id',

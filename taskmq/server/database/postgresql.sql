@@ -185,13 +185,13 @@ CREATE TABLE IF NOT EXISTS taskmq_quotas (
     revision INTEGER NOT NULL,
     PRIMARY KEY (application_id, name)
 );
-COMMENT ON TABLE taskmq_quotas IS 'what applications may have and do; whoever adds to it locks its row (verbs/quotas.py)';
+COMMENT ON TABLE taskmq_quotas IS 'what applications may have and do; whoever adds to it locks its row (operations/quotas.py)';
 COMMENT ON COLUMN taskmq_quotas.application_id IS 'who is bound';
 COMMENT ON COLUMN taskmq_quotas.name IS 'max_queued, start_rate and so on';
 COMMENT ON COLUMN taskmq_quotas.most IS 'so many, of a rate in per_us; NULL: no quota';
 COMMENT ON COLUMN taskmq_quotas.per_us IS 'microseconds of a rate';
 COMMENT ON COLUMN taskmq_quotas.burst IS 'of a rate: so many at once';
-COMMENT ON COLUMN taskmq_quotas.booked IS 'of a rate: until when its tokens are taken (policy/pace.py)';
+COMMENT ON COLUMN taskmq_quotas.booked IS 'of a rate: until when its tokens are taken (policy/key_rate.py)';
 COMMENT ON COLUMN taskmq_quotas.revision IS 'of the application''s quotas: grows with every change';
 ALTER TABLE taskmq_quotas SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 

@@ -118,14 +118,14 @@ CREATE TABLE IF NOT EXISTS taskmq_push_targets (
     PRIMARY KEY (queue_id)
 ) STRICT;
 
--- what applications may have and do; whoever adds to it locks its row (verbs/quotas.py)
+-- what applications may have and do; whoever adds to it locks its row (operations/quotas.py)
 CREATE TABLE IF NOT EXISTS taskmq_quotas (
     application_id TEXT NOT NULL,  -- who is bound
     name TEXT NOT NULL,  -- max_queued, start_rate and so on
     most INTEGER,  -- so many, of a rate in per_us; NULL: no quota
     per_us INTEGER,  -- microseconds of a rate
     burst INTEGER,  -- of a rate: so many at once
-    booked INTEGER NOT NULL,  -- of a rate: until when its tokens are taken (policy/pace.py)
+    booked INTEGER NOT NULL,  -- of a rate: until when its tokens are taken (policy/key_rate.py)
     revision INTEGER NOT NULL,  -- of the application's quotas: grows with every change
     PRIMARY KEY (application_id, name)
 ) STRICT;

@@ -26,14 +26,13 @@ This state belongs to the I/O thread. Other threads access the partition buffers
 
 from __future__ import annotations
 
-import itertools
 import random
 import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import pika
 from pika.adapters.select_connection import SelectConnection
@@ -65,8 +64,6 @@ MOST_FOREIGN = 10
 AGAIN, AWAY = 0.05, 0.25
 """Seconds before a shard reconnects: normally, and while the broker is unreachable."""
 
-_turns = itertools.count()
-
 
 class Notice(NamedTuple):
     """The crash notice of a claimed task (``crash_guard.py``), identified by connection generation and delivery tag."""
@@ -92,11 +89,13 @@ class Lane:
     """The buffered tasks of one partition, whether the first is running, and until when (monotonic) it is blocked."""
 
     __slots__ = ("busy", "line", "turn", "until")
+    turns: ClassVar[int] = 0
+    """Counts the tasks taken from all lanes. A new lane waits behind the lanes that were served before it arrived."""
 
     def __init__(self) -> None:
         self.line: deque[InLane] = deque()
         self.busy = False
-        self.turn = next(_turns)
+        self.turn = Lane.turns
         """Among partitions of equal priority, the lowest number goes next, regardless of queue and shard."""
         self.until = 0.0
 
@@ -432,7 +431,8 @@ class Shards:
         found.sort(key=lambda lane: (-lane.line[0].task.priority, lane.turn))
         taken = []
         for lane in found[:limit]:
-            lane.busy, lane.turn = True, next(_turns)
+            Lane.turns += 1
+            lane.busy, lane.turn = True, Lane.turns
             held = lane.line[0]
             held.claims += 1
             taken.append(held)

@@ -39,7 +39,7 @@ CREATE TABLE IF NOT EXISTS taskmq_handlers (
 
 CREATE TABLE IF NOT EXISTS taskmq_counts (
     handler_id INTEGER NOT NULL,
-    kind SMALLINT NOT NULL COMMENT 'see codes.py',
+    kind SMALLINT NOT NULL COMMENT 'see constants.py',
     priority SMALLINT NOT NULL,
     n BIGINT NOT NULL,
     PRIMARY KEY (handler_id, kind, priority)
@@ -47,7 +47,7 @@ CREATE TABLE IF NOT EXISTS taskmq_counts (
 
 CREATE TABLE IF NOT EXISTS taskmq_count_deltas (
     handler_id INTEGER NOT NULL,
-    kind SMALLINT NOT NULL COMMENT 'see codes.py',
+    kind SMALLINT NOT NULL COMMENT 'see constants.py',
     priority SMALLINT NOT NULL,
     slot SMALLINT NOT NULL COMMENT 'so that writers do not meet',
     n BIGINT NOT NULL,
@@ -273,7 +273,7 @@ CREATE TABLE IF NOT EXISTS taskmq_rates (
     PRIMARY KEY (namespace, limit_key, n),
     INDEX ix_taskmq_rates_opens (handler_id, opens_at),
     INDEX ix_taskmq_rates_spent (namespace, moment)
-) COMMENT='rates by key, while tokens are taken or tasks parked (policy/pace.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='rates by key, while tokens are taken or tasks parked (policy/key_rate.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_samples (
     namespace VARCHAR(64) NOT NULL,

@@ -75,7 +75,7 @@ CREATE TABLE IF NOT EXISTS taskmq_counts (
     PRIMARY KEY (handler_id, kind, priority)
 );
 COMMENT ON TABLE taskmq_counts IS 'how many tasks there are, so that nobody counts them';
-COMMENT ON COLUMN taskmq_counts.kind IS 'see codes.py';
+COMMENT ON COLUMN taskmq_counts.kind IS 'see constants.py';
 ALTER TABLE taskmq_counts SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
 CREATE TABLE IF NOT EXISTS taskmq_count_deltas (
@@ -87,7 +87,7 @@ CREATE TABLE IF NOT EXISTS taskmq_count_deltas (
     PRIMARY KEY (handler_id, kind, priority, slot)
 );
 COMMENT ON TABLE taskmq_count_deltas IS 'to be added to taskmq_counts: what was written without the lock of a queue';
-COMMENT ON COLUMN taskmq_count_deltas.kind IS 'see codes.py';
+COMMENT ON COLUMN taskmq_count_deltas.kind IS 'see constants.py';
 COMMENT ON COLUMN taskmq_count_deltas.slot IS 'so that writers do not meet';
 ALTER TABLE taskmq_count_deltas SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
@@ -414,7 +414,7 @@ CREATE TABLE IF NOT EXISTS taskmq_rates (
     opens_at BIGINT,
     PRIMARY KEY (namespace, limit_key, n)
 );
-COMMENT ON TABLE taskmq_rates IS 'rates by key, while tokens are taken or tasks parked (policy/pace.py)';
+COMMENT ON TABLE taskmq_rates IS 'rates by key, while tokens are taken or tasks parked (policy/key_rate.py)';
 COMMENT ON COLUMN taskmq_rates.n IS '0, or 1 with parked tasks: the key; below: its line in taskmq_parked';
 COMMENT ON COLUMN taskmq_rates.moment IS 'booked until; of a line: until when it has counted tokens';
 COMMENT ON COLUMN taskmq_rates.handler_id IS 'of a line';

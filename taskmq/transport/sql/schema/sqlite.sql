@@ -42,7 +42,7 @@ CREATE TABLE IF NOT EXISTS taskmq_handlers (
 -- how many tasks there are, so that nobody counts them
 CREATE TABLE IF NOT EXISTS taskmq_counts (
     handler_id INTEGER NOT NULL,
-    kind INTEGER NOT NULL,  -- see codes.py
+    kind INTEGER NOT NULL,  -- see constants.py
     priority INTEGER NOT NULL,
     n INTEGER NOT NULL,
     PRIMARY KEY (handler_id, kind, priority)
@@ -274,7 +274,7 @@ CREATE TABLE IF NOT EXISTS taskmq_stages (
 ) WITHOUT ROWID, STRICT;
 CREATE INDEX IF NOT EXISTS ix_taskmq_stages_look ON taskmq_stages (namespace, look_at) WHERE look_at IS NOT NULL;
 
--- rates by key, while tokens are taken or tasks parked (policy/pace.py)
+-- rates by key, while tokens are taken or tasks parked (policy/key_rate.py)
 CREATE TABLE IF NOT EXISTS taskmq_rates (
     namespace TEXT NOT NULL,
     limit_key TEXT NOT NULL,
