@@ -650,8 +650,8 @@ class App:
                 self._handlers.update(dict.fromkeys(names, task))
         if taken is not None:
             raise ConfigError(
-                f"two handlers are named {taken!r}, {_place(self._handlers[taken].function)} and {_place(function)}: "
-                "rename one of them with @app.task(name=…)"
+                f"two handlers are named {taken!r}, {_qualified_name(self._handlers[taken].function)} and "
+                f"{_qualified_name(function)}: rename one of them with @app.task(name=…)"
             )
         return task
 
@@ -707,5 +707,5 @@ def _is_importing() -> bool:
     return False
 
 
-def _place(function: Callable[..., Any]) -> str:
+def _qualified_name(function: Callable[..., Any]) -> str:
     return f"{function.__module__}.{getattr(function, '__qualname__', type(function).__qualname__)}"

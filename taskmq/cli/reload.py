@@ -34,7 +34,7 @@ class Reloader:
 
     def __init__(self, words: Sequence[str], grace: float) -> None:
         self._patience = grace + STUBBORN
-        self._words = [sys.executable, "-m", "taskmq", *words]
+        self._argv = [sys.executable, "-m", "taskmq", *words]
         self._worker: subprocess.Popen[bytes] | None = None
         self._stop = Event()
 
@@ -53,7 +53,7 @@ class Reloader:
                     self._end()
                     self._start()
                 else:
-                    self._look()
+                    self._report_exit()
             self._end(told=self._stop.is_set())
         finally:
             self._kill()
@@ -64,9 +64,9 @@ class Reloader:
         if not self._stop.is_set():
             # Python reuses bytecode if the source has the same size and mtime second, which could hide a quick edit.
             environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
-            self._worker = subprocess.Popen(self._words, start_new_session=True, env=environment)  # noqa: S603
+            self._worker = subprocess.Popen(self._argv, start_new_session=True, env=environment)  # noqa: S603
 
-    def _look(self) -> None:
+    def _report_exit(self) -> None:
         """Report once if the worker has exited on its own."""
         if self._worker is not None and self._worker.poll() is not None:
             _say(f"the worker has ended with exit code {self._worker.returncode}; waiting for the next change")

@@ -93,7 +93,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             self.alias,
             sorted(self.queues),
             self._database,
-            self._home is not None,
+            self._store_alias is not None,
             self._test_url,
             self._of_tasks,
             self._settings,
@@ -108,19 +108,21 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             _ = self.app.handlers
         except (ConfigError, InvalidArgument, ImproperlyConfigured) as error:
             yield checks.Error(f"TASKS[{self.alias!r}]: {error}", id="taskmq.E001")
-        if self._home in connections:
-            connection = connections[self._home]
+        if self._store_alias in connections:
+            connection = connections[self._store_alias]
             if self.shares_sqlite_file(connection) and configured_mode(connection) == "DEFERRED":
                 yield checks.Warning(
-                    f"DATABASES[{self._home!r}] has transaction_mode DEFERRED, and workers write to the same SQLite "
-                    'file. Transactions that read before they write will fail with "database is locked".',
+                    f"DATABASES[{self._store_alias!r}] has transaction_mode DEFERRED, and workers write to the same "
+                    'SQLite file. Transactions that read before they write will fail with "database is locked".',
                     hint=f"Remove transaction_mode, or set 'url' in TASKS[{self.alias!r}]['OPTIONS'] to another store.",
                     id="taskmq.W001",
                 )
 
     def shares_sqlite_file(self, connection: Any) -> bool:
         """Return whether this connection of Django's is to an SQLite file that is also the store."""
-        return connection.alias == self._home and connection.vendor == "sqlite" and not connection.is_in_memory_db()
+        return (
+            connection.alias == self._store_alias and connection.vendor == "sqlite" and not connection.is_in_memory_db()
+        )
 
     def validate_task(self, task: Task) -> None:
         """Validate a task and register it. Without ``QUEUES``, the valid queues are those that decorators name."""
@@ -176,10 +178,10 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
 
     def make_tables(self, database: str) -> None:
         """Create the store's tables in a database that Django has just migrated, if that database is the store."""
-        if database == self._home and (url := store_url(database)) != IN_MEMORY:
+        if database == self._store_alias and (url := store_url(database)) != IN_MEMORY:
             open_schema(url).up()
 
     @cached_property
-    def _home(self) -> str | None:
+    def _store_alias(self) -> str | None:
         """The alias of the database that is the store, or None if a URL is configured."""
         return None if "url" in self._settings or named("url") else self._database

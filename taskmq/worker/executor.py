@@ -103,7 +103,7 @@ class Executor:
         self._rng = rng or Random()
         self._report = report
         self._host = host
-        self._patience = round(app.config.misfit_wait_s * SECOND)
+        self._misfit_wait = round(app.config.misfit_wait_s * SECOND)
         self._pid = getpid()
         self._running: dict[int, Execution] = {}  # keyed by id(delivery); the value keeps the delivery alive
         self._shutdown_deaths: dict[tuple[str, int], object] = {}
@@ -365,7 +365,7 @@ class Executor:
 
     def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
         if isinstance(error, control_flow.RetryLater | control_flow.Defer | control_flow.Dead):
-            return self._answer(attempt, error)
+            return self._signal_outcome(attempt, error)
         return self._failure(attempt, error, "failed")
 
     def _success(self, attempt: Execution, result: Any) -> Outcome | Pause:
@@ -401,7 +401,7 @@ class Executor:
             raise error
         return self._tell(attempt, ended)
 
-    def _answer(
+    def _signal_outcome(
         self, attempt: Execution, signal: control_flow.RetryLater | control_flow.Defer | control_flow.Dead
     ) -> Outcome:
         """Return the outcome that the handler requested by raising RetryLater, Defer or Dead."""
@@ -451,7 +451,7 @@ class Executor:
         """
         now = delivery.lease_until - delivery.lease  # the store's time at the claim
         last = envelope.misfit
-        until = last.until if last is not None and last.epoch == delivery.epoch - 1 else now + self._patience
+        until = last.until if last is not None and last.epoch == delivery.epoch - 1 else now + self._misfit_wait
         version = version_for_others(delivery.version, task.signature.mark)
         if now >= until or version is None:
             return self._unusable(delivery, error)

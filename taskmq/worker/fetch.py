@@ -115,7 +115,7 @@ class Fetch:
     def step(self, ready: Callable[[], bool]) -> None:
         """Run one iteration of the loop. It does not sleep if ``ready()`` says that the caller has a job to run."""
         now = monotonic()
-        self._listen(now)
+        self._poll_events(now)
         if self._shutdown.asked:
             self._shutdown.step(now)
         if now >= self._resume_at:
@@ -128,7 +128,7 @@ class Fetch:
         elif not ready():
             self._sleep()
 
-    def _listen(self, now: float) -> None:
+    def _poll_events(self, now: float) -> None:
         """Collect outcomes, and process waiter notifications, timers and drain requests."""
         freed = self._settling.collect()
         if freed:

@@ -104,14 +104,14 @@ class Heartbeat:
 
     def _beat(self) -> None:
         if not self._news.sending.acquire(blocking=False):  # final progress is being sent; renew without waiting for it
-            self._look({})
+            self._send_due({})
             return
         try:
-            self._look(self._news.pending())
+            self._send_due(self._news.pending())
         finally:
             self._news.sending.release()
 
-    def _look(self, news: dict[int, Progress]) -> None:
+    def _send_due(self, news: dict[int, Progress]) -> None:
         """Renew the leases that are due and send ``news``, which must have been read before the ledger is."""
         now = monotonic()
         jobs = list(self._ledger)

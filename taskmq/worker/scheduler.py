@@ -71,7 +71,7 @@ class Ticks:
         self._is_declared = False
         self._row = row
         self._lease = lease
-        self._looks = Looks(store, mine)
+        self._poller = Looks(store, mine)
         self._stopped = Event()
         self._outage = Outage("schedules: the store", LOOK, OTHERS_LOOK, trouble)
         self._missing = Outage("the table of schedules", OTHERS_LOOK, OTHERS_LOOK)
@@ -87,7 +87,7 @@ class Ticks:
             try:
                 if not self._is_declared:
                     self._declare()
-                looked = self._looks.look()
+                looked = self._poller.look()
                 pause = 0.0 if looked.more else LOOK
                 if looked.pause is not None:
                     pause = min(pause, max(0.0, looked.pause / 1e6))

@@ -88,7 +88,7 @@ def test_a_worker_that_does_not_end_is_killed(
     """A worker that cannot be stopped does not hold up the next one."""
     monkeypatch.setattr("taskmq.cli.reload.STUBBORN", 0.0)
     reloader = Reloader([], 0.0)
-    reloader._words = [sys.executable, "-c", "import signal; signal.pause()"]
+    reloader._argv = [sys.executable, "-c", "import signal; signal.pause()"]
     pids = []
 
     def changes(stop: Event) -> Iterator[list[str]]:
@@ -161,7 +161,7 @@ def test_other_options_go_to_the_worker(
     """What dev does not know is the worker's."""
     seen: list[list[str]] = []
     monkeypatch.setitem(sys.modules, "watchfiles", type(sys)("watchfiles"))
-    monkeypatch.setattr("taskmq.cli.reload.Reloader.run", lambda self, changes: seen.append(self._words[3:]))
+    monkeypatch.setattr("taskmq.cli.reload.Reloader.run", lambda self, changes: seen.append(self._argv[3:]))
     assert taskmq("dev", *words).code == 0
     assert seen == [passed]
 

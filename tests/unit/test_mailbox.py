@@ -42,7 +42,7 @@ def test_a_ring_while_the_thread_takes_the_ring_before_is_not_the_last_one_heard
     pool._mail.put(lambda: heard.append("first"))
     with monkeypatch.context() as patch:
         patch.setattr(os, "read", interrupted)
-        pool._listen(select.POLLIN)
+        pool._on_mail(select.POLLIN)
     assert heard == ["first", "second"]
     pool._mail.put(lambda: heard.append("third"))
     assert select.select([pool._pipe[0]], [], [], 0)[0]

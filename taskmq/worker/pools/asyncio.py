@@ -73,13 +73,13 @@ class AsyncioPool(Pool):
 
     def _wake(self) -> None:
         try:
-            self._loop.call_soon_threadsafe(self._listen)
+            self._loop.call_soon_threadsafe(self._on_mail)
         except RuntimeError:  # the loop is closed
             pass
 
     # ── on the loop ──
 
-    def _listen(self) -> None:
+    def _on_mail(self) -> None:
         self._mail.opened()
         self._go_on()
 

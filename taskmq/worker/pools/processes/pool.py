@@ -189,11 +189,11 @@ class ProcessesPool(Pool):
     # ── the children thread ──
 
     def _serve(self) -> None:
-        self._selector.register(self._pipe[0], selectors.EVENT_READ, self._listen)
+        self._selector.register(self._pipe[0], selectors.EVENT_READ, self._on_mail)
         try:
             while not self._over:
                 self._turn(monotonic())
-                self._select(self._patience())
+                self._select(self._select_timeout())
             self._farewell()
         finally:  # if this thread dies, no child may outlive it and no job may be left unsettled
             self._collapse()
@@ -203,7 +203,7 @@ class ProcessesPool(Pool):
         for key, events in self._selector.select(timeout):
             key.data(events)
 
-    def _listen(self, events: int) -> None:
+    def _on_mail(self, events: int) -> None:
         with suppress(BlockingIOError):
             os.read(self._pipe[0], 4096)
         self._mail.opened()  # after the read, which could consume the byte of a concurrent wake-up
@@ -225,7 +225,7 @@ class ProcessesPool(Pool):
         if not self._queue.closed:
             self._dispatch.dispatch(now)
 
-    def _patience(self) -> float | None:
+    def _select_timeout(self) -> float | None:
         """Return the seconds until the next poll is needed, or None to wait for an event."""
         now = monotonic()
         times = [self._await_until] if self._awaited else []
