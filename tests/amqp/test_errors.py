@@ -36,12 +36,12 @@ def app() -> Iterator[App]:
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        ({"key": "k"}, r"key= needs a memory that RabbitMQ has not: add \?state="),
-        ({"limit": Limit("k", 1)}, r"amqp:// cannot count over all workers \(limit=\); redis://"),
-        ({"partition": "acct"}, r'amqp:// has no fair turns; "!acct" \(ordered\) works'),
+        ({"key": "k"}, r"key= requires a state database on RabbitMQ: add \?state="),
+        ({"limit": Limit("k", 1)}, r"amqp:// cannot enforce limits across workers \(limit=\); redis://"),
+        ({"partition": "acct"}, r'amqp:// supports only ordered partitions; use "!acct"'),
         (
             {"partition": "!acct", "delay": 5},
-            r"a delayed task cannot stand in an ordered partition on amqp://; enqueue",
+            r"ordered partitions do not support delayed tasks on amqp://; enqueue",
         ),
     ],
     ids=("key", "limit", "parallel partition", "delay in an ordered partition"),
@@ -69,7 +69,7 @@ def test_a_task_that_cannot_be_kept_is_refused_when_it_is_published(
 def test_a_setting_that_cannot_hold_is_refused_when_the_app_starts(config: QueueConfig, field: str) -> None:
     """The message names queue and field."""
     app = App(rabbitmq_server().url(), namespace="refused", queues={"mail": config})
-    with pytest.raises(ConfigError, match=f"queue 'mail': amqp:// has no {field}; redis://"):
+    with pytest.raises(ConfigError, match=f"queue 'mail': amqp:// does not support {field}; redis://"):
         app.store  # noqa: B018  # opens it
 
 
@@ -101,11 +101,11 @@ def test_a_user_who_may_not_is_told_what_to_grant() -> None:
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        (("app:app", "app:wrong"), "refuses this user: ACCESS_REFUSED"),
-        (("/?heartbeat", "/nowhere?heartbeat"), "refuses this user: NOT_ALLOWED - vhost nowhere not found"),
+        (("app:app", "app:wrong"), "rejected the login: ACCESS_REFUSED"),
+        (("/?heartbeat", "/nowhere?heartbeat"), "rejected the login: NOT_ALLOWED - vhost nowhere not found"),
         (("heartbeat=5", "heartbeat=x"), "heartbeat=x is not a number of seconds from 1 to 3600"),
         (("heartbeat", "heart"), "unknown option 'heart'; there are state, heartbeat, "),
-        (("heartbeat=5", "verify=verify_none"), "verify is for amqps://, with TLS"),
+        (("heartbeat=5", "verify=verify_none"), "verify requires TLS; use amqps://"),
     ],
     ids=("password", "virtual host", "heartbeat", "option", "tls"),
 )

@@ -116,7 +116,7 @@ def test_a_queue_shows_its_dead_letters_alone(kit: RealTime) -> None:
         rest = kit.store.line(Line(queue="q", state=TaskState.FAILED, limit=2, backwards=backwards, after=page.cursor))
         assert [kit.name(task.id) for task in (*page.tasks, *rest.tasks)] == list(order)
         assert rest.cursor is None
-    with pytest.raises(ConfigError, match="amqp:// shows no waiting task; redis://"):
+    with pytest.raises(ConfigError, match="amqp:// cannot list waiting tasks; redis://"):
         kit.store.line(Line(queue="q", state=TaskState.QUEUED))
     assert kit.store.partitions("q", stopped=True, limit=10) == []
     assert kit.store.samples([1, 2]) == [None, None]

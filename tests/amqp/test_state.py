@@ -77,7 +77,7 @@ def test_a_keyed_publish_that_broke_off_is_made_good(app: App, monkeypatch: pyte
 
     with monkeypatch.context() as patch:
         patch.setattr(store, "_send", unreachable)
-        with pytest.raises(OutcomeUnknown, match="what has a key is sent later"):
+        with pytest.raises(OutcomeUnknown, match="keyed tasks are sent later"):
             work.using(key="k").enqueue(1)
     assert work.using(key="k").enqueue(1).duplicate
     work.using(key="last").enqueue(2)

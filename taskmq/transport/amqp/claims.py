@@ -409,7 +409,7 @@ class Claims:
         """Add these queues to the subscription, waiting until the queue registry has been read."""
         self.link.connect(PATIENCE)
         if not self._oriented.wait(PATIENCE):
-            raise TransportUnavailable(f"{self._names.directory} cannot be read on RabbitMQ; try again")
+            raise TransportUnavailable(f"{self._names.directory} cannot be read from RabbitMQ; try again")
         if not self._queues.issuperset(queues):
             self._queues = self._queues.union(queues)
             self.link.ask(self._arranged, own_channel=False)
@@ -556,7 +556,7 @@ class Claims:
         if self.link.channel is not None and self._unanswered:
             name = next(iter(self._unanswered))
             self._silent[name] = time.monotonic() + SILENT
-            log.warning("the queue %s of RabbitMQ does not answer, and its tasks wait: restart the broker", name)
+            log.warning("RabbitMQ queue %s is unresponsive, so its tasks cannot run: restart the broker", name)
             self.link.renew()
 
     def _got(self, line: Pushed, answer: tuple[Any, Any, bytes], hands: Hands) -> Held:

@@ -175,7 +175,7 @@ class Link:
                 self.loop.start()
                 break
             except Exception as error:  # a callback failed, so the connection's state is unknown
-                log.exception("the connection to RabbitMQ is given up")
+                log.exception("dropping the connection to RabbitMQ after an unexpected error")
                 self.why = error
                 for connection, ended in list(self._connections.items()):
                     if connection.is_closed:  # the exception prevented its close callback
@@ -298,10 +298,10 @@ class Link:
         self.channel = None
         tickets, self._tickets = set(self._tickets.values()), {}
         for ticket in tickets:
-            ticket.end(OutcomeUnknown(f"RabbitMQ went away before it confirmed: {self._reason()}"))
+            ticket.end(OutcomeUnknown(f"RabbitMQ disconnected before confirming: {self._reason()}"))
         calls, self._errands = self._errands, set()
         for call in calls:
-            call.fail(OutcomeUnknown(f"RabbitMQ went away before it answered: {self._reason()}"))
+            call.fail(OutcomeUnknown(f"RabbitMQ disconnected before replying: {self._reason()}"))
         if was_up:
             self._on_lost()
 
@@ -340,7 +340,7 @@ class Link:
         with self._turn:
             self._turn.wait_for(lambda: self._tried or self._closing, PATIENCE * len(self.settings.nodes))
             if not self.is_up and self._login_rejected():
-                raise ConfigError(f"RabbitMQ at {self._where()} refuses this user: {self._reason()}")
+                raise ConfigError(f"RabbitMQ at {self._where()} rejected the login: {self._reason()}")
             self._turn.wait_for(lambda: self.is_up or self._closing, patience)
             if self._closing:
                 raise TransportError("this store is closed")
@@ -477,7 +477,7 @@ class Link:
 
     def _begin_errand(self, call: Errand[Any]) -> None:
         if self.connection is None or self.channel is None:
-            call.fail(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
+            call.fail(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
             return
         self._errands = {one for one in self._errands if not one.done.is_set()} | {call}
         call.begin(self.connection, self.channel)
@@ -485,7 +485,7 @@ class Link:
     def _publish(self, ticket: _Ticket, parcels: Sequence[Parcel]) -> None:
         channel = self.channel
         if channel is None:
-            ticket.end(ServerAway(f"RabbitMQ went away: {self._reason()}; nothing was sent"))
+            ticket.end(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
             return
         publish, tickets, tag = channel.basic_publish, self._tickets, self._tag
         ticket.first_tag = tag + 1
@@ -545,8 +545,8 @@ def _innermost(why: BaseException | None) -> BaseException | None:
 def _rejection(ticket: _Ticket) -> TaskMQError:
     rejected, total = len(ticket.rejected), len(ticket.parcels)
     if rejected == total:
-        return StoreFull(f"RabbitMQ refuses the tasks (basic.nack): {FULL}; nothing was stored")
-    return OutcomeUnknown(f"RabbitMQ refuses {rejected} of {total} messages (basic.nack): {FULL}")
+        return StoreFull(f"RabbitMQ rejected the tasks (basic.nack): {FULL}; nothing was stored")
+    return OutcomeUnknown(f"RabbitMQ rejected {rejected} of {total} messages (basic.nack): {FULL}")
 
 
 def drop(connection: Any) -> None:

@@ -184,7 +184,7 @@ class AmqpInspect:
             raise ConfigError(f"{unsure} while workers hold its ordered partitions: pause the queue first")
         # A delayed task whose ready list was deleted would also block the delay queues for every other queue.
         if entry.lines(queue) and any(counts(self._working, map(self._names.later, range(steps))).values()):
-            raise ConfigError(f"{unsure} while tasks of any queue are delayed: delete it when none is")
+            raise ConfigError(f"{unsure} while tasks of any queue are delayed: delete it when no task is delayed")
 
     def _queues_of(self, queue: str, entry: QueueEntry) -> list[str]:
         """Return the broker queues that hold a queue's tasks and dead letters."""
@@ -234,7 +234,7 @@ class AmqpInspect:
     def find(self, params: Find) -> Found:
         """Return one page of dead letters, newest first. Other states require a state database."""
         if list(params.states) != [TaskState.FAILED]:
-            raise ConfigError(f"amqp:// can list dead letters alone (state FAILED): {unsupported.STATE}")
+            raise ConfigError(f"amqp:// can list only dead letters (state FAILED): {unsupported.STATE}")
         found = [info(task, TaskState.FAILED) for task in self._dead_letters(params.queue)]
         tasks = sorted(found, key=lambda task: task.id, reverse=True)
         wanted = [task for task in tasks if _matches(task, params)]
@@ -249,7 +249,7 @@ class AmqpInspect:
         return sum(self._replay(task_ids, None, None))
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        unsupported.refuse("amqp:// cannot cancel a task: a broker finds no message by its id")
+        unsupported.refuse("amqp:// cannot cancel a task: a broker cannot look up messages by id")
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         return self._replay(task_ids, queue, partial(self._fresh, queue))
@@ -323,7 +323,7 @@ class AmqpInspect:
     def line(self, params: base.Line) -> Found:
         """Return one page of dead letters, most recent failure first. Raise ConfigError for other states."""
         if params.state is not TaskState.FAILED:
-            unsupported.refuse("amqp:// shows no waiting task")
+            unsupported.refuse("amqp:// cannot list waiting tasks")
         start = place_of(params.after, Moment)
         dead = [info(one, TaskState.FAILED) for one in self._dead_letters(params.queue)]
         placed = [(Moment(one.finished_at or 0, one.id), one) for one in dead]
@@ -340,13 +340,13 @@ class AmqpInspect:
             return [row.worker for row in self._roster.read() if row.worker is not None]
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        unsupported.refuse("amqp:// cannot pause a partition; it pauses queues")
+        unsupported.refuse("amqp:// can pause queues but not partitions")
 
     def release_partition(self, queue: str, code: str) -> bool:
-        unsupported.refuse("amqp:// holds no partition at a dead task")
+        unsupported.refuse("amqp:// never holds a partition after a failure")
 
     def skip_head(self, queue: str, code: str) -> bool:
-        unsupported.refuse("amqp:// cannot skip a task: a broker finds no message by its partition")
+        unsupported.refuse("amqp:// cannot skip a task: a broker cannot look up messages by partition")
 
     # ── doctor ──
 
@@ -354,7 +354,7 @@ class AmqpInspect:
         found = self._check_version()
         if has_alarm(self._settings, f"{self._names.prefix}.nowhere"):
             text = "RabbitMQ accepts no publishes: memory or disk alarm"
-            fix = "rabbitmq-diagnostics alarms says which; make room, or raise the limit"
+            fix = "rabbitmq-diagnostics alarms shows which; free memory or disk space, or raise the limit"
             found.append(Finding(check="alarm", level="error", text=text, fix=fix))
         with self._told():
             contents = self._directory.read()
@@ -385,8 +385,8 @@ class AmqpInspect:
                         check="consumer-timeout",
                         level="warning",
                         text=f"RabbitMQ {self._working.version} gives a task to another worker after 30 minutes, "
-                        "whether it still runs or not",
-                        fix="for longer tasks set consumer_timeout in rabbitmq.conf, or take RabbitMQ 3.12 or newer",
+                        "even if it is still running",
+                        fix="for longer tasks set consumer_timeout in rabbitmq.conf, or upgrade to 3.12 or newer",
                     )
                 )
             if self._working.release < OLD and len(self._settings.nodes) > 1:

@@ -7,18 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-OTHERS = "redis://, postgresql://, mysql:// and sqlite:// can"
+OTHERS = "redis://, postgresql://, mysql:// and sqlite:// support this"
 
 STATE = "add ?state=postgresql://… to the URL"
 
-CLOCK = "the broker's clock cannot be turned; tests/amqp asks in real time"
-SIGHT = "a broker shows no waiting task, finds none by its id, and keeps no record of those that have ended"
-WAITING = "a broker shows no waiting task, and finds none by its id"
-RULES = "a broker knows no rule over all workers: aging, limits, rates, fair turns of partitions"
+CLOCK = "the broker's clock cannot be faked; tests/amqp checks this in real time"
+SIGHT = "a broker cannot list waiting tasks or look them up by id, and keeps no record of finished tasks"
+WAITING = "a broker cannot list waiting tasks or look them up by id"
+RULES = "a broker cannot enforce aging, limits, rates or partition fairness across workers"
 ONE = "an ordered partition is claimed one task at a time, in publish order"
-BACK = "what is retried or deferred goes to the end of its line; what is handed back, in the order in which it is given"
-LEASE = "a lease is a connection: it ends with it, and not before"
-KEYS = "a broker remembers no keys"
+BACK = "retried and deferred tasks go to the end of the queue; tasks that are handed back keep the order of return"
+LEASE = "a lease lasts exactly as long as its connection"
+KEYS = "a broker stores no idempotency keys"
 
 _FAMILIES = {
     CLOCK: "delays retries leases poison expiry",
@@ -83,7 +83,7 @@ _SCENARIOS = {
         publish_of_conflicting_keys_accepts_one publish_of_one_key_makes_one_task
         publish_takes_the_longest_codes_and_keys
     """,
-    "a delayed task cannot stand in an ordered partition": "publish_of_a_delayed_task_blocks_no_partition",
+    "ordered partitions do not support delayed tasks": "publish_of_a_delayed_task_blocks_no_partition",
 }
 
 _REMEMBERED = """
@@ -111,8 +111,8 @@ _NOT_REMEMBERED = {
     """,
     LEASE: "progress_is_taken_from_the_holder_only watch_is_ended_by_a_lost_lease",
     BACK: "replay_gives_a_new_budget",
-    "a replay does not take a key again that was free": "replay_takes_its_key_again",
-    "only a key makes a task known again": """
+    "a replay does not reclaim a key that was released": "replay_takes_its_key_again",
+    "duplicates are detected only by key": """
         publish_of_one_message_twice_in_a_batch_is_one_task publish_sent_again_after_the_end_is_not_run_again
         publish_sent_again_is_stored_once
     """,

@@ -234,7 +234,7 @@ class Directory:
                     finally:
                         give_lock(self._link, names.lock("directory"))
                 elif time.monotonic() > deadline:
-                    raise TransportUnavailable(f"another client makes {names.directory} and does not end; try again")
+                    raise TransportUnavailable(f"timed out while another client creates {names.directory}; try again")
                 else:
                     time.sleep(PAUSE * random.uniform(0.5, 1.5))
 

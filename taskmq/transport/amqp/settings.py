@@ -102,7 +102,7 @@ class Settings:
         if scheme != "amqps":
             for name in (*_FILES, "verify", "server_name_indication"):
                 if name in given:
-                    raise ConfigError(f"{self.shown}: {name} is for amqps://, with TLS")
+                    raise ConfigError(f"{self.shown}: {name} requires TLS; use amqps://")
             return None
         try:
             context = ssl.create_default_context(cafile=given.get("cacertfile"))

@@ -106,7 +106,7 @@ class Memory:
                     return work(connection)
             except IntegrityError:
                 continue
-        raise TransportUnavailable("others write the same rows at the same time; try again")
+        raise TransportUnavailable("concurrent writes to the state database keep conflicting; try again")
 
     # ── publish ──
 

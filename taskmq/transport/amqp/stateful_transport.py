@@ -86,7 +86,7 @@ class RememberingTransport(AmqpTransport):
         except TransportError as error:
             if not send:
                 raise
-            raise OutcomeUnknown(f"{error}; what has a key is sent later, or when it is published again") from error
+            raise OutcomeUnknown(f"{error}; keyed tasks are sent later or on the next enqueue") from error
         self._memory.placed(list(send))
         return [
             Receipt(accepted[message.id].id, accepted[message.id].duplicate)
@@ -103,7 +103,7 @@ class RememberingTransport(AmqpTransport):
             self._send([(task, None) for task in tasks], self.now())
             self._memory.placed([task.id for task in tasks])
         except TransportError as error:
-            log.warning("%d tasks are sent later: %s", len(tasks), error)
+            log.warning("%d tasks could not be sent and will be retried: %s", len(tasks), error)
 
     # ── work ──
 

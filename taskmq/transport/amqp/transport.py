@@ -177,7 +177,7 @@ class AmqpTransport(AmqpInspect):
                 self._forget_names()  # a queue was deleted, so declare it again
                 tasks = [one for one in tasks if one[0].id in returned]
                 more = [one for one in more if one.properties.message_id in returned]
-        unsupported.refuse("RabbitMQ has no queue for the tasks although it was just made")
+        unsupported.refuse("the RabbitMQ queue for these tasks was deleted right after it was declared")
 
     def _parcel(self, task: StoredTask, pair: Pair | None, now: int) -> Parcel:
         if task.partition is not None:
@@ -282,7 +282,7 @@ class AmqpTransport(AmqpInspect):
         """Return how to settle a task that this claim must not start, or None if the task may start."""
         task = held.task
         if task.reason == UNREADABLE:
-            return endings.dead(held, now, UNREADABLE, f"a message in {held.source} is no task: publish with taskmq")
+            return endings.dead(held, now, UNREADABLE, f"a message in {held.source} is not a task: enqueue with taskmq")
         if task.expires_at is not None and task.expires_at <= now:
             return endings.expired(held, now)
         if isinstance(held, InLane):

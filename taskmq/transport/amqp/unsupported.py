@@ -25,17 +25,15 @@ def check_message(message: Message, now: int, *, keys: bool, later: bool = False
     """
     partition = message.partition
     if message.key is not None and not keys:
-        raise InvalidArgument(f"key= needs a memory that RabbitMQ has not: {STATE}")
+        raise InvalidArgument(f"key= requires a state database on RabbitMQ: {STATE}")
     if message.limit is not None:
-        raise InvalidArgument(f"amqp:// cannot count over all workers (limit=); {OTHERS}")
+        raise InvalidArgument(f"amqp:// cannot enforce limits across workers (limit=); {OTHERS}")
     if partition is None:
         return
     if not partition.ordered:
-        raise InvalidArgument(f'amqp:// has no fair turns; "!{partition.code}" (ordered) works')
+        raise InvalidArgument(f'amqp:// supports only ordered partitions; use "!{partition.code}"')
     if not later and message.run_after is not None and message.run_after.at(now) > now:
-        raise InvalidArgument(
-            "a delayed task cannot stand in an ordered partition on amqp://; enqueue it when it is due"
-        )
+        raise InvalidArgument("ordered partitions do not support delayed tasks on amqp://; enqueue it when it is due")
 
 
 def check_config(queue: str, config: QueueConfig) -> None:
@@ -49,7 +47,7 @@ def check_config(queue: str, config: QueueConfig) -> None:
     }
     for name, wanted in asked.items():
         if wanted:
-            raise ConfigError(f"queue {queue!r}: amqp:// has no {name}; {OTHERS}")
+            raise ConfigError(f"queue {queue!r}: amqp:// does not support {name}; {OTHERS}")
 
 
 def refuse(what: str) -> NoReturn:
@@ -71,7 +69,7 @@ def translated(user: str) -> Iterator[None]:
     except ChannelClosed as error:
         raise explained(error, user) from error
     except AMQPError as error:
-        raise OutcomeUnknown(f"RabbitMQ went away before it answered: {error!r}") from error
+        raise OutcomeUnknown(f"RabbitMQ disconnected before replying: {error!r}") from error
 
 
 def explained(error: ChannelClosed, user: str) -> TaskMQError:
@@ -86,7 +84,7 @@ def explained(error: ChannelClosed, user: str) -> TaskMQError:
             f"queue {name} exists with other arguments ({how}): "
             "delete it when empty. After taskmq migrate up, restart this process instead"
         )
-    return TransportError(f"RabbitMQ refuses: {error.reply_code} {error.reply_text}")
+    return TransportError(f"RabbitMQ rejected the request: {error.reply_code} {error.reply_text}")
 
 
 __all__ = ["OTHERS", "STATE", "check_config", "check_message", "missing", "refuse", "translated"]

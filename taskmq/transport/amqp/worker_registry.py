@@ -106,7 +106,7 @@ class Roster:
         lock, deadline = self._names.lock("workers"), time.monotonic() + PATIENCE
         while not take_lock(self._link, lock):
             if time.monotonic() > deadline:
-                raise TransportUnavailable(f"another client reads {self._names.workers} and does not end; try again")
+                raise TransportUnavailable(f"timed out while another client reads {self._names.workers}; try again")
             time.sleep(PAUSE * random.uniform(0.5, 1.5))
         try:
             yield
