@@ -226,7 +226,7 @@ def test_a_worker_says_why_it_waits_for_a_connection(team: Running, caplog: pyte
         worker = Worker(api, ["initial"], handlers={"h": lambda _: 1})
         with Socket(team):
             worker.start()
-            until(lambda: "the application has as many connections as it may" in caplog.text)
+            until(lambda: "the application has reached its connection limit" in caplog.text)
         assert team.task(task["task_id"], wait_ms=20_000)["state"] == "SUCCEEDED"
         worker.stop()
 

@@ -1,1 +1,1 @@
-"""Who may ask the database for tasks next, and the claims themselves."""
+"""Schedule workers' claims fairly and run them against the store."""

@@ -1,4 +1,4 @@
-"""What the claim pool answers and what it wants done; see ``scheduler.py``."""
+"""The results and actions that the claim pool returns (see ``scheduler.py``)."""
 
 from __future__ import annotations
 
@@ -7,35 +7,35 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """The request stands in line, under this id."""
+    """The request was queued under this id."""
 
     id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The request was not taken: ``SHUTTING_DOWN``, ``CLAIM_PENDING`` or ``NODE_CLAIMS``."""
+    """The request was rejected with ``SHUTTING_DOWN``, ``CLAIM_PENDING`` or ``NODE_CLAIMS``."""
 
     code: str
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Run the statement of this request now, then call ``complete`` or ``fail``."""
+    """Run this request's query now, then call ``complete`` or ``fail``."""
 
     id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Empty:
-    """Tell the worker that there is nothing for it; the request is over."""
+    """Reply that no task is available. The request is finished."""
 
     id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Send the claimed tasks to the worker; the request is over."""
+    """Send the claimed tasks to the worker. The request is finished."""
 
     id: int
     count: int
@@ -43,7 +43,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Hand the claimed tasks back: the connection that asked for them is gone."""
+    """Hand the claimed tasks back, because the requesting connection has closed."""
 
     id: int
     count: int
@@ -51,7 +51,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Error:
-    """Tell the worker that its claim failed; the request is over."""
+    """Reply that the claim failed. The request is finished."""
 
     id: int
     code: str
@@ -59,7 +59,7 @@ class Error:
 
 @dataclass(frozen=True, slots=True)
 class Cancelled:
-    """Tell the worker that the node drains; the request is over."""
+    """Reply that the node is draining. The request is finished."""
 
     id: int
 

@@ -1,20 +1,16 @@
-"""What the workers of an environment say to its store. Essay: one exchange after the other.
+"""Batch the store operations of an environment's workers.
 
-A start, a finish or a claim costs a hand-over to a thread, a transaction and a commit, and a hundred connections send
-them at once. So an environment has one exchange with the database under way; what comes meanwhile is kept, and the next
-one takes all of it: steps of any number of sessions, and the claims whose turn it is. A lone one waits for nobody; the
-groups grow with the load. A worker that says how its tasks have ended and claims the next ones in the same breath gets
-both from one transaction, as a worker of the library does.
+Every start, finish or claim costs a thread switch, a transaction and a commit, and a hundred connections may send them
+at once. Each environment therefore runs one batch at a time. Requests that arrive meanwhile form the next batch: steps
+of any number of sessions, and the claims whose turn it is. A lone request does not wait for others, and batches grow
+with the load. A worker that sends a finish and a claim together has both handled in one transaction, like a library
+worker.
 
-Steps are done in the order in which they came, and before the claims beside them: what they free is there for these.
-Nothing about one task overtakes anything else about it.
+Steps are applied in order of arrival and before the claims of their batch, so those claims can take the tasks that the
+steps unblock. Operations on one task are never reordered.
 
-A claim that hangs in a lock holds up the steps behind it, of this environment alone. They would mostly meet the same
-lock; heartbeats and renewals do not come this way.
-
-Tried: each connection for itself, on eight threads (a third of the rate: a commit and a hand-over each); the same with
-the store's own grouping of threads (the commits are shared, the hand-overs and the looks at the lines are not); a
-shorter switch interval of the interpreter (no difference).
+A claim that waits for a lock delays the later steps of its own environment only, which would mostly need the same lock.
+Heartbeats and renewals bypass the batcher.
 """
 
 from __future__ import annotations
@@ -40,35 +36,35 @@ from taskmq.transport.server_store import End, HandBack, Refusal, ServingStore, 
 log = logging.getLogger("taskmq.server")
 
 MOST_STEPS = 500
-"""In one exchange."""
+"""The maximum number of steps in one batch."""
 GATHERING = 4
-"""Rounds of the loop in which a claim that was sent right after a finish is read, and passes the pool."""
+"""Event loop iterations to wait, so that a claim sent right after a finish is read and joins the same batch."""
 LOST = Refusal("lost")
 
 Result = tuple[StepResult, TaskInfo | None]
-"""What became of a step; beside a finish that has lost its lease, its task as it is, to tell a repetition."""
+"""A step's result and, for a finish whose lease was lost, the task's record, which reveals a repeated finish."""
 Found = tuple[Reserved, bool]
-"""What a claim brought, and whether it would have taken more."""
+"""A claim's result, and whether it took every available task."""
 
 
 @dataclass(slots=True, eq=False)
 class _Wish:
-    """Steps of one session that are to be done, or claims. ``done`` gets the answer, or what was raised."""
+    """A request for one session's steps, or for claims. ``done`` receives the result or the exception."""
 
     done: Callable[[Any], None]
     session: str = ""
     steps: Sequence[Step] = ()
     claims: Callable[[], Sequence[Reserve]] | None = None
     urgent: bool = False
-    """It is about a task with a timeout or a deadline."""
+    """Whether it concerns a task with a timeout or a deadline."""
     given_up: bool = False
-    """Nobody waits for it any more; what is claimed all the same goes back."""
+    """Whether the caller has stopped waiting. Any tasks claimed for it are handed back."""
 
 
 class Exchange:
-    """The exchanges of one environment on this node. On the loop's thread.
+    """The batcher of one environment on this node. Used only on the event loop's thread.
 
-    Answers are given by calls: who is told of the end of a claim can put the next one into the next exchange.
+    Results are delivered by callback, so that a finished claim's callback can add the next claim to the next batch.
     """
 
     def __init__(
@@ -80,36 +76,36 @@ class Exchange:
         self._steps_ended = steps_ended
         self._waiting: deque[_Wish] = deque()
         self._brought = 0
-        """Tasks of the last claims: as many are expected of the next ones, whatever they ask for."""
+        """The number of tasks that the last claims returned, used as the estimate for the next ones."""
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        """Runs while somebody waits for the exchange that is under way."""
+        """Runs while requests are waiting for the current batch to finish."""
 
     def steps(
         self, session_id: str, steps: Sequence[Step], done: Callable[[list[Result] | Exception], None], *, urgent: bool
     ) -> None:
-        """Do these steps of a session. ``done`` gets what the store raised, or TimeoutError, in place of an answer."""
+        """Submit a session's steps. ``done`` receives the results, the store's exception, or TimeoutError."""
         self._ask(_Wish(done, session_id, steps, urgent=urgent))
         if urgent:
             self._resources.precedence.hurry(self._application, "steps")
 
     def claim(self, claims: Callable[[], Sequence[Reserve]], done: Callable[[list[Found] | Exception], None]) -> None:
-        """Claim what ``claims`` says when the exchange begins."""
+        """Submit claims. ``claims`` is called to build them when the batch starts."""
         self._ask(_Wish(done, claims=claims))
 
-    def _ask(self, wish: _Wish) -> None:
-        self._waiting.append(wish)
+    def _ask(self, request: _Wish) -> None:
+        self._waiting.append(request)
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._resources.settings.store_timeout, self._give_up)
 
     def _give_up(self) -> None:
-        """The exchange that is under way hangs; who waits for the next one is told, and may ask again."""
+        """Fail the waiting requests with TimeoutError because the current batch is stuck. They may be retried."""
         self._timer, waiting = None, self._waiting
         self._waiting = deque()
-        for wish in waiting:
-            _tell(wish, TimeoutError())
+        for request in waiting:
+            _tell(request, TimeoutError())
 
     async def _run(self) -> None:
         for _ in range(GATHERING):
@@ -118,48 +114,48 @@ class Exchange:
             if self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
-            wishes = [self._waiting.popleft()]
-            count = len(wishes[0].steps)
+            requests = [self._waiting.popleft()]
+            count = len(requests[0].steps)
             while self._waiting and count + len(self._waiting[0].steps) <= MOST_STEPS:
-                wishes.append(self._waiting.popleft())
-                count += len(wishes[-1].steps)
-            await self._together(wishes)
+                requests.append(self._waiting.popleft())
+                count += len(requests[-1].steps)
+            await self._together(requests)
 
-    async def _together(self, wishes: Sequence[_Wish]) -> None:
+    async def _together(self, requests: Sequence[_Wish]) -> None:
         store = self._resources.stores.of(self._environment)
-        calls = [(wish.session, wish.steps) for wish in wishes if wish.claims is None]
-        claims = [(wish, wish.claims()) for wish in wishes if wish.claims is not None]
+        calls = [(request.session, request.steps) for request in requests if request.claims is None]
+        claims = [(request, request.claims()) for request in requests if request.claims is not None]
         tasks = sum(len(steps) for _, steps in calls) + (self._brought if claims else 0)
-        urgent = any(wish.urgent for wish in (*wishes, *self._waiting))
+        urgent = any(request.urgent for request in (*requests, *self._waiting))
         work = (store, calls, claims)
         try:
             async with self._resources.precedence.turn(self._application, "steps", tasks, urgent=urgent):
                 done, found = await self._resources.on_behalf(self._environment, "steps", _exchange, *work)
         except (TransportError, TimeoutError, RuntimeError) as error:
-            for wish in wishes:
-                wish.given_up = True
-                _tell(wish, error)
+            for request in requests:
+                request.given_up = True
+                _tell(request, error)
         except Exception as error:
-            if len(wishes) == 1:
-                _tell(wishes[0], error)
+            if len(requests) == 1:
+                _tell(requests[0], error)
                 return
-            for wish in wishes:  # whose fault it is must bear it alone
-                await self._together([wish])
+            for request in requests:  # retry separately, so that only the faulty request fails
+                await self._together([request])
         else:
             if claims:
                 self._brought = sum(len(got.deliveries) for answers in found for got, _ in answers)
             if any(isinstance(step, End) and is_step(step.task_id) for _, steps in calls for step in steps):
                 self._steps_ended(self._environment)
             answers = iter(done), iter(found)
-            for wish in wishes:
-                _tell(wish, next(answers[wish.claims is not None]))
+            for request in requests:
+                _tell(request, next(answers[request.claims is not None]))
 
 
-def _tell(wish: _Wish, answer: object) -> None:
+def _tell(request: _Wish, answer: object) -> None:
     try:
-        wish.done(answer)
+        request.done(answer)
     except Exception:
-        log.exception("an answer of the store could not be passed on")
+        log.exception("a callback for a store result failed")
 
 
 # ── on a thread ──
@@ -174,25 +170,25 @@ def _exchange(
     infos = dict(zip(late, store.get(late), strict=True)) if late else {}
     done = [[(result, infos.get(step.task_id)) for step, result in answers] for answers in pairs]
     got = iter(reserved)
-    return done, [[_found(store, wish, claim, next(got)) for claim in wanted] for wish, wanted in claims]
+    return done, [[_found(store, request, claim, next(got)) for claim in wanted] for request, wanted in claims]
 
 
-def _found(store: ServingStore, wish: _Wish, claim: Reserve, got: Reserved) -> Found:
-    """What a claim has brought, ready for its worker."""
+def _found(store: ServingStore, request: _Wish, claim: Reserve, got: Reserved) -> Found:
+    """Prepare a claim's deliveries for the worker, or hand them back if the request was abandoned."""
     deliveries = got.deliveries
     emptied = len(deliveries) < claim.limit and not got.more
-    if wish.given_up:
+    if request.given_up:
         hand_back(store, claim.worker, deliveries)
         return got, emptied
     ready = completed(store, deliveries)
-    more = got.more or (bool(deliveries) and not ready)  # they have ended here
+    more = got.more or (bool(deliveries) and not ready)  # all claimed tasks finished on the server
     return msgspec.structs.replace(got, deliveries=ready, more=more), emptied
 
 
 def hand_back(store: ServingStore, session_id: str, deliveries: Sequence[Delivery]) -> None:
-    """Return what was claimed and cannot be sent. Blocking."""
+    """Hand back claimed tasks that cannot be sent. Blocks."""
     if deliveries:
         try:
             store.steps(session_id, [HandBack(delivery.id, delivery.epoch) for delivery in deliveries])
         except TaskMQError as error:
-            log.warning("claimed tasks could not be handed back; their reservation ends: %s", error)
+            log.warning("could not hand back claimed tasks; their reservation will expire: %s", error)

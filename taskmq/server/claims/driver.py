@@ -1,13 +1,13 @@
-"""The claim pool's driver: runs its statements (``batcher.py``), its timer on the loop, and brings it the news.
+"""Drive the claim pool: run its queries (``batcher.py``) and its timer, and notify it of claimable tasks.
 
-A claim is a future here. News come from this process at once (``wake``: a publish, a settle, a resume), from the time
-(the next due time that a zero answer named), and from other processes by a thread for each environment with parked
-claims, which blocks in the store's ``wait`` (``listener.py``).
+Each claim is a future. Notifications have three sources: this process (``wake``, after an enqueue, a settle or a
+resume), a timer for the next due time that an empty result reported, and other processes. For the last, each
+environment with parked claims has a thread that blocks in the store's ``wait`` (``listener.py``).
 
-News must not be louder than they are: each piece that leads to nothing has cost a statement. So what is published here
-wakes only those who can run it, a settle is news only where it may have freed something, and a listener's word counts
-only in lanes whose last statement had ended before it looked: elsewhere it may have seen what that one has taken, and
-will look again.
+Every spurious notification costs a query, so notifications are filtered. A local enqueue wakes only claims that can run
+the task. A settle wakes claims only if it may have unblocked a task. A listener's notification applies only to queue
+sets whose last query ended before the listener's check; otherwise the listener may have seen a task that the query then
+claimed, and it will check again.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ from taskmq.transport.base import Reserve, Reserved
 log = logging.getLogger("taskmq.server")
 
 STALE = 0.02
-"""Seconds that a listener's look may take."""
+"""The number of seconds by which a listener's notification may be out of date."""
 MOST_LISTENERS = 64
-"""Threads that are kept for environments in which nobody waits now."""
+"""Above this number of listener threads, those of environments without waiting claims are stopped."""
 MOST_LANES = 1000
 
 
 class ClaimRefused(Exception):
-    """The pool did not take a claim: ``CLAIM_PENDING``, ``NODE_CLAIMS`` or ``SHUTTING_DOWN``."""
+    """The pool rejected a claim with ``CLAIM_PENDING``, ``NODE_CLAIMS`` or ``SHUTTING_DOWN``."""
 
 
 class Draining(Exception):
-    """The node shuts down; the claim took nothing."""
+    """The node is shutting down, and the claim took no tasks."""
 
 
 class AllBut(frozenset[tuple[str, str]]):
-    """The capabilities of who takes whatever comes, but for these."""
+    """The capabilities of a worker that accepts every handler version except these."""
 
     __slots__ = ()
 
@@ -57,18 +57,21 @@ class AllBut(frozenset[tuple[str, str]]):
         return hash((AllBut, frozenset.__hash__(self)))
 
     def isdisjoint(self, other: Iterable[object]) -> bool:
-        """Whether it can do none of these."""
+        """Return whether the worker can run none of these handler versions."""
         return self.issuperset(other)
 
 
 @dataclass(slots=True)
 class Claim:
-    """What a worker wants. ``room``: how many tasks it can take at the moment of asking.
+    """A worker's request for tasks.
 
-    ``capabilities``  none: it takes what comes
-    ``waits``         False: it wants to know at once that there is nothing
-    ``runs``          as in ``Reserve``
-    ``lease``         microseconds for which the worker holds its tasks from the claim on; None: they are reserved
+    Attributes:
+        capabilities: The handler versions that the worker can run. Empty means all.
+        room: Returns how many tasks the worker can take at the time of the call.
+        waits: If false, an empty result is returned immediately.
+        runs: As in ``Reserve``.
+        lease: The lease in microseconds, counted from the claim. If None, the tasks are only reserved.
+
     """
 
     session: str
@@ -86,7 +89,7 @@ class Claim:
 
 
 def pool_of(settings: Settings) -> ClaimPool:
-    """An empty pool with the node's limits."""
+    """Return an empty pool with the node's limits."""
     return ClaimPool(
         slots=settings.claim_slots,
         per_app=settings.claims_per_application,
@@ -100,9 +103,9 @@ def pool_of(settings: Settings) -> ClaimPool:
 
 
 class Claims:
-    """Claims of this node. All methods but those of threads run on the loop's thread.
+    """The claims of this node. Methods run on the event loop's thread unless they say otherwise.
 
-    ``steps_ended``: told of an environment in which steps of workflows have ended.
+    ``steps_ended`` is called with the id of an environment in which workflow steps have finished.
     """
 
     def __init__(self, resources: Resources, steps_ended: Callable[[str], None]) -> None:
@@ -115,14 +118,14 @@ class Claims:
         self._due: dict[tuple[str, tuple[str, ...]], asyncio.TimerHandle] = {}
         self._listeners: dict[str, Listener] = {}
         self._hoping: dict[Lane, set[asyncio.Event]] = {}
-        """Who waits for news without a claim."""
+        """The events of callers that wait for notifications without a claim."""
         self._looked: dict[Lane, float] = {}
-        """When a lane's last statement ended."""
+        """When the last query for each queue set ended."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def exchange(self, application: str, environment: str) -> Exchange:
-        """Where all that this node's workers say to an environment's store goes."""
+        """Return the batcher for an environment's store, creating it on first use."""
         found = self._exchanges.get(environment)
         if found is None:
             found = Exchange(self._resources, application, environment, self._steps_ended)
@@ -130,9 +133,9 @@ class Claims:
         return found
 
     async def claim(self, claim: Claim) -> list[Delivery]:
-        """The tasks of a claim, none after about a cycle.
+        """Return the claimed tasks, or an empty list after about one cycle.
 
-        Raises ClaimRefused, Draining, and what the statement raised.
+        Raises ClaimRefused, Draining, or the query's exception.
         """
         request = self.pool.request(
             time.monotonic(),
@@ -152,7 +155,7 @@ class Claims:
         return await claim.future
 
     def wake(self, environment: str, *queues: str, sure: bool = True) -> None:
-        """Something may be claimable in these queues; not ``sure``: or it may not."""
+        """Report that tasks may be claimable in these queues. ``sure=False`` marks the report as speculative."""
         for queue in queues:
             self.pool.wake(time.monotonic(), environment, queue, sure=sure)
         if sure:
@@ -160,14 +163,14 @@ class Claims:
         self._poll()
 
     def _tell(self, environment: str, queues: Collection[str]) -> None:
-        for (own, hoped), events in self._hoping.items():
-            if own == environment and not set(hoped).isdisjoint(queues):
+        for (own, watched), events in self._hoping.items():
+            if own == environment and not set(watched).isdisjoint(queues):
                 for event in events:
                     event.set()
 
     @contextlib.contextmanager
     def hoping(self, environment: str, queues: Iterable[str]) -> Iterator[asyncio.Event]:
-        """An event that is set whenever something may be claimable in these queues."""
+        """Yield an event that is set whenever tasks may be claimable in these queues."""
         event, lane = asyncio.Event(), (environment, tuple(sorted(queues)))
         self._hoping.setdefault(lane, set()).add(event)
         self._listen()
@@ -179,7 +182,7 @@ class Claims:
                 del self._hoping[lane]
 
     def arrived(self, environment: str, queue: str, handlers: Collection[tuple[str, str]] = ()) -> None:
-        """Tasks of these handlers, or of any, were put into a queue; from any thread: the sooner, the better."""
+        """Report new tasks for these handlers (empty: any) in a queue. Safe to call from any thread."""
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # the loop has ended
                 self._loop.call_soon_threadsafe(self._arrived, environment, queue, handlers)
@@ -190,20 +193,21 @@ class Claims:
         self._poll()
 
     def wake_all(self, environment: str, *, sure: bool = True) -> None:
-        """Something may be claimable anywhere in the environment."""
+        """Report that tasks may be claimable in any queue of the environment."""
         self.wake(environment, *self.pool.queues(environment), sure=sure)
 
     def freed(self, environment: str, queues: Collection[str] | None) -> None:
-        """Something has ended in these queues, or nobody knows where (None): others may go on."""
+        """Report that tasks have finished in these queues (None: unknown), which may unblock others."""
         shared = self._resources.quotas.sharing(environment)
-        if queues is None or (queues and shared):  # once: a claim that is on its way would look again after the second
+        # Wake only once, because a second wake would make a running claim query again.
+        if queues is None or (queues and shared):
             for one in shared or (environment,):
                 self.wake_all(one, sure=False)
         elif queues:
             self.wake(environment, *queues, sure=False)
 
     def gone(self, session: str) -> None:
-        """The connection is gone."""
+        """Cancel the claims of a session whose connection has closed."""
         self.pool.gone(time.monotonic(), session)
         for request in [r for r, claim in self._claims.items() if claim.session == session]:
             claim = self._claims[request]
@@ -214,12 +218,12 @@ class Claims:
         self._poll()
 
     def shutdown(self) -> None:
-        """No more statements; what waits is told."""
+        """Stop starting queries, and fail the waiting claims with Draining."""
         self._act(self.pool.shutdown(time.monotonic()))
         self._poll()
 
     async def landed(self) -> None:
-        """Wait until no statement is under way, and what it has brought for nobody has gone back."""
+        """Wait until no query is running and all undeliverable tasks have been handed back."""
         await until(lambda: not (self.pool.in_flight or self._tasks), 2 * self._resources.settings.store_timeout, 0.005)
 
     def close(self) -> None:
@@ -230,7 +234,7 @@ class Claims:
         for listener in self._listeners.values():
             listener.stop()
 
-    # ── inside ──
+    # ── internals ──
 
     def _poll(self) -> None:
         now = time.monotonic()
@@ -265,7 +269,7 @@ class Claims:
                 assert isinstance(action, (Release, Error))
 
     def _start(self, request: int) -> None:
-        """Ask for it in the next exchange, with those that want the same by then."""
+        """Add a request to the next batch, with the identical requests that are waiting when the batch starts."""
         together, started = [request], time.monotonic()
 
         def wishes() -> list[Reserve]:
@@ -277,7 +281,7 @@ class Claims:
         exchange.claim(wishes, lambda answer: self._ended(together, started, answer))
 
     def _ended(self, together: list[int], started: float, answer: list[Found] | Exception) -> None:
-        """A statement has ended: what the pool makes of the answer to each of its claims."""
+        """Pass a finished query's result for each of its claims to the pool."""
         now = time.monotonic()
         lane = self._claims[together[0]].environment, self._claims[together[0]].queues
         if isinstance(answer, Exception):
@@ -324,7 +328,7 @@ class Claims:
         )
 
     def _expect(self, lane: Lane, found: Reserved) -> None:
-        """Look again when something falls due."""
+        """Schedule a wake-up for the next due time that the store reported."""
         if found.next_due is None:
             return
         known = self._due.pop(lane, None)
@@ -340,7 +344,7 @@ class Claims:
         self.wake(lane[0], *lane[1])
 
     def hand_back(self, claim: Claim, deliveries: list[Delivery]) -> None:
-        """Return what was claimed and cannot be sent."""
+        """Hand back claimed tasks that cannot be sent."""
         if deliveries:
             task = asyncio.create_task(self._hand_back(claim, deliveries))
             self._tasks.add(task)
@@ -352,19 +356,19 @@ class Claims:
             back = (store, claim.session, deliveries)
             await self._resources.on_behalf(claim.environment, "steps", hand_back, *back)
         except (TimeoutError, RuntimeError) as error:
-            log.warning("claimed tasks could not be handed back; their reservation ends: %s", error)
+            log.warning("could not hand back claimed tasks; their reservation will expire: %s", error)
             return
         self._resources.metrics.handed_back.inc(len(deliveries))
         self.wake(claim.environment, *claim.queues)
 
-    # ── news of other processes ──
+    # ── notifications from other processes ──
 
     def start(self) -> None:
-        """Called on the loop, before the first claim."""
+        """Bind to the running event loop. Must be called before the first claim."""
         self._loop = asyncio.get_running_loop()
 
     def _listen(self) -> None:
-        """Let a thread listen in each environment with parked claims, and in no other."""
+        """Make the listener threads watch exactly the queues that have parked claims or waiters."""
         wanted: dict[str, set[str]] = {}
         for environment, queues in {*self.pool.hopeful(), *self._hoping}:
             wanted.setdefault(environment, set()).update(queues)
@@ -387,7 +391,7 @@ class Claims:
         self._listeners[environment] = Listener(lambda: self._resources.stores.of(environment), heard)
 
     def _heard(self, environment: str, looked: float) -> None:
-        """A listener says that something may be there."""
+        """Handle a listener's notification that tasks may be available."""
         for lane in {*self.pool.hopeful(), *self._hoping}:
             if lane[0] == environment and self._looked.get(lane, 0.0) < looked - STALE:
                 self.wake(environment, *lane[1])

@@ -1,7 +1,7 @@
-"""Hearing of what other processes have committed: a thread that waits in a store while somebody hopes for news.
+"""Detect tasks that other processes have enqueued, with a thread that blocks in the store's ``wait``.
 
-What it hears is not precise – a task may be claimable that none of our claims can run – so it speaks less and less
-often while it is wrong.
+The signal is imprecise, because a task may be claimable that none of this node's claims can run. The listener therefore
+backs off while its notifications have no effect.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from taskmq.transport.server_store import ServingStore
 log = logging.getLogger("taskmq.server")
 
 LONGEST_WAIT = 1.0
-"""Seconds of one wait."""
+"""The timeout of one wait, in seconds."""
 FIRST_PAUSE, QUIETEST = 0.01, 1.0
-"""Seconds between two pieces of news that led to nothing: at first, and at most."""
+"""The minimum and maximum delay between notifications that have no effect, in seconds."""
 QUICK = 0.05
-"""Seconds: a wait that ends sooner found what had been there before."""
+"""A wait that returns within this many seconds found a task that was already there."""
 
 
 class Listener:
-    """A daemon thread for one environment. ``heard`` is called on it, with the monotonic time of the look."""
+    """A daemon thread for one environment. It calls ``heard`` with the monotonic time of each notification."""
 
     def __init__(self, store: Callable[[], ServingStore], heard: Callable[[float], None]) -> None:
         self._store = store
@@ -35,11 +35,11 @@ class Listener:
         self._wanted = threading.Event()
         self._queues: tuple[str, ...] = ()
         self._waited_for: frozenset[str] = frozenset()
-        """Queues of the wait that is under way."""
+        """The queues of the current wait."""
         threading.Thread(target=self._run, name="taskmq-listen", daemon=True).start()
 
     def listen(self, queues: Collection[str]) -> None:
-        """To these queues; with none it sleeps."""
+        """Watch these queues. With no queues, the thread sleeps."""
         if len(queues) != len(self._queues) or not set(self._queues).issuperset(queues):
             self._queues = tuple(sorted(queues))
             if queues:
@@ -50,7 +50,7 @@ class Listener:
                 self._store().wake()
 
     def stop(self) -> None:
-        """End soon."""
+        """Ask the thread to stop, without waiting for it."""
         self._stopped.set()
         self._wanted.set()
 
@@ -65,7 +65,7 @@ class Listener:
                 continue
             try:
                 found = self._store().wait(Wait(queues=queues, timeout=LONGEST_WAIT))
-            except (TaskMQError, RuntimeError) as error:  # the store is away, or closed at the end
+            except (TaskMQError, RuntimeError) as error:  # the store is unreachable, or closed during shutdown
                 log.debug("listening: %s", error)
                 pause = QUIETEST
                 continue

@@ -1,43 +1,34 @@
-"""Whose claim may ask the database next. Essay: fairness of claim turns on a node.
+"""Decide fairly which claim on a node queries the database next.
 
-Workers' connections do not each query the database. Their claims stand here, and a few at a time – four a node, one an
-application – become statements. The turn goes to the *application* that has waited longest, because the application is
-who pays: namespaces, queues, connections and workers can be made at will, so a turn for any of them could be won by
-making more. Within an application the turn goes round its *lanes* (the set of queues named in a claim), and within a
-lane to the request that came first.
+Claims wait in this pool, and only a few run as queries at a time: by default four per node and one per application. The
+next turn goes to the application that has waited longest. Applications are the unit of fairness because namespaces,
+queues, connections and workers can be created at will to gain turns. Within an application, turns rotate among its
+queue sets (the queues that a claim names), and within a queue set requests run in order of arrival.
 
-An application that asks and asks for nothing must not use its turns up on that. So a zero answer is remembered for
-one cycle, for exactly its key – lane, capabilities, support of resource keys – and requests with that key are
-*parked*: they cost no statement and no turn. What a zero proves ends with the news that something arrived: ``wake``
-drops it. The news may also come while the statement is on its way, after it has looked and before its answer is here;
-then the zero proves nothing, is not remembered, and the claim looks again. Without that comparison a task could lie
-for a second beside idle workers, again and again.
+An empty result is cached for one cycle under its exact key: queue set, capabilities and support for resource keys.
+Requests with that key are *parked* and cost neither a query nor a turn. ``wake`` invalidates the entry. If ``wake`` is
+called while a query is running, its empty result may be stale, so it is not cached and the claim queries again.
+Otherwise a task could repeatedly wait for a second although workers are idle.
 
-A claim that got fewer tasks than it had room for has emptied its lane, too, so the next one with its key is parked at
-once: a worker whose tasks come one by one costs one statement for each of them.
+A claim that received fewer tasks than it requested has also emptied its queues, so the next claim with its key is
+parked immediately. A worker whose tasks arrive one by one thus costs one query per task.
 
-A connection looks in vain at most four times in each cell of a fixed grid of seconds; a statement that brings tasks
-costs nothing of that. Who has spent it waits for the next cell, or for a task that arrives: after such news everybody
-may look once more. Other news – somebody's task has ended, which may let others go – are mostly about nothing, and bind
-as before. One that goes and comes back keeps what it has spent, or leaving would win turns. A burst of eight around an
-edge of the grid is allowed. With ``every`` a connection starts at most four statements, whatever they bring.
+Each connection has a budget of four empty queries per cycle, on a fixed grid, so a burst of eight is possible around a
+boundary. Queries that return tasks are free. A connection that has spent its budget waits for the next cycle, or for a
+task to arrive, which grants one more query. Speculative notifications, such as a finished task, grant none.
+Reconnecting does not reset the budget. With ``every``, all queries count against the budget.
 
-While no other application waits for a slot, a statement brings as many tasks as one claim may ask for. Where claims
-ask for fewer, those that wait with exactly the same key come along (``company``): a hundred workers that take ten tasks
-each need ten statements, not a hundred. Where others do wait, each claim has its own turn, or connections would win
-tasks.
+While no other application is waiting for a slot, waiting claims with the same key share one query, up to the size of
+the largest allowed claim (``company``). A hundred workers that claim ten tasks each then need ten queries. While other
+applications are waiting, each claim needs its own turn, or more connections would gain more tasks.
 
-A request that waits for its turn never times out: it is the turn that ends its waiting. Only one that is parked, whose
-emptiness is known, is answered after a cycle, so that a worker hears from us about once a second. Who does not
-*wait* is told at once: that there is nothing, or that he has looked in vain too often to be told more.
+A request that is waiting for its turn never times out. Only a parked request, which is known to be empty, is answered
+after a cycle, so that an idle worker gets a reply about once a second. A request with ``waits=False`` is answered
+immediately if it is known to be empty or its budget is spent.
 
-The pool is pure: no I/O, no clock, no lock. Time comes in, actions go out; the driver (``driver.py``) runs the
-statements, calls ``poll`` after every other call, and sets a timer at ``next_timer()``. A busy node calls it a few
-thousand times a second with a hundred requests in line, so those are kept by application and lane, and looked through
-only from the one whose turn it is; scans over all of them took a fifth of the node's time.
-
-Rejected: *a deadline for waiting requests* – a busy node would answer "empty" where there is work; *weights by number
-of workers* – bought turns; *a shared cache of empties that authorises anything* – it only suppresses questions.
+The pool has no I/O, clock or lock: it takes the time as an argument and returns actions. The driver (``driver.py``)
+runs the queries, calls ``poll`` after every other call, and sets a timer for ``next_timer()``. A busy node makes
+thousands of calls a second with a hundred requests waiting, so requests are indexed by application and queue set.
 """
 
 from __future__ import annotations
@@ -54,13 +45,13 @@ from typing import Final, Literal
 from taskmq.server.claims.actions import Accepted, Action, Answer, Cancelled, Empty, Error, Rejected, Release, Start
 
 EPSILON = 1e-9
-"""Seconds by which a clock's rounding may fall short of a cycle's edge."""
+"""The rounding tolerance at a cycle boundary, in seconds."""
 
 
 Lane = tuple[str, tuple[str, ...]]
-"""Namespace, and the sorted queues that a claim names."""
+"""A queue set: the namespace and the sorted queues that a claim names."""
 Key = tuple[Lane, frozenset[Hashable], bool]
-"""Lane, exact capability set, support of resource keys: what a zero answer is about."""
+"""The cache key of an empty result: queue set, exact capabilities, and support for resource keys."""
 
 READY: Final = "ready"
 PARKED: Final = "parked"
@@ -78,7 +69,7 @@ class _Request:
     deadline: float
     state: State = READY
     stale: bool = False
-    """Something arrived in its lane since its statement was started."""
+    """Whether a task may have arrived in its queues since its query started."""
     orphan: bool = False
 
     @property
@@ -88,17 +79,19 @@ class _Request:
 
 @dataclass(slots=True)
 class ClaimPool:
-    """Claims in line, parked and in flight on one node; see the module's essay.
+    """The waiting, parked and running claims of one node. See the module docstring.
 
-    ``slots``           statements at once
-    ``per_app``         of them, for one application
-    ``total``           requests waiting, parked and in flight
-    ``per_conn_cycle``  statements that one connection may start in vain in a cell of the grid
-    ``cache``           zero answers remembered
-    ``cycle``           seconds: width of the grid's cells, life of a zero answer, longest time parked
-    ``turn``            tasks that the claims of one statement may ask for together
-    ``t0``              where the grid begins
-    ``every``           statements that bring tasks count among ``per_conn_cycle``, too, whatever arrives
+    Attributes:
+        slots: The maximum number of concurrent queries.
+        per_app: The maximum number of concurrent queries per application.
+        total: The maximum number of requests in any state.
+        per_conn_cycle: The number of empty queries that one connection may start per cycle.
+        cache: The maximum number of cached empty results.
+        cycle: The budget period, the lifetime of a cached result and the longest time parked, in seconds.
+        turn: The maximum number of tasks that the claims sharing one query may request.
+        t0: The start of the first cycle.
+        every: Whether all queries count against ``per_conn_cycle``, regardless of results and arrivals.
+
     """
 
     slots: int = 4
@@ -112,32 +105,32 @@ class ClaimPool:
     every: bool = False
     closing: bool = False
     _requests: dict[int, _Request] = field(default_factory=dict)
-    """By id, in order of arrival; each is also in one of the next three, by its state."""
+    """All requests by id, in order of arrival. Each is also in the index for its state."""
     _line: dict[str, dict[Lane, list[_Request]]] = field(default_factory=dict)
-    """READY ones: application → lane → in order of arrival."""
+    """READY requests by application and queue set, in order of arrival."""
     _parked: dict[int, _Request] = field(default_factory=dict)
     _flying: dict[int, _Request] = field(default_factory=dict)
     _company: dict[int, _Request] = field(default_factory=dict)
-    """In flight with the statement of another one."""
+    """Requests that share another request's running query."""
     _hasty: dict[int, _Request] = field(default_factory=dict)
-    """Those that do not wait."""
+    """Requests with ``waits=False``."""
     _of_conn: dict[Hashable, _Request] = field(default_factory=dict)
-    """Connection → its request, if it has one that is no orphan."""
+    """The current request of each connection, excluding orphans."""
     _empties: OrderedDict[Key, float] = field(default_factory=OrderedDict)
-    """Key → when its zero answer proves nothing any more."""
+    """The expiry time of each cached empty result."""
     _rings: OrderedDict[str, OrderedDict[Lane, None]] = field(default_factory=OrderedDict)
-    """Applications in order of their turns; of each, its lanes in order of theirs."""
+    """Applications in round-robin order, each with its queue sets in round-robin order."""
     _used: dict[Hashable, int] = field(default_factory=dict)
-    """Connection → statements of this cell of the grid that count."""
+    """The number of queries that each connection was charged for in this cycle."""
     _spent: dict[Hashable, int] = field(default_factory=dict)
-    """Those that may start none any more but for news; and the number of the last one that they have followed."""
+    """Connections that have spent their budget, with the number of the last arrival before their last query."""
     _news: dict[tuple[str, str], int] = field(default_factory=dict)
-    """Namespace and queue → the number of the last task that arrived there in this cell."""
+    """The number of the last arrival in this cycle, by namespace and queue."""
     _last_news: int = 0
     _cell: int = 0
     _last_id: int = 0
 
-    # ── what the driver calls ──
+    # ── methods for the driver ──
 
     def request(
         self,
@@ -151,9 +144,9 @@ class ClaimPool:
         n: int,
         waits: bool = True,
     ) -> Accepted | Rejected:
-        """A connection claims up to ``n`` tasks of these queues, for exactly these capabilities; none: for any.
+        """Queue a connection's claim for up to ``n`` tasks. Empty ``caps`` means any handler.
 
-        ``waits`` False: it is not parked, for it hears otherwise of what arrives.
+        With ``waits=False`` the request does not stay parked, because its caller is notified of arrivals separately.
         """
         if self.closing:
             return Rejected("SHUTTING_DOWN")
@@ -162,7 +155,7 @@ class ClaimPool:
         if len(self._requests) >= self.total:
             return Rejected("NODE_CLAIMS")
         self._last_id += 1
-        able = caps if isinstance(caps, frozenset) else frozenset(caps)  # which may be a kind of its own
+        able = caps if isinstance(caps, frozenset) else frozenset(caps)  # preserve subclasses such as AllBut
         key: Key = ((ns, tuple(sorted(set(queues)))), able, rk)
         request = _Request(self._last_id, conn, app, key, n, now + self.cycle * waits)
         if not waits:
@@ -172,11 +165,11 @@ class ClaimPool:
         return Accepted(request.id)
 
     def poll(self, now: float) -> list[Start | Empty]:
-        """What is to be done now."""
+        """Return the actions that are due now."""
         self._roll(now)
         actions: list[Start | Empty] = []
         for request in _by_arrival(self._parked):
-            if not self._cached(request.key, now):  # looked at first: an answer must rest on a zero that still holds
+            if not self._cached(request.key, now):  # checked first: an empty reply requires a valid cache entry
                 self._join(request)
             elif now + EPSILON >= request.deadline:
                 actions.append(self._empty(request))
@@ -190,11 +183,13 @@ class ClaimPool:
                     actions.append(self._empty(picked))
             else:
                 actions.append(self._start(picked))
-        vain = [request for request in self._hasty.values() if request.state == READY and not self._has_budget(request)]
-        return [*actions, *map(self._empty, vain)]
+        over_budget = [
+            request for request in self._hasty.values() if request.state == READY and not self._has_budget(request)
+        ]
+        return [*actions, *map(self._empty, over_budget)]
 
     def company(self, id: int) -> list[int]:  # noqa: A002 - the contract's name
-        """Requests that ask for the same as one whose statement is about to run, to be answered by it, too."""
+        """Attach waiting requests with the same key to a query that is about to run, and return their ids."""
         first = self._requests[id]
         room = self.turn - first.n
         found: list[int] = []
@@ -210,7 +205,7 @@ class ClaimPool:
         return found
 
     def complete(self, now: float, id: int, count: int, emptied: bool = False) -> list[Action]:  # noqa: A002 - its name
-        """The statement of a request claimed ``count`` tasks; ``emptied``: it would have claimed more."""
+        """Record that a request's query claimed ``count`` tasks. ``emptied`` means that no more were available."""
         request = self._requests[id]
         if request.orphan:
             self._drop(request)
@@ -233,16 +228,16 @@ class ClaimPool:
         return []
 
     def fail(self, now: float, id: int, error: object = None) -> list[Action]:  # noqa: A002
-        """The statement of a request failed; nothing is known of the queues by that."""
+        """Record that a request's query failed. Nothing is cached."""
         request = self._requests[id]
         self._drop(request)
         return [] if request.orphan else [Error(id, "UNAVAILABLE")]
 
     def wake(self, now: float, ns: str, queue: str, caps: Collection[Hashable] = (), *, sure: bool = True) -> None:
-        """Something may be there for claims of this queue: a task arrived, a limit freed, a pause ended.
+        """Report that a queue may have claimable tasks, because a task arrived, a limit freed up or a pause ended.
 
-        ``caps``   what one must have for it; none: that is not known
-        ``sure``   False: nobody knows whether there is anything; who has spent his budget is not woken by that
+        ``caps`` are the capabilities that the tasks need; empty means unknown. With ``sure=False`` the report is
+        speculative and grants no query to connections that have spent their budget.
         """
         if sure:
             self._roll(now)
@@ -257,7 +252,7 @@ class ClaimPool:
                 self._join(request)
 
     def gone(self, now: float, conn: Hashable) -> None:
-        """The connection is gone. What it has spent of its budget stays spent until the cycle's edge."""
+        """Remove a closed connection's request. Its spent budget is kept until the cycle ends."""
         request = self._of_conn.pop(conn, None)
         if request is None:
             return
@@ -267,7 +262,7 @@ class ClaimPool:
             self._drop(request)
 
     def shutdown(self, now: float) -> list[Action]:
-        """No more statements. What is in flight still completes."""
+        """Stop starting queries and cancel the waiting requests. Running queries still complete."""
         self.closing = True
         waiting = [request for request in self._requests.values() if request.state != IN_FLIGHT]
         for request in waiting:
@@ -275,7 +270,7 @@ class ClaimPool:
         return [Cancelled(request.id) for request in waiting]
 
     def next_timer(self, now: float) -> float | None:
-        """When ``poll`` must be called although nothing else happens; None: never."""
+        """Return when ``poll`` must next be called if nothing else happens, or None."""
         times = [
             min(request.deadline, self._empties.get(request.key, request.deadline)) for request in self._parked.values()
         ]
@@ -283,43 +278,43 @@ class ClaimPool:
             times.append(self.t0 + (self._cell_of(now) + 1) * self.cycle)
         return min(times, default=None)
 
-    # ── what it shows ──
+    # ── inspection ──
 
     @property
     def in_flight(self) -> int:
-        """Statements that run now."""
+        """The number of running queries."""
         return len(self._flying)
 
     def knows(self, id: int) -> bool:  # noqa: A002
-        """Whether a request is not over yet."""
+        """Return whether a request is still in the pool."""
         return id in self._requests
 
     @property
     def pending(self) -> int:
-        """Requests in line and parked."""
+        """The number of requests that have no running query of their own."""
         return len(self._requests) - self.in_flight
 
     @property
     def cached(self) -> int:
-        """Zero answers remembered."""
+        """The number of cached empty results."""
         return len(self._empties)
 
     def queues(self, ns: str) -> set[str]:
-        """Queues of a namespace that are claimed from, or known to be empty."""
+        """Return the queues of a namespace that have a request or a cached empty result."""
         lanes = {request.lane for request in self._requests.values()} | {key[0] for key in self._empties}
         return {queue for own, queues in lanes if own == ns for queue in queues}
 
     def hopeful(self) -> set[Lane]:
-        """Lanes with parked requests, of which no statement is under way."""
+        """Return the queue sets that have parked requests and no running query."""
         return {request.lane for request in self._parked.values()} - {r.lane for r in self._flying.values()}
 
     def stats(self, app: str) -> dict[str, int]:
-        """Numbers of one application."""
+        """Return the request counts of one application."""
         states = [r.state for r in self._requests.values() if r.app == app]
-        flying = states.count(IN_FLIGHT)
-        return {"in_flight": flying, "pending": len(states) - flying}
+        running = states.count(IN_FLIGHT)
+        return {"in_flight": running, "pending": len(states) - running}
 
-    # ── inside ──
+    # ── internals ──
 
     def _cell_of(self, now: float) -> int:
         return math.floor((now - self.t0) / self.cycle + EPSILON)
@@ -343,12 +338,12 @@ class ClaimPool:
         return end is not None and now + EPSILON < end
 
     def _waits(self, conn: Hashable) -> bool:
-        """Whether a connection has a request in line."""
+        """Return whether a connection has a request that is waiting for its turn."""
         request = self._of_conn.get(conn)
         return request is not None and request.state == READY
 
     def _join(self, request: _Request) -> None:
-        """Into the line: its application and its lane enter their rings at the end, unless they are there."""
+        """Make a request READY, appending its application and queue set to their rotations if they are absent."""
         self._leave(request)
         request.state = READY
         lane = self._line.setdefault(request.app, {}).setdefault(request.lane, [])
@@ -356,7 +351,7 @@ class ClaimPool:
         self._rings.setdefault(request.app, OrderedDict()).setdefault(request.lane, None)
 
     def _leave(self, request: _Request) -> None:
-        """Out of where its state has put it."""
+        """Remove a request from the index for its state."""
         self._parked.pop(request.id, None)
         self._flying.pop(request.id, None)
         self._company.pop(request.id, None)
@@ -375,7 +370,7 @@ class ClaimPool:
         self._parked[request.id] = request
 
     def _drop(self, request: _Request) -> None:
-        """It is over."""
+        """Remove a finished request from the pool."""
         self._leave(request)
         self._hasty.pop(request.id, None)
         del self._requests[request.id]
@@ -398,30 +393,30 @@ class ClaimPool:
         return Start(request.id)
 
     def _pick(self) -> _Request | None:
-        """The request whose turn it is. Rings are left where they are found empty, not before.
+        """Return the request whose turn it is, or None.
 
-        So an application with one connection, which is out of line between an answer and its next claim, keeps the
-        turn it has come to.
+        Applications and queue sets leave their rotations only when this search finds them empty. An application with
+        one connection therefore keeps its position between a reply and its next claim.
         """
         for app in list(self._rings):
             ready = self._line.get(app, {})
-            flying = sum(request.app == app for request in self._flying.values())
-            if not ready and not flying:
+            running = sum(request.app == app for request in self._flying.values())
+            if not ready and not running:
                 del self._rings[app]
-            elif flying < self.per_app:
+            elif running < self.per_app:
                 request_of_app = next(self._eligible(app, ready), None)
                 if request_of_app is not None:
                     return request_of_app
         return None
 
     def _others_wait(self) -> bool:
-        """Whether an application without a statement could start one, had it a slot."""
+        """Return whether an application without a running query could start one if it had a slot."""
         busy = {request.app for request in self._flying.values()}
         waiting = [(app, ready) for app, ready in self._line.items() if app not in busy]
         return any(next(self._eligible(app, ready), None) is not None for app, ready in waiting)
 
     def _eligible(self, app: str, ready: dict[Lane, list[_Request]]) -> Iterator[_Request]:
-        """The application's requests that may start, by the turns of their lanes, then by arrival."""
+        """Yield the application's requests that may start, in rotation order of queue sets, then by arrival."""
         ring = self._rings[app]
         for lane in list(ring):
             if lane not in ready:
@@ -437,7 +432,7 @@ class ClaimPool:
         return not self.every and any(self._news.get((ns, queue), 0) > followed for queue in queues)
 
     def _give_back(self, conn: Hashable) -> None:
-        """The connection's last statement has brought tasks: it costs nothing, and there may be more."""
+        """Refund the connection's last query, because it returned tasks and more may be available."""
         used = self._used.get(conn, 0)
         if self.every or not used:
             return
@@ -452,7 +447,7 @@ _id_of = operator.attrgetter("id")
 
 
 def _concerns(key: Key, ns: str, queue: str, caps: Collection[Hashable]) -> bool:
-    """Whether claims with this key may get what is there, for one of ``caps``, in a queue."""
+    """Return whether claims with this key could take a task in ``queue`` that needs one of ``caps``."""
     (own, queues), have, _ = key
     return own == ns and queue in queues and (not caps or not have or not have.isdisjoint(caps))
 

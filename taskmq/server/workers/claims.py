@@ -1,4 +1,4 @@
-"""A worker's claim: checked, sent through the pool, answered once."""
+"""Validate a worker's claim, run it through the claim pool, and send the reply."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from taskmq.server.workers.connection import Connection
 
 NO_QUEUE_MS = 1000
-"""How long a worker waits before it asks again whose patterns cover no queue yet."""
+"""Milliseconds that a worker waits before it claims again, if its patterns match no queue yet."""
 ROOM_WAIT = 1.0
-"""Seconds that a claim waits for room, as long as one that is parked."""
+"""Seconds that a claim waits for the worker to have free capacity; the same as for a parked claim."""
 PATTERN_COMPILE_COST = 100
 """Compiling a pattern takes about as long as matching this many names."""
 _decode_args = msgspec.json.Decoder(list[msgspec.Raw]).decode
@@ -84,7 +84,7 @@ async def claim_tasks(connection: Connection, session: Session, message: message
 
 
 async def _answer_empty(connection: Connection, session: Session, message: messages.Claim) -> None:
-    """Say that there was nothing, or that a queue is gone meanwhile, or the right to consume it."""
+    """Reply with ``empty``, or with an error if a queue was deleted or access was revoked during the wait."""
     try:
         paused = all(queue.settings.paused for queue in await _queues(connection, session, message.queues))
     except (ApiError, TaskMQError, TimeoutError, RuntimeError) as error:
@@ -95,7 +95,7 @@ async def _answer_empty(connection: Connection, session: Session, message: messa
 
 
 async def _queues(connection: Connection, session: Session, names: list[str]) -> list[QueueRecord]:
-    """The queues of these ids and names, and those that a pattern covers and the session may consume."""
+    """Resolve queue ids, names and patterns. A pattern matches only queues that the session may consume."""
     patterns = [name for name in names if "*" in name]
     found = [await _queue(connection, session, name) for name in names if name not in patterns]
     if patterns:
@@ -110,7 +110,7 @@ async def _queues(connection: Connection, session: Session, names: list[str]) ->
 
 
 async def _queue(connection: Connection, session: Session, name: str) -> QueueRecord:
-    """A queue by id or name that the session may consume."""
+    """Return the queue with this id or name. Raise ApiError if it is missing or the session may not consume it."""
     node, environment = connection.node, session.environment_id
     try:
         queue = await node.queue(environment, **({"queue_id": name} if ID.match(name) else {"name": name}))
@@ -123,7 +123,7 @@ async def _queue(connection: Connection, session: Session, name: str) -> QueueRe
 
 
 async def _has_room(session: Session) -> bool:
-    """Whether the worker can take anything, now or within a second."""
+    """Wait up to ``ROOM_WAIT`` seconds for the worker to have free capacity, and return whether it has."""
     end = asyncio.get_running_loop().time() + ROOM_WAIT
     while session.room() <= 0:
         session.freed.clear()
@@ -135,11 +135,11 @@ async def _has_room(session: Session) -> bool:
     return True
 
 
-def _refused(code: str, most: int) -> ApiError:
+def _refused(code: str, limit: int) -> ApiError:
     if code == "CLAIM_PENDING":
         return ApiError("FAILED_PRECONDITION", "a claim of this session is pending", details={"state": "claim_pending"})
-    details = {"limit": "node.claims", "max": most}
-    return ApiError("RATE_LIMITED", "the node has as many claims as it takes", details=details, retry_after=1.0)
+    details = {"limit": "node.claims", "max": limit}
+    return ApiError("RATE_LIMITED", "the node has reached its claim limit", details=details, retry_after=1.0)
 
 
 async def _prepare(
@@ -196,22 +196,22 @@ def _send(
 
 
 def _runs(deliveries: list[Delivery]) -> dict[tuple[str, int], dict[str, Any]]:
-    """Consecutive tasks of one ordered partition: which run, which place, of how many."""
-    flows = Counter((d.queue, d.partition) for d in deliveries if d.ordered)
+    """Return the run id, position and run length of each delivery that belongs to a run."""
+    lengths = Counter((d.queue, d.partition) for d in deliveries if d.ordered)
     heads: dict[tuple[str, str | None], str] = {}
-    places: Counter[tuple[str, str | None]] = Counter()
+    positions: Counter[tuple[str, str | None]] = Counter()
     runs = {}
     for delivery in deliveries:
-        flow = (delivery.queue, delivery.partition)
-        if flows[flow] > 1:
-            head = heads.setdefault(flow, delivery.id)
-            runs[delivery.id, delivery.epoch] = {"id": head, "pos": places[flow], "len": flows[flow]}
-            places[flow] += 1
+        partition = (delivery.queue, delivery.partition)
+        if lengths[partition] > 1:
+            head = heads.setdefault(partition, delivery.id)
+            runs[delivery.id, delivery.epoch] = {"id": head, "pos": positions[partition], "len": lengths[partition]}
+            positions[partition] += 1
     return runs
 
 
 def dispatched(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dict[str, Any] | None) -> bytes:
-    """A task of a dispatch. The payload goes through as it is stored: every digit, every key in its place."""
+    """Encode one task of a dispatch. The stored payload is copied verbatim, preserving digits and key order."""
     payload, extras = b"null", {}
     try:
         envelope = codec.decode(delivery.body)

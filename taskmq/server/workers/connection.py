@@ -1,17 +1,21 @@
-"""One WebSocket of a worker. Essay: what may wait for what.
+"""Serve one worker's WebSocket connection.
 
-The *reader* takes one message after the other: it answers what needs no database, and hands the rest on. It waits only
-while a large message is decoded, or to look up the queue of an unknown task for a token that is limited to some queues.
-*Steps* – start, finish, release – go into the environment's next exchange with its store, in the order in
-which they came, together with those of other connections (``claims/batcher.py``). *Renewals* go their own way on
-threads of their own, so that neither a slow finish nor a full line of claims can make a lease end; one without items
-needs no database at all. A *claim* may wait in the pool for as long as its turn takes; then it is in an exchange, too.
+The reader handles messages in order. It replies directly to those that need no database and passes the others on. It
+waits only while a large message is decoded, or to look up the queue of an unknown task for a token that is limited to
+some queues.
 
-A task whose finish is on its way takes no room any more: the claim that was sent with it shares its transaction.
+* Steps (start, finish and release) join the environment's next batch in order of arrival, together with those of other
+  connections (``claims/batcher.py``).
+* Renewals run on dedicated threads, so that neither a slow finish nor a backlog of claims can make a lease expire. A
+  renewal without items needs no database.
+* A claim waits in the claim pool for its turn and then also joins a batch.
 
-Replies leave through one outbound line. A client that does not read fills it; beyond 256 messages or 4 MiB its claims
-wait, beyond 64 unanswered requests nothing more is read from it – the socket's own flow control then stops it – and
-when nothing has been written for 30 s the connection is closed.
+A task stops counting against the worker's capacity when its finish is submitted, so a claim sent with the finish shares
+its transaction.
+
+Replies go through one outbound buffer, which fills up if the client does not read. Above 256 messages or 4 MiB, the
+client's claims wait. At 64 unanswered requests, the server stops reading, and TCP flow control stops the client. If a
+write stalls for 30 s, the connection is closed.
 """
 
 from __future__ import annotations
@@ -47,16 +51,16 @@ log = logging.getLogger("taskmq.server")
 
 MAX_UNANSWERED = 64
 MAX_ERRORS, ERRORS_WITHIN = 10, 60.0
-"""So many refused messages in so many seconds end a connection."""
+"""A connection is closed after this many invalid messages within this many seconds."""
 DRAINED_LINGERS = 30.0
 
 Reply = dict[str, Any]
 Work = Step | Reply
-"""What a message asks of the store; or, where that is refused, the reply."""
+"""The store operation for one item of a message, or the error reply if the item was rejected."""
 
 
 class Closed(Exception):
-    """The connection is to be closed with this code and word."""
+    """Raised to close the connection with this code and reason."""
 
     def __init__(self, code: int, reason: str = "") -> None:
         super().__init__(reason)
@@ -65,7 +69,7 @@ class Closed(Exception):
 
 
 class Connection:
-    """A worker's WebSocket, from after the upgrade to its end."""
+    """A worker's WebSocket connection, from the upgrade until it closes."""
 
     def __init__(
         self, hub: Hub, receive: Receive, send: Send, token: str | None, peer: str, application_id: str | None
@@ -75,9 +79,9 @@ class Connection:
         self.token = token
         self.peer = peer
         self.application_id = application_id
-        """Whose token it came with."""
+        """The application that owns the connection's token."""
         self.place: str | None = None
-        """Among the connections of its application (connection_limits.py)."""
+        """The id of its slot among the application's connections (``connection_limits.py``)."""
         self.session: Session | None = None
         self.opened = self.heard = time.monotonic()
         self.drained_at: float | None = None
@@ -94,10 +98,10 @@ class Connection:
         self._tasks: set[asyncio.Task[Any]] = set()
         self.claiming: asyncio.Task[None] | None = None
 
-    # ── life ──
+    # ── lifecycle ──
 
     async def serve(self) -> None:
-        """Until one of the two sides closes it."""
+        """Read and write messages until either side closes the connection."""
         writer = asyncio.create_task(self.outbound.run())
         reader = self._reader = asyncio.create_task(self._read())
         try:
@@ -129,7 +133,7 @@ class Connection:
         await asyncio.gather(reader, writer, *self._tasks, return_exceptions=True)
 
     def close(self, code: int, reason: str = "") -> None:
-        """Close it from outside its own tasks."""
+        """Close the connection from outside its own reader and writer tasks."""
         if self._closing is None:
             self._closing = Closed(code, reason)
         if self._reader is not None:
@@ -138,11 +142,11 @@ class Connection:
     # ── writing ──
 
     def say(self, message: Reply) -> None:
-        """Send a message after those before it."""
+        """Append a message to the outbound buffer."""
         self.outbound.put(strict_json.pack(message))
 
     def answer(self, kind: str, ref: int, fields: Reply) -> None:
-        """The final reply to a request; an ``error`` among the fields makes it one."""
+        """Send the final reply to a request. If ``fields`` contains an ``error``, send an error message instead."""
         self.answered()
         error = fields.get("error")
         if isinstance(error, ApiError):
@@ -152,12 +156,12 @@ class Connection:
             self.say({"type": kind, "ref": ref, **fields})
 
     def answered(self) -> None:
-        """A request got its final reply."""
+        """Record that a request has received its final reply."""
         self.unanswered -= 1
         self._answered.set()
 
     def fail(self, ref: int, error: BaseException, message: messages.Message | None = None) -> None:
-        """An error as the final reply; it names the delivery that the message is about, if that is one."""
+        """Send an error as the final reply, including the task id and epoch of ``message`` if it has them."""
         known = as_api_error(error)
         if known.code == "INTERNAL":
             log.error("a worker's request failed", exc_info=error)
@@ -177,7 +181,7 @@ class Connection:
             await self._take(event)
 
     async def _take(self, event: Any) -> None:
-        """One frame."""
+        """Decode and handle one frame."""
         text = event.get("text")
         if text is None:
             raise Closed(1003, "BINARY")
@@ -202,7 +206,7 @@ class Connection:
         if self.session is None:
             raise self._too_early(value)
         if message.ref <= self._last_ref:
-            self._refuse(message.ref, invalid("the ref does not grow", "ref"))
+            self._refuse(message.ref, invalid("ref must be greater than the previous ref", "ref"))
             return
         self._last_ref = message.ref
         self.unanswered += 1
@@ -213,7 +217,7 @@ class Connection:
             self.fail(message.ref, error, message)
 
     def _too_early(self, value: Any) -> Closed:
-        """There was no hello."""
+        """Report a message that arrived before hello, and return the exception that closes the connection."""
         self._say_refusal(self._ref_of(value), invalid("the first message must be hello, as JSON", "type"))
         return Closed(1008, "HELLO_EXPECTED")
 
@@ -223,7 +227,7 @@ class Connection:
         return ref if type(ref) is int and 1 <= ref < 2**53 else None
 
     def _refuse(self, ref: int | None, error: BaseException) -> None:
-        """A message that cannot be read; too many of them end the connection."""
+        """Reject an invalid message, and close the connection if there have been too many."""
         now = time.monotonic()
         self._errors.append(now)
         while self._errors[0] < now - ERRORS_WITHIN:
@@ -239,10 +243,10 @@ class Connection:
 
     async def _hello(self, message: messages.Hello) -> None:
         if self.session is not None:
-            self.say({"type": "error", **invalid("there was a hello already", "type").body()})
+            self.say({"type": "error", **invalid("hello was already sent on this connection", "type").body()})
             raise Closed(1002, "SECOND_HELLO")
         if message.protocol != 1:
-            self.say({"type": "error", **invalid("this server speaks protocol 1", "protocol").body()})
+            self.say({"type": "error", **invalid("this server supports only protocol 1", "protocol").body()})
             raise Closed(1008, "UNSUPPORTED_PROTOCOL")
         try:
             welcome = await self.hub.welcome(self, message)
@@ -307,13 +311,13 @@ class Connection:
             details = {"state": "claim_pending"}
             raise ApiError("FAILED_PRECONDITION", "a claim of this connection is pending", details=details)
         if message.n > session.capacity:
-            raise invalid("more than the worker's capacity", "n")
+            raise invalid("n exceeds the worker's capacity", "n")
         self.claiming = self._spawn(claim_tasks(self, session, message))
 
     # ── steps ──
 
     def _ends(self, session: Session, message: messages.Finish) -> list[Work]:
-        """The steps of a finish. One that is refused has its reply already, which keeps no other from its own."""
+        """Return the steps of a finish message. An invalid item yields an error reply for that item only."""
         work: list[Work] = []
         for index, item in enumerate(messages.finished_items(message)):
             try:
@@ -325,7 +329,7 @@ class Connection:
         return work
 
     def _ask(self, session: Session, message: messages.Message, work: list[Work]) -> None:
-        """Have the steps of a message done, in their turn, and answer it."""
+        """Submit a message's steps to the next batch, and reply when they are done."""
         wanted = [step for step in work if not isinstance(step, dict)]
         if not wanted:
             self._reply(message, [step for step in work if isinstance(step, dict)])
@@ -347,19 +351,19 @@ class Connection:
             session.stay(wanted)
             self.fail(message.ref, results, message)  # type: ignore[union-attr]
             return
-        news = [
+        freed = [
             session.held.get((step.task_id, step.epoch))
             for step, (result, _) in zip(wanted, results, strict=True)
             if lifecycle.frees(self.node, session, step, result)
         ]
-        queues = {held.queue_id for held in news if held is not None and not held.bound}
+        queues = {held.queue_id for held in freed if held is not None and not held.bound}
         pairs = iter(zip(wanted, results, strict=True))
         replies = [step if isinstance(step, dict) else self._answer(session, *next(pairs)) for step in work]
         lifecycle.count(self.node.metrics, wanted, [result for result, _ in results])
         session.stay(wanted)
         self._reply(message, replies)
         self.node.changes.tell(step.task_id for step in wanted)
-        everywhere = any(held is None or held.bound for held in news)
+        everywhere = any(held is None or held.bound for held in freed)
         self.hub.freed(session, None if everywhere else queues)
 
     def _answer(self, session: Session, step: Step, result: Result) -> Reply:
@@ -401,8 +405,8 @@ class Connection:
         progress = {}
         if isinstance(message, messages.Progress):
             delivery = (message.task_id, message.epoch)
-            news = lifecycle.merged_progress(session.held.get(delivery), message.done, message.total, message.note)
-            progress = {} if news is None else {delivery: news}
+            freed = lifecycle.merged_progress(session.held.get(delivery), message.done, message.total, message.note)
+            progress = {} if freed is None else {delivery: freed}
         self._spawn(self._renew(session, message.ref, items, progress, lost))
 
     async def _renew(

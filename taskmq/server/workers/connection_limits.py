@@ -1,14 +1,15 @@
-"""Who may have how many connections. Essay: room for those who come later.
+"""Limit each application's connections, so that applications that connect later still find free slots.
 
-Connections last, so who comes first could take all of a server's places and keep them. Where there are several
-applications, one gets a further place only while it has fewer than seven times as many as are free: alone it leaves an
-eighth, two that want all get 60 of 128 each, ten get 12, and in between no place is kept from anybody who needs it.
-(Switches share their buffers in this way: Choudhury and Hahne, *Dynamic queue length thresholds*, 1998.) A fixed share
-for each would leave most places empty, and shutting somebody's connection for another would stop his work.
+Connections are long-lived, so the first application could take all of a server's slots and keep them. On a server with
+several applications, an application gets another slot only while it holds fewer than seven times the number of free
+slots. One application alone leaves an eighth free. Of 128 slots, two saturating applications get 60 each and ten get 12
+each. Network switches share their buffers by the same rule (Choudhury and Hahne, *Dynamic queue length thresholds*,
+1998).
 
-A worker that has lost its connection while it runs tasks is not refused for this: they would be run again elsewhere.
+This rule never rejects a worker that lost its connection while running tasks, because those tasks would run again
+elsewhere.
 
-A quota counts an application's connections to all servers; those of this node are entered into the database for that.
+A quota counts an application's connections to all servers, so each node records its connections in the database.
 """
 
 from __future__ import annotations
@@ -23,35 +24,35 @@ from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 
 GREED = 7
-"""An application gets a further place while it has fewer than so many times as many as are free."""
+"""An application gets another slot while it holds fewer than this multiple of the free slots."""
 
 
 def no_place(most: int, current: int) -> ApiError:
-    """429 for an application that has as many connections as it may."""
+    """Return the 429 error for an application that has reached its connection limit."""
     details = {"limit": "application.connections", "max": most, "current": current}
-    return ApiError("QUOTA_EXCEEDED", "the application has as many connections as it may", details=details)
+    return ApiError("QUOTA_EXCEEDED", "the application has reached its connection limit", details=details)
 
 
 class Places:
-    """Who has taken a place. Everything runs on the loop's thread.
+    """The connection slots in use on this node. Used only on the event loop's thread.
 
-    Only where there is a quota does a connection wait for its place, and for a database that may be slow or away.
+    A connection waits for the database, which may be slow or unreachable, only if its application has a quota.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._taken: dict[str, tuple[str, asyncio.Future[Full | None]]] = {}
-        """Place → environment, and the entry into the database, which may be under way."""
+        """The environment of each slot, and the database insert, which may still be running."""
 
     def most(self, free: int) -> int:
-        """How many connections to this server an application may have while so many places are free."""
+        """Return an application's connection limit on this server while ``free`` slots are unused."""
         settings = self._node.settings
         if settings.connections_per_application is not None:
             return settings.connections_per_application
         return GREED * free if self._node.shared else settings.max_connections
 
     async def take(self, identity: Identity) -> str:
-        """A place for one connection more; raises QUOTA_EXCEEDED."""
+        """Acquire a slot and return its id. Raises QUOTA_EXCEEDED."""
         place = new_id()
         entry = asyncio.ensure_future(self._enter(identity, place))
         if self._node.quotas.bounds(identity.application_id, "connections"):
@@ -72,7 +73,7 @@ class Places:
         return await self._node.on_behalf(identity.environment_id, "http", work)
 
     async def leave(self, place: str) -> None:
-        """Give it back; if that fails, it is free a little later."""
+        """Release a slot. If the database write fails, the slot expires a little later."""
         _, entry = self._taken.pop(place)
         await asyncio.wait([entry])
         if entry.exception() is not None or not self._node.quotas.kept:
@@ -85,7 +86,7 @@ class Places:
         await self._node.on("http", work)
 
     async def keep(self) -> None:
-        """Say that those who have one are still there."""
+        """Renew this node's slots in the database."""
         taken = {place: environment_id for place, (environment_id, _) in self._taken.items()}
 
         def work() -> None:

@@ -1,4 +1,4 @@
-"""All workers of a node: who is connected, sessions that go on, and what must be looked after by the clock."""
+"""Manage a node's worker connections and sessions, including resumption and periodic checks."""
 
 from __future__ import annotations
 
@@ -42,20 +42,20 @@ log = logging.getLogger("taskmq.server")
 
 TICK = 0.25
 SEEN_EVERY = 5.0
-"""Seconds between two notes in the database of which sessions are alive, and whether another node has taken one."""
+"""Seconds between database updates that mark sessions as alive and detect those that moved to another node."""
 SHOWN_EVERY, SHOWN_FOR = 10.0, 30_000_000
-"""Seconds between two entries in a store's list of workers, and microseconds for which one holds."""
+"""Seconds between heartbeats to a store's worker list, and microseconds for which a heartbeat is valid."""
 TOKENS_EVERY = 1.5
-"""Seconds between two looks whether tokens still hold."""
+"""Seconds between checks that tokens are still valid."""
 POLLED_WITHIN = 15.0
-"""Seconds since the last request of a worker without a WebSocket, for which it counts as connected."""
+"""Seconds after its last request for which an HTTP polling worker counts as connected."""
 AWAY = 120.0
-"""Seconds for which a session without a connection is remembered here; the database remembers it for days."""
+"""Seconds for which a disconnected session stays in memory. The database keeps it for days."""
 CONNECT = "workers:connect"
 
 
 class Hub:
-    """Connections and sessions of one node. Everything runs on the loop's thread."""
+    """The connections and sessions of one node. Used only on the event loop's thread."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -66,53 +66,53 @@ class Hub:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ticking: asyncio.Task[None] | None = None
         self.shown: dict[str, float] = {}
-        """Environment → when its store's list of workers was told of those here."""
+        """When each environment's worker list last received this node's heartbeat."""
         self._started_at = time.time_ns() // 1000
         node.metrics.gauge("taskmq_worker_connections", "open connections", lambda: len(self.connections))
         node.metrics.gauge("taskmq_claims_in_flight", "statements of claims", lambda: node.claims.pool.in_flight)
         node.metrics.gauge("taskmq_claims_pending", "claims that wait", lambda: node.claims.pool.pending)
 
     def start(self) -> None:
-        """Begin to look at the clock."""
+        """Start the periodic checks."""
         self._ticking = asyncio.create_task(self._tick())
 
-    # ── arrivals ──
+    # ── connecting ──
 
     def check_room(self, peer: str, application_id: str | None) -> None:
-        """Raise QUOTA_EXCEEDED if the node has as many connections as it takes. None: a token will come with hello."""
+        """Raise QUOTA_EXCEEDED if a connection limit is reached. ``application_id`` is None before hello."""
         settings = self.node.settings
         taken = [(settings.max_connections, len(self.connections))]
         if application_id is None:
             taken.append((settings.max_anonymous, self.anonymous[peer]))
-        for most, current in taken:
-            if current >= most:
-                details = {"limit": "node.connections", "max": most, "current": current}
-                raise ApiError("QUOTA_EXCEEDED", "the node has as many connections as it takes", details=details)
+        for limit, current in taken:
+            if current >= limit:
+                details = {"limit": "node.connections", "max": limit, "current": current}
+                raise ApiError("QUOTA_EXCEEDED", "the node has reached its connection limit", details=details)
         if application_id is not None:
             self._check_share(application_id, len(self.connections))
 
     def _check_share(self, application_id: str, others: int) -> None:
-        """Raise QUOTA_EXCEEDED if an application may have no further connection beside those that there are."""
-        most = self.places.most(self.node.settings.max_connections - others)
+        """Raise QUOTA_EXCEEDED if an application has used up its share of the node's connections."""
+        limit = self.places.most(self.node.settings.max_connections - others)
         current = sum(connection.application_id == application_id for connection in self.connections)
-        if current >= most and not self._is_awaited(application_id):
-            raise no_place(most, current)
+        if current >= limit and not self._is_awaited(application_id):
+            raise no_place(limit, current)
 
     def _is_awaited(self, application_id: str) -> bool:
-        """Whether a worker of this application has lost its connection in the middle of a task."""
+        """Return whether a worker of this application lost its connection while running a task."""
         return self.node.settings.connections_per_application is None and any(
             session.identity.application_id == application_id and session.connection is None and session.is_running()
             for session in self.sessions.values()
         )
 
     def joined(self, connection: Connection) -> None:
-        """A socket is open."""
+        """Register an open connection."""
         self.connections.add(connection)
         if connection.token is None:
             self.anonymous[connection.peer] += 1
 
     def left(self, connection: Connection) -> None:
-        """A socket is closed, or about to be; said twice of most."""
+        """Unregister a connection that is closed or closing. Safe to call more than once."""
         here = connection in self.connections
         self.connections.discard(connection)
         self._give_back(connection)
@@ -132,7 +132,7 @@ class Hub:
             self.spawn(self.places.leave(place))
 
     async def welcome(self, connection: Connection, hello: messages.Hello) -> dict[str, Any]:
-        """A hello: who it is, which session goes on; the fields of ``welcome``."""
+        """Authenticate a hello, create or resume its session, and return the fields of ``welcome``."""
         token = connection.token if hello.token is UNSET else hello.token
         if token is None:
             raise unauthenticated()
@@ -203,7 +203,7 @@ class Hub:
         return await self.node.on("http", work)
 
     async def employ(self, session: Session) -> None:
-        """Let the server itself work, in a session that takes whatever comes."""
+        """Register a session in which the server itself is the worker, for any handler."""
         hello = messages.Hello(
             type="hello", protocol=1, worker_id=session.worker_id, capabilities=[], capacity=session.capacity,
             resource_keys=session.keys,
@@ -242,7 +242,7 @@ class Hub:
     async def _resume(
         self, session: Session, wanted: messages.Resume
     ) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-        """What of a session is still held goes on; what its worker does not name is given up."""
+        """Renew the held deliveries that the worker lists, and release the others. Return (resumed, lost)."""
         store = self.node.stores.of(session.environment_id)
         listed = dict.fromkeys((item.task_id, item.epoch) for item in wanted.deliveries)
 
@@ -271,7 +271,7 @@ class Hub:
             if result.lease_until is None:
                 session.drop((h.task_id, h.epoch))
             elif result.over is not None:
-                held.over_at = 0.0  # it is ended at the next look
+                held.over_at = 0.0  # the next periodic check ends it
             else:
                 left = max(0, result.lease_until - now)
                 held.until = until_of(left)
@@ -284,7 +284,7 @@ class Hub:
         return resumed, lost
 
     def remembered(self, session: Session, held: Held) -> HeldTask:
-        """What this node must know of a task that another one dispatched. Blocking."""
+        """Return this node's record of a task, rebuilding it if another node dispatched the task. Blocks."""
         old = self.sessions.get(session.session_id)
         known = None if old is None else old.held.get((held.task_id, held.epoch))
         if known is not None:
@@ -299,38 +299,38 @@ class Hub:
         made.started, made.attempt = held.started, held.attempt
         return made
 
-    # ── what happens to sessions ──
+    # ── session events ──
 
     async def renew(
         self, session: Session, items: Sequence[messages.Item], progress: dict[tuple[str, int], Progress]
     ) -> dict[str, Any]:
-        """Renew, end what is over, and tell others if something went; the fields of ``renewed``."""
+        """Renew leases, end overdue attempts, and wake claims if tasks were lost. Return the fields of ``renewed``."""
         fields = await leases.renew(self.node, session, items, progress)
         if fields["lost"]:
             self.freed(session, None)
         return fields
 
     async def _end(self, session: Session, items: list[messages.Item]) -> None:
-        """End what is overdue, and tell its worker."""
+        """End overdue attempts and notify their worker."""
         beyond = {(item.task_id, item.epoch): session.held[item.task_id, item.epoch].over for item in items}
         try:
             fields = await self.renew(session, items, {})
         except (TaskMQError, TimeoutError, RuntimeError) as error:
-            log.warning("ending what is overdue: %s", error)
+            log.warning("could not end overdue attempts: %s", error)
             return
-        for lost in fields["lost"]:  # by this, or by the sweeper, which was quicker
+        for lost in fields["lost"]:  # ended here, or earlier by the sweeper
             self.cancel(session.session_id, lost["task_id"], lost["epoch"], beyond[lost["task_id"], lost["epoch"]])
 
     def cancel(self, session_id: str | None, task_id: str, epoch: int, reason: str) -> None:
-        """Tell whoever runs it, if that is here; elsewhere the next renewal says so."""
+        """Send ``cancel`` if the worker is connected to this node. Otherwise its next renewal reports it."""
         session = self.sessions.get(session_id or "")
         if session is not None and session.connection is not None:
             session.connection.say({"type": "cancel", "task_id": task_id, "epoch": epoch, "reason": reason})
 
     def freed(self, session: Session, queues: Collection[str] | None) -> None:
-        """Something left the session's hands: others may go on in these queues, and a drain may be complete.
+        """Wake claims on ``queues`` after the session released tasks, and check whether its drain is complete.
 
-        ``queues`` None: nobody knows where.
+        ``queues`` is None if the affected queues are unknown.
         """
         self.node.claims.freed(session.environment_id, queues)
         self._check_drained(session)
@@ -348,7 +348,7 @@ class Hub:
             session_rows.end(connection, session_id, time.time_ns() // 1000)
 
     async def give_back_reservations(self, session: Session) -> None:
-        """Hand back what was not started, at once."""
+        """Hand back the session's unstarted tasks immediately."""
         store = self.node.stores.of(session.environment_id)
         reserved = [token for token, held in session.held.items() if not held.started]
         if reserved:
@@ -362,7 +362,7 @@ class Hub:
         self.freed(session, None if reserved else ())
 
     def spawn(self, work: Any) -> None:
-        """Do something beside all else; a failure is a word in the log."""
+        """Run a coroutine in the background, and log its failure."""
         task: asyncio.Task[Any] = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._spawned)
@@ -370,9 +370,9 @@ class Hub:
     def _spawned(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
-            log.warning("a worker's session: %s", task.exception())
+            log.warning("background work for a worker session failed: %s", task.exception())
 
-    # ── the clock ──
+    # ── periodic checks ──
 
     async def _tick(self) -> None:
         tokens_at = seen_at = time.monotonic()
@@ -400,7 +400,7 @@ class Hub:
                     await self._note_seen()
                     await self.places.keep()
             except (TaskMQError, TimeoutError) as error:
-                log.warning("looking after sessions: %s", error)
+                log.warning("the periodic session check failed: %s", error)
 
     def _look_at(self, connection: Connection, now: float) -> None:
         settings, session = self.node.settings, connection.session
@@ -452,14 +452,15 @@ class Hub:
                 session.connection.close(4001, "SUPERSEDED")
 
     def _working(self) -> list[Session]:
-        """Sessions of workers that are there and have claimed; one that polls is there between its requests, too."""
+        """Return the connected sessions that have claimed. Polling workers count as connected between requests."""
         return [s for s in self.sessions.values() if s.queues and (s.polls or s.connection is not None)]
 
     async def _show(self, environment_id: str) -> None:
-        """Enter this node into the store's list of workers, for its own: whoever looks at the database finds them."""
+        """Add this node to the store's worker list on behalf of its workers, so that monitoring tools can see them."""
         store, node = self.node.stores.of(environment_id), self.node.settings.node
         working = [session for session in self._working() if session.environment_id == environment_id]
-        for name, takes_all in ((node, False), (f"{node}/push", True)):  # who names no handlers has all of them
+        # a session without capabilities accepts every handler
+        for name, takes_all in ((node, False), (f"{node}/push", True)):
             here = [session for session in working if takes_all is not bool(session.capabilities)]
             if here:
                 shown = self._shown(name, here)
@@ -482,12 +483,13 @@ class Hub:
             clock=time.time_ns() // 1000,
         )
 
-    # ── the end ──
+    # ── shutdown ──
 
     async def shutdown(self, grace: float | None = None) -> None:
-        """Drain every worker: reservations back, claims answered, started ones may finish; then close with 1012.
+        """Drain all workers, then close their connections with code 1012.
 
-        ``grace``: seconds for them; None: as configured.
+        Pending claims are answered and reservations are handed back. Started tasks get ``grace`` seconds to finish
+        (default: the configured grace period).
         """
         self.node.claims.shutdown()
         grace = self.node.settings.grace if grace is None else grace

@@ -1,10 +1,10 @@
-"""Renewals, and attempts whose time is over. Essay: who ends what takes too long.
+"""Renew leases, and end attempts that have exceeded their timeout or deadline.
 
-A timeout ends an attempt like a retry, a deadline its task for good, and the worker is told. A lease cannot do this. It
-says when a task may be taken from a worker that is not heard of, and its end neither waits as a retry does nor names a
-reason. So the store finds at a renewal what is over, and since a worker may not renew in time, a node also asks for
-what its sessions run, whether or not their connection is there. When the node dies the lease is left, which ends a
-little later.
+A timeout ends an attempt like a retry, a deadline ends the task permanently, and in both cases the worker is notified.
+Lease expiry cannot do this: it only determines when a task may be taken from an unresponsive worker, and it neither
+applies a retry delay nor records a reason. The store therefore detects overdue attempts during renewal. Because a
+worker may not renew in time, the node also checks the tasks of its sessions, connected or not. If the node dies, the
+lease still expires a little later.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from taskmq.server.workers.session import Session
 from taskmq.state import Progress
 
 AGAIN = 1.0
-"""Seconds before it is asked again, should the store's clock be behind or the store be away."""
+"""Seconds before an overdue attempt is checked again, in case the store is unreachable or its clock is behind."""
 
 
 async def renew(
     node: Node, session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]
 ) -> dict[str, Any]:
-    """Renew, and end what is over; the fields of ``renewed``."""
+    """Renew leases, end overdue attempts, and return the fields of ``renewed``."""
     environment, store = session.environment_id, node.stores.of(session.environment_id)
     wanted = lifecycle.wishes(session, items, progress)
     reserve = node.settings.reserve_ms * 1000
@@ -39,7 +39,7 @@ async def renew(
 
 
 def overdue(session: Session, now: float) -> list[Item]:
-    """What is over by this node's clock and was not asked for just now."""
+    """Return the deliveries that are overdue by this node's clock, and postpone their next check."""
     items = [Item(*token) for token, held in session.held.items() if held.over_at <= now]
     for item in items:
         session.held[item.task_id, item.epoch].over_at = now + AGAIN

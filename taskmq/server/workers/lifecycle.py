@@ -1,14 +1,16 @@
-"""Start, finish, release and renew: from a worker's message to the store and back. Essay: authority and repetition.
+"""Convert start, finish, release and renew messages to store operations, and their results to replies.
 
-A dispatch is an offer. What lets a handler run is ``started``, and ``started`` is given once for each epoch: to the
-session that holds the reservation, on whichever connection it asks. An answer may be lost, so every step may be
-repeated. A repeated start finds the task started in this epoch, by this session, and is told so with the same attempt.
-A repeated finish finds the task gone from its hands; then its history is asked. The settle that ended this epoch left
-a digest there: the same digest means that the answer was lost, another one that the worker has changed its mind, none
-that the lease was over before. So the cost of a lost message is a message, and never a second run.
+A dispatch is only an offer. A handler may run after ``started``, which is granted once per epoch to the session that
+holds the reservation, on any connection.
 
-Whether a step is allowed is decided by the store, by session and epoch, in the transaction that does it. Nothing here
-remembers anything that would be needed for that: a worker may go on on another node.
+Replies can be lost, so every step is idempotent. A repeated start finds the task already started by this session in
+this epoch, and returns the same attempt. A repeated finish finds that the session no longer holds the task, and
+compares its digest with the one in the task's history. An equal digest means that the reply was lost, a different one
+that the worker sent another outcome, and none that the lease had expired. A lost message therefore never causes a
+second execution.
+
+The store validates each step by session and epoch, in the transaction that applies it. This validation needs no state
+of the node, so a worker can continue on another node.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ Reply = dict[str, Any]
 
 
 def begin(session: Session, item: Item) -> Begin:
-    """The store's step of a start."""
+    """Return the store step for a start."""
     held = session.held.get((item.task_id, item.epoch))
     return Begin(
         item.task_id, item.epoch, held.lease if held else DEFAULT_LEASE, held.timeout if held is not None else None
@@ -65,11 +67,11 @@ def begin(session: Session, item: Item) -> Begin:
 
 
 def end(session: Session, item: FinishItem, max_result: int) -> End:
-    """The store's step of a finish; raises ApiError where the result is too large or too deep."""
+    """Return the store step for a finish. Raises ApiError if the result is too large or too deeply nested."""
     held = session.held.get((item.task_id, item.epoch))
-    news = held.news if held is not None else None
+    progress = held.news if held is not None else None
     if item.outcome == "success" and item.result is None:
-        return End(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, news)
+        return End(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, progress)
     result = strict_json.pack(item.result)
     if len(result) > max_result:
         raise too_large("result", max_result, "result")
@@ -81,10 +83,11 @@ def end(session: Session, item: FinishItem, max_result: int) -> End:
         "result": item.result,
         "error": None if item.error is UNSET else msgspec.structs.asdict(item.error),
         "delay_ms": None if item.delay_ms is UNSET else item.delay_ms,
-        "reason": None if item.reason is UNSET or item.outcome == "success" else item.reason,  # it is not kept of one
+        # not stored for a success
+        "reason": None if item.reason is UNSET or item.outcome == "success" else item.reason,
         "block_partition": item.block_partition,
     }
-    return End(item.task_id, item.epoch, _outcome(item, held, result), settle_digest(item.outcome, fields), news)
+    return End(item.task_id, item.epoch, _outcome(item, held, result), settle_digest(item.outcome, fields), progress)
 
 
 def _outcome(item: FinishItem, held: HeldTask | None, result: bytes) -> Ack | Retry | Defer | Dead:
@@ -100,7 +103,7 @@ def _outcome(item: FinishItem, held: HeldTask | None, result: bytes) -> Ack | Re
 
 
 def _next_delay(held: HeldTask | None) -> int:
-    """Microseconds until the next attempt, by the task's own policy."""
+    """Return the microseconds until the next attempt, according to the task's retry policy."""
     policy = policy_of(held.retry if held is not None else None)
     return policy.delay(held.attempt if held is not None else 1, random.Random())
 
@@ -114,19 +117,19 @@ def _error(item: FinishItem) -> tuple[str | None, str | None]:
 
 
 def retry_timeout(item: Keep, held: HeldTask | None) -> End:
-    """What ends an execution whose timeout is over, as a retry would."""
+    """Return the step that ends a timed-out attempt as a retry."""
     failure = {"type": "Timeout", "message": "the attempt took longer than its timeout"}
     outcome = Retry(_next_delay(held), f"{failure['type']}: {failure['message']}")
     return End(item.task_id, item.epoch, outcome, settle_digest("timeout", failure))
 
 
-# ── answers ──
+# ── replies ──
 
 
 def frees(resources: Resources, session: Session, step: Step, result: StepResult) -> bool:
-    """Whether something may be claimable now that was not before. Asked before the answer is made.
+    """Return whether the step may have made a task claimable. Must be called before ``answer``.
 
-    The end of a task that stood in no partition, had no key, and whose queue has no bound, makes room for nobody.
+    Finishing a task frees nothing if it has no partition or resource key and its queue has no concurrency limit.
     """
     if isinstance(result, Begun):
         return False
@@ -142,13 +145,13 @@ def frees(resources: Resources, session: Session, step: Step, result: StepResult
 
 
 def are_urgent(session: Session, steps: Sequence[Step]) -> bool:
-    """Whether the time of one of their tasks is limited."""
+    """Return whether any of the steps' tasks has a timeout or a deadline."""
     tasks = (session.held.get((step.task_id, step.epoch)) for step in steps)
     return any(held is not None and (held.timeout or held.deadline) for held in tasks)
 
 
 def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]) -> None:
-    """Count the starts and ends of one message."""
+    """Update the metrics for the starts and finishes of one message."""
     metrics.started.inc(sum(isinstance(result, Begun) and not result.repeated for result in results))
     pairs = zip(steps, results, strict=True)
     ends = Counter(type(step.outcome) for step, result in pairs if isinstance(step, End) and isinstance(result, Ended))
@@ -157,23 +160,23 @@ def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]
 
 
 def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, info: TaskInfo | None) -> Reply:
-    """The fields of a step's reply; with an ``error`` in them, those of its error."""
+    """Update the session and return the fields of a step's reply, which include ``error`` if the step failed."""
     token = (step.task_id, step.epoch)
-    shown: Reply = {"task_id": step.task_id, "epoch": step.epoch}
+    reply: Reply = {"task_id": step.task_id, "epoch": step.epoch}
     if isinstance(result, Begun):
-        return shown | _started(session, token, result)
+        return reply | _started(session, token, result)
     if isinstance(result, Ended):
         session.drop(token)
         for released in result.released:
             session.drop(released)
-        return shown | _ended(result)
+        return reply | _ended(result)
     if result.why == "lost":
         session.drop(token)
         repeated = None
         if isinstance(step, End) and info is not None:
             repeated = repeated_finish(info, session.session_id, step)
         if repeated is not None:
-            return shown | repeated
+            return reply | repeated
     return _refused(metrics, step, result)
 
 
@@ -183,21 +186,21 @@ def _started(session: Session, token: tuple[str, int], begun: Begun) -> Reply:
     if held is None:
         held = session.held[token] = HeldTask("", DEFAULT_LEASE, 0.0)
     held.started, held.attempt, held.until = True, begun.attempt, until_of(left)
-    shown: Reply = {"attempt": begun.attempt, "lease_ms": left // 1000, "lease_until": format_time(begun.lease_until)}
+    reply: Reply = {"attempt": begun.attempt, "lease_ms": left // 1000, "lease_until": format_time(begun.lease_until)}
     if begun.repeated:
-        shown["repeated"] = True
+        reply["repeated"] = True
     else:
         held.begun(0, begun.now)
-    return shown
+    return reply
 
 
 def _ended(ended: Ended) -> Reply:
-    shown: Reply = {"state": ended.state.value}
+    reply: Reply = {"state": ended.state.value}
     if ended.available_at is not None:
-        shown["available_at"] = format_time(ended.available_at)
+        reply["available_at"] = format_time(ended.available_at)
     if ended.released:
-        shown["released"] = [{"task_id": task_id, "epoch": epoch} for task_id, epoch in ended.released]
-    return shown
+        reply["released"] = [{"task_id": task_id, "epoch": epoch} for task_id, epoch in ended.released]
+    return reply
 
 
 def lost(item: Item | Step) -> Reply:
@@ -218,7 +221,7 @@ def _refused(metrics: Metrics, step: Step, refusal: Refusal) -> Reply:
 
 
 def repeated_finish(info: TaskInfo, session_id: str, step: End) -> Reply | None:
-    """The answer to a finish of an epoch that is over: what it was then, or ALREADY_SETTLED; None: never settled."""
+    """Return the original reply to a repeated finish, an ALREADY_SETTLED error, or None if it was never settled."""
     for attempt in info.attempts:
         if attempt.epoch == step.epoch and attempt.worker == session_id and attempt.digest is not None:
             if attempt.digest != step.digest:
@@ -246,7 +249,7 @@ def _state_then(info: TaskInfo, epoch: int, outcome: str) -> str:
 
 
 def wishes(session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]) -> list[Keep]:
-    """What to renew, for the store."""
+    """Return the store's renewal requests for these deliveries."""
     wanted = []
     for item in items:
         held = session.held.get((item.task_id, item.epoch))
@@ -257,20 +260,20 @@ def wishes(session: Session, items: Sequence[Item], progress: dict[tuple[str, in
 
 
 def keep(store: ServingStore, session_id: str, wanted: Sequence[Keep], reserve: int) -> tuple[list[Kept], int]:
-    """Renew; and the store's time. Blocking."""
+    """Renew leases, and return the results and the store's time. Blocks."""
     now = store.now()
     return store.keep(session_id, wanted, reserve=reserve, longest=LONGEST_RESERVATION), now
 
 
 def renewed(session: Session, wanted: Sequence[Keep], kept: Sequence[Kept], now: int) -> tuple[Reply, list[Step]]:
-    """The fields of ``renewed``, and the end of what its timeout or its task's deadline is over for."""
+    """Return the fields of ``renewed``, and the steps that end attempts past their timeout or deadline."""
     lost: list[Reply] = []
     cancel: list[Reply] = []
     leases: list[int] = []
     ends: list[Step] = []
-    for wish, result in zip(wanted, kept, strict=True):
-        token = (wish.task_id, wish.epoch)
-        named: Reply = {"task_id": wish.task_id, "epoch": wish.epoch}
+    for request, result in zip(wanted, kept, strict=True):
+        token = (request.task_id, request.epoch)
+        named: Reply = {"task_id": request.task_id, "epoch": request.epoch}
         held = session.held.get(token)
         if result.lease_until is None or result.over is not None:
             lost.append(named)
@@ -278,32 +281,32 @@ def renewed(session: Session, wanted: Sequence[Keep], kept: Sequence[Kept], now:
             if result.over is not None:
                 cancel.append(named | {"reason": result.over})
                 late = result.over == "deadline"
-                ends.append(Forfeit(wish.task_id, wish.epoch) if late else retry_timeout(wish, held))
+                ends.append(Forfeit(request.task_id, request.epoch) if late else retry_timeout(request, held))
             continue
         if held is None:
-            held = session.held[token] = HeldTask("", wish.lease, 0.0, started=result.started)
+            held = session.held[token] = HeldTask("", request.lease, 0.0, started=result.started)
         held.until = until_of(max(0, result.lease_until - now))
         if result.cancel:
             cancel.append(named | {"reason": "user"})
-        if result.started and result.lease_until - now >= wish.lease:  # else its task's timeout or deadline cuts it
-            leases.append(wish.lease)
+        if result.started and result.lease_until - now >= request.lease:  # otherwise a timeout or deadline shortened it
+            leases.append(request.lease)
     return {"lease_ms": min(leases, default=DEFAULT_LEASE) // 1000, "lost": lost, "cancel": cancel}, ends
 
 
 def merged_progress(held: HeldTask | None, done: float, total: Any, note: Any) -> Progress | None:
-    """News worth a write: at most one a second for each task."""
+    """Record progress, and return it if it should be written: at most once a second for each task."""
     now = time.monotonic()
-    news = Progress(done, None if total is UNSET else total, None if note is UNSET else note)
+    progress = Progress(done, None if total is UNSET else total, None if note is UNSET else note)
     if held is not None:
-        held.news = news
+        held.news = progress
         if now - held.progressed < 1.0:
             return None
         held.progressed = now
-    return news
+    return progress
 
 
 def remember_options(held: HeldTask, info: TaskInfo, now: int) -> None:
-    """What a node that did not dispatch a task must know of it. ``now``: the store's time."""
+    """Copy the options of a task that another node dispatched into ``held``. ``now`` is the store's time."""
     extras = extras_of(info)
     if isinstance(extras.get("deadline"), str):
         held.deadline = parse_time(extras["deadline"])

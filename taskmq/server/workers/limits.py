@@ -1,4 +1,4 @@
-"""What workers must keep to: numbers and deadlines."""
+"""The limits and timeouts that apply to workers."""
 
 from __future__ import annotations
 
@@ -14,46 +14,48 @@ from taskmq.server.workers.connection import DRAINED_LINGERS, ERRORS_WITHIN, MAX
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """Numbers that this server holds workers to. A cycle is ``claim_cycle_ms``."""
+    """The limits that this server enforces on workers. A cycle lasts ``claim_cycle_ms``."""
 
-    capacity: Annotated[int, Meta(description="tasks that a worker may hold, at most")]
-    capabilities: Annotated[int, Meta(description="handlers and versions of one hello")]
-    claim_tasks: Annotated[int, Meta(description="n of one claim")]
-    claim_queues: Annotated[int, Meta(description="queues of one claim")]
-    step_items: Annotated[int, Meta(description="items of one start or finish")]
-    listed_items: Annotated[int, Meta(description="items of one renew, release or resume")]
-    unanswered_requests: Annotated[int, Meta(description="of one connection; beyond them nothing more is read from it")]
-    message_bytes: Annotated[int, Meta(description="of one message, either way")]
-    result_bytes: Annotated[int, Meta(description="of one result, as JSON")]
-    heartbeat_timeout_ms: Annotated[int, Meta(description="without a message before the connection is closed")]
-    node_connections: Annotated[int, Meta(description="of all workers to this server")]
-    application_connections: Annotated[int, Meta(description="the same, of one application, if no other needs them")]
-    node_claims: Annotated[int, Meta(description="that wait or are looked after, of all workers")]
-    node_claims_at_once: Annotated[int, Meta(description="that look into the database at the same time")]
-    application_claims_at_once: Annotated[int, Meta(description="the same, of one application")]
-    claim_cycle_ms: Annotated[int, Meta(description="how long a claim waits for a task, about")]
-    empty_claims_a_cycle: Annotated[int, Meta(description="looks of a connection that find nothing; more wait")]
-    claims_a_cycle: Annotated[int | None, Meta(description="looks of one connection at all; null: as many as it likes")]
+    capacity: Annotated[int, Meta(description="maximum tasks that a worker may hold")]
+    capabilities: Annotated[int, Meta(description="maximum handler versions in one hello")]
+    claim_tasks: Annotated[int, Meta(description="maximum n of one claim")]
+    claim_queues: Annotated[int, Meta(description="maximum queues in one claim")]
+    step_items: Annotated[int, Meta(description="maximum items in one start or finish")]
+    listed_items: Annotated[int, Meta(description="maximum items in one renew, release or resume")]
+    unanswered_requests: Annotated[int, Meta(description="per connection; at this limit the server stops reading")]
+    message_bytes: Annotated[int, Meta(description="maximum size of a message in either direction")]
+    result_bytes: Annotated[int, Meta(description="maximum size of a result as JSON")]
+    heartbeat_timeout_ms: Annotated[int, Meta(description="time without a message before the connection is closed")]
+    node_connections: Annotated[int, Meta(description="maximum worker connections to this server")]
+    application_connections: Annotated[int, Meta(description="maximum per application, if no other needs them")]
+    node_claims: Annotated[int, Meta(description="maximum waiting and running claims on this server")]
+    node_claims_at_once: Annotated[int, Meta(description="maximum concurrent claim queries on this server")]
+    application_claims_at_once: Annotated[int, Meta(description="maximum concurrent claim queries per application")]
+    claim_cycle_ms: Annotated[int, Meta(description="approximate time that a claim waits for a task")]
+    empty_claims_a_cycle: Annotated[int, Meta(description="empty queries per connection and cycle; further ones wait")]
+    claims_a_cycle: Annotated[int | None, Meta(description="queries per connection and cycle; null means unlimited")]
 
 
 class Deadlines(msgspec.Struct, frozen=True, kw_only=True):
-    """After how long what happens, in milliseconds."""
+    """The timeouts of the protocol, in milliseconds."""
 
-    hello_ms: Annotated[int, Meta(description="from the upgrade to hello: close 1008 HELLO_TIMEOUT")]
-    heartbeat_ms: Annotated[int, Meta(description="between two renewals, at most, as welcome says")]
-    silence_ms: Annotated[int, Meta(description="without a message of the worker: close 1008 HEARTBEAT_TIMEOUT")]
-    reservation_ms: Annotated[int, Meta(description="from dispatch, or a renewal, to start: the task goes back")]
-    longest_reservation_ms: Annotated[int, Meta(description="the same, however often it is renewed")]
-    lease_ms: Annotated[int, Meta(description="of a started task without a renewal, unless its queue says otherwise")]
-    answer_ms: Annotated[int, Meta(description="to an answer to start, renew, finish or release")]
-    unread_ms: Annotated[int, Meta(description="for which a worker may read nothing: close 1008 SLOW_CONSUMER")]
-    drained_ms: Annotated[int, Meta(description="from drained to a close with 1000")]
-    shutdown_ms: Annotated[int, Meta(description="from a drain for shutdown to a close with 1012")]
-    errors_ms: Annotated[int, Meta(description=f"for {MAX_ERRORS} unreadable messages: close 1008 TOO_MANY_ERRORS")]
+    hello_ms: Annotated[int, Meta(description="time from the upgrade to hello before close 1008 HELLO_TIMEOUT")]
+    heartbeat_ms: Annotated[int, Meta(description="maximum interval between renewals, as announced in welcome")]
+    silence_ms: Annotated[int, Meta(description="time without a message before close 1008 HEARTBEAT_TIMEOUT")]
+    reservation_ms: Annotated[
+        int, Meta(description="time to start a task after dispatch or renewal, or it is requeued")
+    ]
+    longest_reservation_ms: Annotated[int, Meta(description="maximum length of a reservation, including renewals")]
+    lease_ms: Annotated[int, Meta(description="lease of a started task, unless its queue sets another")]
+    answer_ms: Annotated[int, Meta(description="maximum time until the reply to start, renew, finish or release")]
+    unread_ms: Annotated[int, Meta(description="time that a worker may stop reading before close 1008 SLOW_CONSUMER")]
+    drained_ms: Annotated[int, Meta(description="time from drained to close 1000")]
+    shutdown_ms: Annotated[int, Meta(description="time from a shutdown drain to close 1012")]
+    errors_ms: Annotated[int, Meta(description=f"window for {MAX_ERRORS} invalid messages: close 1008 TOO_MANY_ERRORS")]
 
 
 def limits(settings: Settings) -> Limits:
-    """Those of a server with these settings."""
+    """Return the limits of a server with these settings."""
     return Limits(
         capacity=messages.MAX_CAPACITY,
         capabilities=messages.MAX_CAPABILITIES,
@@ -77,7 +79,7 @@ def limits(settings: Settings) -> Limits:
 
 
 def deadlines(settings: Settings) -> Deadlines:
-    """Those of a server with these settings."""
+    """Return the timeouts of a server with these settings."""
     return Deadlines(
         hello_ms=round(settings.hello_timeout * 1000),
         heartbeat_ms=settings.heartbeat_ms,

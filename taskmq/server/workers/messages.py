@@ -1,4 +1,4 @@
-"""The messages of workers as types. Strict like HTTP: an unknown field or type is refused, the connection stays."""
+"""The types of the messages that workers send. Unknown fields and types are rejected, but the connection stays open."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from taskmq.server.errors import invalid
 from taskmq.server.http.requests import DAY_MS, FreeJson, Id, Name, NamePattern, Version, convert
 
 MAX_CLAIM = 100
-"""Tasks of one claim."""
+"""The maximum number of tasks in one claim."""
 MAX_ITEMS = 100
-"""Of one start or finish."""
+"""The maximum number of items in one start or finish."""
 MAX_LISTED = 1000
-"""Deliveries that a renewal, a release or a resume names."""
+"""The maximum number of deliveries in one renew, release or resume."""
 MAX_QUEUES = 64
-"""Of one claim."""
+"""The maximum number of queues in one claim."""
 MAX_CAPACITY = 1000
 MAX_CAPABILITIES = 256
 Ref = Annotated[int, Meta(ge=1, le=2**53 - 1)]
@@ -40,7 +40,7 @@ class Capability(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
 
 
 class Resume(msgspec.Struct, forbid_unknown_fields=True):
-    """A session to go on with, and what the worker holds of it."""
+    """The session to resume, and the deliveries that the worker still holds."""
 
     session_id: Id
     deliveries: Annotated[list[Item], Meta(max_length=MAX_LISTED)]
@@ -61,7 +61,7 @@ class Hello(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Claim(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Up to ``n`` tasks of these queues, by id or name. In a name ``*`` stands for any text."""
+    """Claim up to ``n`` tasks from these queues, given by id or name. In a name, ``*`` matches any characters."""
 
     type: Literal["claim"]
     ref: Ref
@@ -70,7 +70,7 @@ class Claim(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Start(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """About to run one task, or several."""
+    """Request permission to run one or more claimed tasks."""
 
     type: Literal["start"]
     ref: Ref
@@ -80,7 +80,7 @@ class Start(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Renew(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Still there, and still holding these."""
+    """Report that the worker is alive, and renew the leases of these deliveries."""
 
     type: Literal["renew"]
     ref: Ref
@@ -88,7 +88,7 @@ class Renew(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Failure(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """What a handler raised."""
+    """The exception that a handler raised."""
 
     type: str = "Error"
     message: str = ""
@@ -96,7 +96,7 @@ class Failure(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class FinishItem(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """How one execution ended."""
+    """The outcome of one attempt."""
 
     task_id: Id
     epoch: Epoch
@@ -109,7 +109,7 @@ class FinishItem(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Finish(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """How one execution ended, or several."""
+    """Report the outcome of one or more attempts."""
 
     type: Literal["finish"]
     ref: Ref
@@ -125,7 +125,7 @@ class Finish(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Release(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Hands back what was not started."""
+    """Hand back tasks that were not started."""
 
     type: Literal["release"]
     ref: Ref
@@ -133,7 +133,7 @@ class Release(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """How far a task is."""
+    """Report the progress of a task."""
 
     type: Literal["progress"]
     ref: Ref
@@ -145,7 +145,7 @@ class Progress(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Drain(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """No more claims; say when nothing is held."""
+    """Stop claiming. The server sends ``drained`` when the session holds no more tasks."""
 
     type: Literal["drain"]
     ref: Ref
@@ -164,7 +164,7 @@ KINDS: dict[str, type[Any]] = {
 }
 _SINGLE_FINISH = ("task_id", "epoch", "outcome", "error", "delay_ms", "reason")
 _ABSENT = (("block_partition", False), ("delay_ms", UNSET), ("error", UNSET), ("reason", UNSET), ("result", None))
-"""What the fields of a finish are where they are not given."""
+"""The default values of a finish's optional fields."""
 ALLOWED = {
     "success": {"result", "reason"},
     "retry": {"error", "delay_ms", "block_partition", "reason"},
@@ -174,12 +174,12 @@ ALLOWED = {
 
 
 def read(value: Any) -> Message:
-    """A decoded message as its type; raises ApiError."""
+    """Convert decoded JSON to its message type. Raises ApiError."""
     if not isinstance(value, dict):
-        raise invalid("a message is a JSON object")
+        raise invalid("a message must be a JSON object")
     kind = value.get("type")
     if not isinstance(kind, str) or kind not in KINDS:
-        raise invalid("there is no such type of message", "type")
+        raise invalid("unknown message type", "type")
     message: Message = convert(value, KINDS[kind])
     return message
 
@@ -197,22 +197,22 @@ def deliveries(message: Message) -> list[Item]:
 
 
 def started_items(message: Start) -> list[Item]:
-    """What a start names, one or many; raises ApiError."""
+    """Return the deliveries of a start message in either form. Raises ApiError."""
     single = message.task_id is not UNSET or message.epoch is not UNSET
     if single is (message.items is not UNSET):
         raise invalid("give either task_id and epoch, or items", "items")
     if message.items is not UNSET:
         return message.items
     if message.task_id is UNSET or message.epoch is UNSET:
-        raise invalid("task_id and epoch belong together", "epoch")
+        raise invalid("task_id and epoch must be given together", "epoch")
     return [Item(message.task_id, message.epoch)]
 
 
 def finished_items(message: Finish) -> list[FinishItem]:
-    """What a finish says, of one or many, each still to be checked; raises ApiError."""
+    """Return the items of a finish message in either form, before ``check_finish``. Raises ApiError."""
     if message.items is not UNSET:
         if any(getattr(message, name) is not UNSET for name in _SINGLE_FINISH) or message.result is not None:
-            raise invalid("give either the fields of one, or items", "items")
+            raise invalid("give either the fields of a single task, or items", "items")
         return message.items
     for name in ("task_id", "epoch", "outcome"):
         if getattr(message, name) is UNSET:
@@ -221,9 +221,9 @@ def finished_items(message: Finish) -> list[FinishItem]:
 
 
 def check_finish(item: FinishItem) -> None:
-    """Whether its fields are those of its outcome; raises ApiError."""
+    """Raise ApiError if the item has a field that its outcome does not allow, or an oversized reason."""
     for name, absent in _ABSENT:
         if getattr(item, name) is not absent and name not in ALLOWED[item.outcome]:
-            raise invalid(f"{name} is not for the outcome {item.outcome}", name)
+            raise invalid(f"{name} is not allowed with the outcome {item.outcome}", name)
     if item.reason is not UNSET and len(item.reason.encode()) > 256:
         raise invalid("longer than 256 bytes", "reason")

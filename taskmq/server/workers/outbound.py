@@ -1,4 +1,4 @@
-"""What leaves a connection: one line of messages, written one after the other."""
+"""Buffer a connection's outgoing messages and write them in order."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MAX_BYTES = 4 * 1_048_576
 
 
 class Outbound:
-    """Messages on their way to a worker. Beyond 256 of them or 4 MiB, ``room`` is not set."""
+    """The outbound buffer of a connection. ``room`` is cleared when it exceeds 256 messages or 4 MiB."""
 
     def __init__(self, send: Send) -> None:
         self.room = asyncio.Event()
@@ -29,7 +29,7 @@ class Outbound:
         self._since = time.monotonic()
 
     def put(self, data: bytes) -> None:
-        """Send an encoded message after those before it."""
+        """Append an encoded message to the buffer."""
         self._line.append(data)
         self._bytes += len(data)
         if len(self._line) > MAX_MESSAGES or self._bytes > MAX_BYTES:
@@ -37,11 +37,11 @@ class Outbound:
         self._filled.set()
 
     def stalled(self, now: float, most: float) -> bool:
-        """Whether a message has been waiting to be written for so many seconds."""
+        """Return whether the current write has been blocked for more than ``most`` seconds."""
         return self._sending and now - self._since > most
 
     async def run(self) -> None:
-        """Write until cancelled; raises what the socket raises."""
+        """Write messages until cancelled. Socket errors propagate."""
         while True:
             while not self._line:
                 self._filled.clear()
@@ -57,5 +57,5 @@ class Outbound:
                 self.room.set()
 
     async def flushed(self, writer: asyncio.Task[None]) -> None:
-        """What was said is sent, if that goes within a second."""
+        """Wait up to one second for the buffer to be written."""
         await until(lambda: writer.done() or not (self._line or self._sending), 1.0, 0.005)

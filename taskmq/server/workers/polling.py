@@ -1,12 +1,12 @@
-"""Workers without a WebSocket: each message is a request. Essay: a connection for one question.
+"""Serve workers that use HTTP requests instead of a WebSocket.
 
-What a socket's connection does with a message – the checks, the claim pool, the exchange with the store, what a
-repeated step is told – has nothing to do with sockets. So a request makes a connection that hears one message and keeps
-the answer, and there is no second way through any of it. What must outlast a request is in the session, and what must
-outlast a node is in the store: the next request may reach another one.
+Validation, the claim pool, batching and the handling of repeated steps do not depend on sockets. Each request therefore
+creates a ``Connection`` that handles one message and captures the reply, and both protocols share the same code. State
+that outlives a request is in the session. State that outlives a node is in the store, because the next request may
+reach another node.
 
-A caller that leaves while its claim waits takes its place in the pool with it. What was claimed for it meanwhile is
-handed back; what was on its way to it returns when its reservation is over.
+If a client disconnects while its claim is waiting, the claim leaves the pool and any tasks claimed for it are handed
+back. Tasks that were already sent become available again when their reservation expires.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _read_tasks = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _FRAME = ("type", "ref")
 
 
-# ── bodies and answers: the messages without their frame ──
+# ── request and response bodies: the messages without type and ref ──
 
 
 def _fields(kind: type[Any], *, optional: bool = False) -> list[Any]:
@@ -56,7 +56,7 @@ def _fields(kind: type[Any], *, optional: bool = False) -> list[Any]:
 
 
 def _body(name: str, kind: type[Any]) -> type[Any]:
-    """What a worker says, with its session."""
+    """Return the request body type for a worker message, with an added ``session_id``."""
     fields = [("session_id", Id), *_fields(kind)]
     return msgspec.defstruct(
         name, fields, kw_only=True, forbid_unknown_fields=True, namespace={"__doc__": kind.__doc__}
@@ -64,7 +64,7 @@ def _body(name: str, kind: type[Any]) -> type[Any]:
 
 
 def _answer(name: str, kind: type[Any]) -> type[Any]:
-    """What it hears of one task; or of several, in ``items``, where each may have an ``error``."""
+    """Return the response type for one task, or for several in ``items``, each of which may have an ``error``."""
     item = msgspec.defstruct(
         f"{name}Item", [*_fields(kind, optional=True), ("error", ErrorContent | UnsetType, UNSET)], kw_only=True
     )
@@ -73,7 +73,7 @@ def _answer(name: str, kind: type[Any]) -> type[Any]:
 
 
 class WorkerClaim(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Up to ``n`` tasks for these handlers; without any, the answer comes after about ``wait_ms``."""
+    """Claim up to ``n`` tasks for these handlers. If there are none, the response comes after about ``wait_ms``."""
 
     worker_id: Name
     capabilities: Annotated[list[messages.Capability], Meta(min_length=1, max_length=messages.MAX_CAPABILITIES)]
@@ -84,29 +84,29 @@ class WorkerClaim(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class WorkerTasks(msgspec.Struct, kw_only=True):
-    """Tasks to be started, perhaps none. ``session_id`` belongs into what is said about them."""
+    """The claimed tasks, possibly none. Include ``session_id`` in every later request about them."""
 
     session_id: Id
     tasks: list[replies.Dispatched]
 
 
-# ── a connection for one question ──
+# ── single-request connections ──
 
 
 class _Kept(Outbound):
-    """The line of a connection that leads to nobody: what is said stays here."""
+    """An outbound buffer that captures messages instead of sending them."""
 
     def __init__(self, send: Any) -> None:
         super().__init__(send)
         self.said: asyncio.Queue[bytes] = asyncio.Queue()
 
     def put(self, data: bytes) -> None:
-        """Keep a message."""
+        """Capture a message."""
         self.said.put_nowait(data)
 
 
 class Question(Connection):
-    """The connection of one request, or of what the server itself asks as a worker."""
+    """A connection without a socket, for one HTTP request or for the server's own work as a worker."""
 
     def __init__(
         self, hub: Hub, token: str, application_id: str, session: Session | None = None, caller: Identity | None = None
@@ -117,14 +117,14 @@ class Question(Connection):
         self._caller = caller
 
     async def ask(self, message: messages.Message, size: int = 0) -> Answer:
-        """The answer to a message, without its frame; raises ApiError. ``size`` is the message's, in bytes."""
+        """Handle a message of ``size`` bytes, and return the reply without type and ref. Raises ApiError."""
         assert self.session is not None
         await self._dispatch(self.session, message, self._caller, size)
         tasks: list[msgspec.Raw] = []
         while True:
             data = await self.outbound.said.get()
             answer = _read(data)
-            if "ref" not in answer:  # a cancel or a drain: the next renewal says so, too
+            if "ref" not in answer:  # a cancel or drain, which the next renewal also reports
                 continue
             if bytes(answer["type"]) == b'"error"':
                 raise _error(strict_json.loads(data))
@@ -139,7 +139,7 @@ class Question(Connection):
             await asyncio.sleep(0)  # a full dispatch has 25 messages of 1 MiB
 
     async def wait(self, claim: messages.Claim, seconds: float) -> Answer:
-        """The answer to a claim that is repeated until there are tasks, or the time is over."""
+        """Repeat a claim until it finds tasks or ``seconds`` have passed, and return the last reply."""
         end = time.monotonic() + seconds
         while True:
             answer = await self.ask(claim)
@@ -151,7 +151,7 @@ class Question(Connection):
             await asyncio.sleep(max(0.0, left))
 
     async def leave(self) -> None:
-        """It is over, whatever was asked."""
+        """Unregister the connection and cancel its pending requests."""
         self.hub.left(self)
         for task in self._tasks:
             task.cancel()
@@ -159,11 +159,11 @@ class Question(Connection):
 
 
 async def _nowhere(_: Any) -> None:
-    """No socket."""
+    """Discard an ASGI event."""
 
 
 async def _nobody() -> Any:
-    """Who would say more."""
+    """Wait forever, because no further message will arrive."""
     await asyncio.Event().wait()
 
 
@@ -187,7 +187,7 @@ async def _gone(receive: Receive) -> None:
 
 
 async def _open(call: Call, question: Question) -> Session:
-    """The session of this token's worker, or a new one; the question is its connection."""
+    """Find or create the session for this token and worker id, and attach ``question`` as its connection."""
     body, hub = call.body, question.hub
     wanted = (call.identity.token_id, body.worker_id)
     session = next((s for s in hub.sessions.values() if s.polls and (s.identity.token_id, s.worker_id) == wanted), None)
@@ -212,7 +212,7 @@ async def _open(call: Call, question: Question) -> Session:
 
 
 async def _find(call: Call) -> Session:
-    """The session that a worker names, which may be a socket's, or another node's; raises LEASE_LOST."""
+    """Return the request's session, which may belong to a WebSocket or another node. Raises LEASE_LOST."""
     hub, session_id = cast("Hub", call.workers), call.body.session_id
     session = hub.sessions.get(session_id) or await call.on_thread(_look_up, hub, call.identity, session_id)
     if session is None or session.environment_id != call.identity.environment_id:
@@ -242,7 +242,7 @@ def _look_up(hub: Hub, identity: Identity, session_id: str) -> Session | None:
 
 
 async def claim(call: Call) -> Reply:
-    """Tasks for a worker, as soon as there are some."""
+    """Claim tasks, waiting until some are available or ``wait_ms`` has passed."""
     question = _question(call)
     question.hub.check_room("", call.identity.application_id)
     session = await _open(call, question)
@@ -270,22 +270,22 @@ async def claim(call: Call) -> Reply:
 
 
 async def start(call: Call) -> Reply:
-    """Authority to run."""
+    """Start claimed tasks."""
     return await _say(call, "start")
 
 
 async def renew(call: Call) -> Reply:
-    """More time for what is held."""
+    """Renew the leases of claimed tasks."""
     return await _say(call, "renew")
 
 
 async def finish(call: Call) -> Reply:
-    """How it ended."""
+    """Report the outcomes of started tasks."""
     return await _say(call, "finish")
 
 
 async def release(call: Call) -> Reply:
-    """Back with what was not started."""
+    """Hand back tasks that were not started."""
     return await _say(call, "release")
 
 

@@ -1,7 +1,6 @@
-"""The messages of servers as types, for the schema. Workers ignore fields that they do not know.
+"""The types of the messages that servers send, used for the schema. Workers ignore unknown fields.
 
-A server makes its messages without them, by hand and in pieces, because that is faster. So the tests hold every message
-that a server says to them.
+For speed, the server builds its messages without these types. The tests validate every server message against them.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ OnlyTrue = Annotated[bool, Meta(extra_json_schema={"enum": [True]})]  # msgspec 
 
 
 class Resumed(msgspec.Struct, kw_only=True):
-    """A delivery that goes on: started it may run, reserved it may be started. ``lease_ms`` is what is left."""
+    """A resumed delivery. A started task may keep running; a reserved one may be started. ``lease_ms`` remains."""
 
     task_id: Id
     epoch: Epoch
@@ -33,7 +32,7 @@ class Resumed(msgspec.Struct, kw_only=True):
 
 
 class Welcome(msgspec.Struct, kw_only=True):
-    """The answer to hello. What is ``lost`` must be forgotten."""
+    """The reply to hello. The worker must discard the deliveries in ``lost``."""
 
     type: Literal["welcome"]
     protocol: Literal[1]
@@ -59,7 +58,7 @@ class Run(msgspec.Struct, kw_only=True):
 
 
 class Dispatched(msgspec.Struct, kw_only=True):
-    """A task that is offered. ``attempt`` is the number it has once it is started."""
+    """A task offered to the worker. ``attempt`` is the attempt number that it will have once started."""
 
     task_id: Id
     epoch: Epoch
@@ -105,7 +104,7 @@ class Empty(msgspec.Struct, kw_only=True):
 
 
 class StartedItem(msgspec.Struct, kw_only=True):
-    """The handler may run, for as long as the lease lasts."""
+    """Permission to run the handler until the lease expires."""
 
     task_id: Id
     epoch: Epoch
@@ -116,7 +115,7 @@ class StartedItem(msgspec.Struct, kw_only=True):
 
 
 class FinishedItem(msgspec.Struct, kw_only=True):
-    """What became of the task. ``released``: the rest of its run, which has gone back."""
+    """The task's new state. ``released`` lists the remaining tasks of its run, which were handed back."""
 
     task_id: Id
     epoch: Epoch
@@ -127,7 +126,7 @@ class FinishedItem(msgspec.Struct, kw_only=True):
 
 
 class RefusedItem(msgspec.Struct, kw_only=True):
-    """One of several was refused."""
+    """A rejected item of a batch."""
 
     task_id: Id
     epoch: Epoch
@@ -141,14 +140,14 @@ FinishedOrNot = Annotated[Any, Meta(extra_json_schema={"anyOf": [{"$ref": "#/$de
 
 
 class Started(StartedItem, kw_only=True):
-    """The answer to the start of one task."""
+    """The reply to a start of one task."""
 
     type: Literal["started"]
     ref: Ref
 
 
 class StartedItems(msgspec.Struct, kw_only=True):
-    """The answer to the start of several, in their order."""
+    """The reply to a start of several tasks, in request order."""
 
     type: Literal["started"]
     ref: Ref
@@ -156,14 +155,14 @@ class StartedItems(msgspec.Struct, kw_only=True):
 
 
 class Finished(FinishedItem, kw_only=True):
-    """The answer to the finish of one task."""
+    """The reply to a finish of one task."""
 
     type: Literal["finished"]
     ref: Ref
 
 
 class FinishedItems(msgspec.Struct, kw_only=True):
-    """The answer to the finish of several, in their order."""
+    """The reply to a finish of several tasks, in request order."""
 
     type: Literal["finished"]
     ref: Ref
@@ -179,9 +178,9 @@ class Cancelled(msgspec.Struct, kw_only=True):
 
 
 class Renewed(msgspec.Struct, kw_only=True):
-    """The answer to renew and progress.
+    """The reply to renew and progress.
 
-    ``lease_ms``: the shortest lease of what was named and is started; its timeout or deadline may end a task sooner.
+    ``lease_ms`` is the shortest lease among the listed started tasks. A timeout or deadline may end a task sooner.
     """
 
     type: Literal["renewed"]
@@ -192,7 +191,7 @@ class Renewed(msgspec.Struct, kw_only=True):
 
 
 class Released(msgspec.Struct, kw_only=True):
-    """The answer to release. ``unknown``: the session did not hold these, or had started them."""
+    """The reply to release. ``unknown`` lists deliveries that the session did not hold or had already started."""
 
     type: Literal["released"]
     ref: Ref
@@ -201,27 +200,27 @@ class Released(msgspec.Struct, kw_only=True):
 
 
 class Draining(msgspec.Struct, kw_only=True):
-    """The first answer to drain."""
+    """The first reply to drain."""
 
     type: Literal["draining"]
     ref: Ref
 
 
 class Drained(msgspec.Struct, kw_only=True):
-    """The last answer to drain: nothing is held, the worker may leave."""
+    """The final reply to drain. The session holds no tasks, and the worker may disconnect."""
 
     type: Literal["drained"]
     ref: Ref
 
 
 class Cancel(Cancelled, kw_only=True):
-    """A running task should stop, said without being asked."""
+    """An unsolicited request to stop a running task."""
 
     type: Literal["cancel"]
 
 
 class ServerDrain(msgspec.Struct, kw_only=True):
-    """The server is about to close the connection: claim no more, finish what runs."""
+    """The server is about to close the connection. Stop claiming and finish the running tasks."""
 
     type: Literal["drain"]
     reason: Literal["shutdown", "token"]
@@ -229,7 +228,7 @@ class ServerDrain(msgspec.Struct, kw_only=True):
 
 
 class Error(ErrorContent, kw_only=True):
-    """A request was refused; without ``ref`` it could not be read that far."""
+    """A request was rejected. ``ref`` is absent if it could not be read from the request."""
 
     type: Literal["error"]
     ref: Ref | UnsetType = UNSET

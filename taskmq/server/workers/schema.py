@@ -1,4 +1,4 @@
-"""The worker protocol as a JSON Schema, made from the types and numbers that the server itself checks with."""
+"""Generate the worker protocol's JSON Schema from the types and limits that the server validates with."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ TEMPLATE = "#/$defs/{name}"
 
 
 def document(settings: Settings) -> dict[str, Any]:
-    """What a worker may send; ``$defs/ServerMessage`` is what it hears. The numbers are those of this server."""
+    """Return the schema of worker messages, with this server's limits. ``$defs/ServerMessage`` covers the replies."""
     sent = list(messages.KINDS.values())
     kinds = [*sent, *replies.KINDS, *replies.ITEMS, limits.Deadlines]
     schemas, components = msgspec.json.schema_components(kinds, ref_template=TEMPLATE)
-    heard = {"description": "What a server may say.", "anyOf": schemas[len(sent) :][: len(replies.KINDS)]}
-    definitions = plain(components) | {"ServerMessage": heard}
+    server_message = {"description": "A message from a server.", "anyOf": schemas[len(sent) :][: len(replies.KINDS)]}
+    definitions = plain(components) | {"ServerMessage": server_message}
     _one_or_several(definitions["Start"], ("task_id", "epoch"))
     _one_or_several(definitions["Finish"], ("task_id", "epoch", "outcome"))
     for name in ("Finish", "FinishItem"):
@@ -28,7 +28,7 @@ def document(settings: Settings) -> dict[str, Any]:
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "taskmq.worker.v1",
-        "description": "A message of a worker. What a server says is $defs/ServerMessage.",
+        "description": "A message from a worker. Messages from a server are in $defs/ServerMessage.",
         "oneOf": schemas[: len(sent)],
         "$defs": definitions,
         "x-limits": msgspec.to_builtins(limits.limits(settings)),
@@ -38,15 +38,15 @@ def document(settings: Settings) -> dict[str, Any]:
 
 
 def _one_or_several(definition: dict[str, Any], single: tuple[str, ...]) -> None:
-    """Either the fields of one task, or ``items``."""
+    """Require either the fields of a single task or ``items``."""
     several = {"required": ["items"], "properties": dict.fromkeys(single, False)}
     definition["oneOf"] = [{"required": list(single), "properties": {"items": False}}, several]
 
 
 def _only(outcome: str) -> dict[str, Any]:
-    """Which fields an outcome may have; the others at most as if they were not there."""
+    """Return the rule that limits the fields that an outcome does not allow to their defaults."""
     absent = {"error": False, "delay_ms": False, "reason": False, "result": {"const": None}}
     absent["block_partition"] = {"const": False}
-    refused = {name: rule for name, rule in absent.items() if name not in messages.ALLOWED[outcome]}
+    forbidden = {name: rule for name, rule in absent.items() if name not in messages.ALLOWED[outcome]}
     this = {"properties": {"outcome": {"const": outcome}}, "required": ["outcome"]}
-    return {"if": this, "then": {"properties": refused}}
+    return {"if": this, "then": {"properties": forbidden}}

@@ -1,7 +1,7 @@
-"""A worker's session on this node: what it can run, what it holds, how much room is left.
+"""Track a worker's capabilities, deliveries and free capacity on this node.
 
-The store is the truth about what a session holds; this is a copy that makes capacity cheap to ask for. It forgets a
-delivery when its lease must be over, so that a worker that lost one gets its room back without saying so.
+The store is authoritative for the deliveries of a session; this copy makes capacity checks cheap. A delivery is dropped
+once its lease must have expired, so a worker regains the capacity of a lost task without reporting it.
 """
 
 from __future__ import annotations
@@ -24,38 +24,38 @@ from taskmq.state import Progress
 from taskmq.transport.server_store import End, Step
 
 SLACK = 1.5
-"""Seconds after the end of a lease at which the sweeper has taken it back."""
+"""Seconds after a lease expires by which the sweeper has reclaimed the task."""
 
 Token = tuple[str, int]
 
 
 @dataclass(slots=True)
 class HeldTask:
-    """A delivery in the session's hands. ``until``: monotonic time at which it must be over, if nothing renews it."""
+    """A delivery that the session holds. Unless it is renewed, it is dropped at the monotonic time ``until``."""
 
     queue_id: str
     lease: int
-    """Microseconds of its queue's lease."""
+    """The lease duration of its queue, in microseconds."""
     until: float
     started: bool = False
     attempt: int = 1
     timeout: int | None = None
     deadline: int | None = None
-    """Of its task, in the store's time."""
+    """The task's deadline, by the store's clock."""
     over_at: float = float("inf")
-    """Monotonic time at which its attempt has taken too long; ``over``: by what."""
+    """The monotonic time at which the attempt is overdue. ``over`` names the limit that applies."""
     over: Literal["timeout", "deadline"] = "timeout"
     retry: RetryWire | None = None
     progressed: float = 0.0
     news: Progress | None = None
-    """What its handler last said of its progress: its end takes it along, for no renewal may have."""
+    """The latest progress report. The finish includes it, because no renewal may have written it."""
     bound: bool = True
-    """Its end may let others go: it stands in a partition or has a resource key; or it is not known."""
+    """Whether finishing it may unblock other tasks: it has a partition or a resource key, or that is unknown."""
     leaving: bool = False
-    """Its finish is on its way into the store."""
+    """Whether its finish has been submitted to the store."""
 
     def begun(self, ago: int, now: int) -> None:
-        """It was started so many microseconds ago; it is ``now`` in the store's time."""
+        """Set ``over_at`` for an attempt that started ``ago`` microseconds before the store's time ``now``."""
         left = float("inf") if self.timeout is None else self.timeout - ago
         if self.deadline is not None and self.deadline - now < left:
             left, self.over = self.deadline - now, "deadline"
@@ -63,7 +63,7 @@ class HeldTask:
 
 
 class Socket(Protocol):
-    """A session's connection, for those who have something to say to its worker."""
+    """The methods of a connection that are used to message a session's worker."""
 
     drained_at: float | None
 
@@ -74,7 +74,7 @@ class Socket(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Session:
-    """One session; ``connection`` is None while its worker is away."""
+    """One session; ``connection`` is None while the worker is disconnected."""
 
     session_id: str
     identity: Identity
@@ -87,32 +87,32 @@ class Session:
     draining: bool = False
     drain_ref: int | None = None
     polls: bool = False
-    """Its worker comes with requests."""
+    """Whether the worker uses HTTP polling."""
     held: dict[Token, HeldTask] = field(default_factory=dict)
     freed: asyncio.Event = field(default_factory=asyncio.Event)
     seen: float = field(default_factory=time.monotonic)
     queues: set[str] = field(default_factory=set)
-    """Ids of those from which it has claimed."""
+    """The ids of the queues from which the worker has claimed."""
 
     @property
     def environment_id(self) -> str:
-        """Where it works."""
+        """The id of the session's environment."""
         return self.identity.environment_id
 
     def room(self) -> int:
-        """How many more tasks it can take."""
+        """Drop expired deliveries, and return how many more tasks the worker can take."""
         now = time.monotonic()
         for token in [token for token, held in self.held.items() if held.until < now]:
             del self.held[token]
         return self.capacity - sum(not held.leaving for held in self.held.values())
 
     def is_running(self) -> bool:
-        """Whether it has a started task."""
+        """Return whether the session holds a started task."""
         now = time.monotonic()
         return any(held.started and held.until >= now for held in self.held.values())
 
     def leave(self, steps: Iterable[Step]) -> None:
-        """These steps are about to be done. What they end takes no room from here on."""
+        """Stop counting the tasks that these steps will finish against the capacity."""
         for step in steps:
             held = self.held.get((step.task_id, step.epoch)) if isinstance(step, End) else None
             if held is not None and held.started:
@@ -120,25 +120,25 @@ class Session:
                 self.freed.set()
 
     def stay(self, steps: Iterable[Step]) -> None:
-        """What is still held of these, after all, takes room again."""
+        """Count these steps' tasks against the capacity again if they are still held."""
         for step in steps:
             held = self.held.get((step.task_id, step.epoch))
             if held is not None:
                 held.leaving = False
 
     def take(self, delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
-        """A delivery is about to be sent."""
+        """Record a delivery that is about to be sent."""
         held = self.held[delivery.id, delivery.epoch] = held_for(delivery, queue_lease, reserve)
         return held
 
     def drop(self, token: Token) -> None:
-        """It holds this one no more."""
+        """Remove a delivery from the session."""
         if self.held.pop(token, None) is not None:
             self.freed.set()
 
 
 def held_for(delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
-    """Return what a session must remember of a delivery that is about to be sent."""
+    """Return the session's record for a delivery that is about to be sent."""
     held = held_of(delivery.body, delivery.queue, queue_lease, reserve)
     held.attempt, held.deadline = delivery.attempt, delivery.deadline_at
     held.bound = delivery.partition is not None or delivery.limit_key is not None
@@ -146,7 +146,7 @@ def held_for(delivery: Delivery, queue_lease: int, reserve: int) -> HeldTask:
 
 
 def held_of(body: bytes, queue_id: str, lease: int, lasts: int) -> HeldTask:
-    """What must be remembered of a task; ``lease`` and ``lasts`` in microseconds."""
+    """Return the session's record for a task body. ``lease`` and ``lasts`` are in microseconds."""
     held = HeldTask(queue_id, lease, until_of(lasts))
     try:
         envelope = codec.decode(body)
@@ -157,12 +157,12 @@ def held_of(body: bytes, queue_id: str, lease: int, lasts: int) -> HeldTask:
 
 
 def until_of(lasts: int) -> float:
-    """The monotonic time at which something that lasts so many microseconds has been taken back."""
+    """Return the monotonic time by which a lease of ``lasts`` microseconds will have been reclaimed."""
     return time.monotonic() + lasts / 1e6 + SLACK
 
 
 def policy_of(wire: RetryWire | None) -> Retry:
-    """The retry policy of a task."""
+    """Return a task's retry policy."""
     if wire is None:
         return Retry()
     fields = msgspec.structs.asdict(wire)
