@@ -1,4 +1,4 @@
-"""Codes that a server and its clients share: of errors, and of the close of a worker's connection."""
+"""The error codes, WebSocket close codes and size limits that a server and its clients share."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Code(NamedTuple):
-    """Its HTTP status, and whether the same request may succeed later."""
+    """An error code's HTTP status, and whether the same request may succeed later."""
 
     status: int
     retryable: bool
@@ -34,19 +34,19 @@ CODES = {
 }
 
 MAX_MESSAGE = 1_048_576
-"""Bytes of a WebSocket message, either way, and of a body but a batch's."""
+"""Maximum bytes of a WebSocket message in either direction, and of a request body other than a batch."""
 MAX_BATCH_BODY = 8 * 1_048_576
 MAX_BATCH = 1000
-"""Items of a batch."""
+"""Maximum number of items in a batch."""
 MAX_PAYLOAD = 256 * 1024
-"""Bytes of a payload or result, as the server is configured by default."""
+"""Default maximum bytes of a payload or result."""
 MAX_CONTENT = 900 * 1024
-"""Bytes of a payload or result, as it can be configured at most."""
+"""The highest configurable limit for the bytes of a payload or result."""
 SUBPROTOCOL = "taskmq.worker.v1"
 
 
 class Close(NamedTuple):
-    """Why a connection ends. ``again``: whether the worker should come back."""
+    """A reason for closing a connection. ``again`` is true if the worker should reconnect."""
 
     code: int
     reason: str

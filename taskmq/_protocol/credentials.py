@@ -1,4 +1,4 @@
-"""The credentials file: one JSON object, mode 0600, that only its user can read."""
+"""The credentials file: one JSON object in a file with mode 0600."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class _File(msgspec.Struct):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credentials:
-    """A token, and what its file says of it. ``repr`` hides the token."""
+    """A token with the other fields of its credentials file. ``repr`` hides the token."""
 
     token: str = field(repr=False)
     url: str | None = None
@@ -54,12 +54,12 @@ class Credentials:
 
     @classmethod
     def read(cls, path: str) -> Credentials:
-        """Read a file; raises ConfigError with the way out."""
+        """Read a credentials file. Raise ConfigError if it is unreadable, invalid or accessible to other users."""
         data = _read_private(path)
         try:
             found = msgspec.json.decode(data, type=_File)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise ConfigError(f"{path} is no credentials file: {error}") from None
+            raise ConfigError(f"{path} is not a credentials file: {error}") from None
         if found.format != FORMAT:
             raise ConfigError(f"{path} has format {found.format}; this version of taskmq reads format {FORMAT}")
         return cls(
@@ -73,7 +73,7 @@ class Credentials:
 
 
 def _read_private(path: str) -> bytes:
-    """The bytes of a regular file of ours that nobody else can read."""
+    """Read a regular file that belongs to the current user and is not accessible to others."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
     except OSError as error:
@@ -93,5 +93,5 @@ def _read_private(path: str) -> bytes:
 
 
 def create_private(path: str) -> int:
-    """A new file of mode 0600, opened for writing; raises FileExistsError, OSError."""
+    """Create a file with mode 0600 and return its descriptor. Raise FileExistsError or another OSError."""
     return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)

@@ -1,4 +1,4 @@
-"""Who may read metrics: a Prometheus on this machine, or one that has the operator's token."""
+"""Access control for metrics: allow direct local requests, and requests with the metrics token."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Callable
 from taskmq._utils.urls import is_loopback
 
 _FORWARDED = ("forwarded", "x-forwarded-for", "x-real-ip", "via")
-"""Headers by which a proxy on this machine says that somebody else asks."""
+"""Headers that show that a local proxy is forwarding another client's request."""
 
 
 def may_scrape(client: str | None, header: Callable[[str], str | None], token: str | None) -> bool:
-    """Whether somebody at this address, with these headers, may read them."""
+    """Return whether a client with this address and these headers may read the metrics."""
     if client is not None and is_loopback(client) and not any(header(name) for name in _FORWARDED):
         return True
     given = (header("authorization") or "").removeprefix("Bearer ").strip()

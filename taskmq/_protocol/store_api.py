@@ -1,7 +1,7 @@
-"""What programs of the library say to a server: the verbs of ``transport/base.py`` that a token may use.
+"""The request and response bodies of ``/v1/store/OPERATION``.
 
-Each is a request to ``/v1/store/VERB``. Operators' hands on queues and partitions have routes of their own, which the
-library takes, too.
+These routes expose the operations of ``transport/base.py`` that a token may use. The library manages queues and
+partitions through the public routes.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ T = TypeVar("T")
 
 PATH = "/v1/store/"
 MOST = 1000
-"""Tasks that one request is about."""
+"""Maximum number of tasks in one request."""
 
 
 class Answer(msgspec.Struct, Generic[T]):
-    """Around every answer."""
+    """The envelope of every response."""
 
     data: T
 
 
 class Publish(msgspec.Struct, frozen=True):
-    """Store these messages, all or none."""
+    """A request to store messages atomically."""
 
     messages: Sequence[Message]
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """A delivery, by the token that came with it, and how it ended."""
+    """A delivery's token and its outcome."""
 
     token: str
     outcome: Outcome
@@ -44,21 +44,21 @@ class Ended(msgspec.Struct, frozen=True):
 
 
 class Exchange(msgspec.Struct, frozen=True):
-    """End these deliveries, then claim."""
+    """A request to settle deliveries and then claim tasks."""
 
     ended: Sequence[Ended] = ()
     claim: Reserve | None = None
 
 
 class Exchanged(msgspec.Struct, frozen=True):
-    """Whether each was settled, and what the claim has brought."""
+    """Whether each delivery was settled, and the result of the claim."""
 
     settled: list[bool]
     reserved: Reserved | None = None
 
 
 class Renewal(msgspec.Struct, frozen=True):
-    """A delivery that is still held, whether its handler has been started, and news of its progress."""
+    """A held delivery, whether its handler has started, and its latest progress."""
 
     token: str
     started: bool
@@ -66,13 +66,13 @@ class Renewal(msgspec.Struct, frozen=True):
 
 
 class Extend(msgspec.Struct, frozen=True):
-    """Renew these leases, and mark which of them are started."""
+    """A request to renew leases and mark deliveries as started."""
 
     items: Sequence[Renewal]
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Answer when there may be work in these queues, or after ``timeout`` seconds."""
+    """A request to wait until these queues may have work, for at most ``timeout`` seconds."""
 
     queues: Sequence[str]
     timeout: float
@@ -80,33 +80,33 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Heartbeat(msgspec.Struct, frozen=True):
-    """A worker is alive."""
+    """A worker's heartbeat."""
 
     worker: WorkerInfo
     ttl: int
 
 
 class Tasks(msgspec.Struct, frozen=True):
-    """These tasks. ``queue``: where dead letters go that are replayed."""
+    """A list of task ids. ``queue`` is the destination of replayed dead letters."""
 
     ids: Sequence[str]
     queue: str | None = None
 
 
 class Search(msgspec.Struct, frozen=True):
-    """A page of tasks."""
+    """A request for a page of tasks."""
 
     find: Find
 
 
 class Names(msgspec.Struct, frozen=True):
-    """Queues, keys or workers; none: all."""
+    """Names of queues, keys or workers. An empty list means all."""
 
     names: Sequence[str] = ()
 
 
 class Partitions(msgspec.Struct, frozen=True):
-    """Partitions of a queue."""
+    """A request for the partitions of a queue."""
 
     queue: str
     codes: Sequence[str] = ()
@@ -117,7 +117,7 @@ class Partitions(msgspec.Struct, frozen=True):
 
 
 class Listing(msgspec.Struct, frozen=True):
-    """A page of a queue's tasks in one state."""
+    """A request for a page of a queue's tasks in one state."""
 
     line: Line
 

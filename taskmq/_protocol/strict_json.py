@@ -1,11 +1,10 @@
-r"""JSON as strangers send it: read strictly, or refused with the place of the fault.
+r"""Strict parsing of untrusted JSON, with errors that name the location of the problem.
 
-A JSON library alone is too kind. It takes ``{"a": 1, "a": 2}`` (the last one wins, also when one of them is written
-``"\u0061"``), ``NaN``, half a surrogate pair, and a thousand levels until its stack ends. Each of these is a way to
-say one thing to one reader and another to the next. So: decoding, which compares keys after their escapes are gone and
-ends by itself where levels have no end; then the depth that is allowed; then the values.
+Ordinary parsers accept duplicate keys (also when one is written as ``"\u0061"``), ``NaN``, lone surrogates, and nesting
+until the stack overflows. Each of these lets two parsers read one document differently. This module first decodes the
+document, comparing keys after unescaping and stopping on runaway nesting, then checks the depth, and then the values.
 
-What has been read in this way, or was made here, is written by msgspec, ten times as fast as by ``json``.
+Values that were parsed here or created by taskmq are encoded with msgspec, which is ten times as fast as ``json``.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from typing import Any
 import msgspec
 
 MAX_DEPTH = 64
-"""Of a payload or result."""
+"""Maximum nesting depth of a payload or result."""
 OUTER_DEPTH = 6
-"""Levels of a body or message around a payload."""
+"""Nesting levels that a body or message adds around a payload."""
 MAX_DIGITS = 4300
-"""Of an integer: what Python turns into a number without being asked twice."""
+"""Maximum digits of an integer: Python's default limit for converting a string."""
 MAX_CONTAINERS = 500_000
 """Arrays and objects in one document. Each takes about 100 bytes, and the garbage collector visits all of them."""
 
@@ -33,7 +32,7 @@ _ESCAPED_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]")
 
 
 class NotStrict(ValueError):
-    """What is wrong with a document. ``field``: where, as a dotted path, if that is known."""
+    """An invalid document. ``field`` is the dotted path of the problem, if known."""
 
     def __init__(self, message: str, field: str | None = None) -> None:
         super().__init__(message)
@@ -41,7 +40,7 @@ class NotStrict(ValueError):
 
 
 def loads(data: bytes) -> Any:
-    """The value of a document in UTF-8; raises NotStrict."""
+    """Parse a UTF-8 JSON document. Raise NotStrict if it is invalid."""
     if data.startswith(b"\xef\xbb\xbf"):
         raise NotStrict("the document starts with a byte order mark")
     try:
@@ -80,7 +79,7 @@ def _check_containers(data: bytes) -> None:
 
 
 def check_depth(value: Any, field: str | None, most: int = MAX_DEPTH) -> None:
-    """Raise NotStrict if a decoded value has more levels than it may have."""
+    """Raise NotStrict if a decoded value is nested more than ``most`` levels deep."""
     level, values = 0, [value] if isinstance(value, _NESTING) else []
     while values:
         level += 1
@@ -90,12 +89,12 @@ def check_depth(value: Any, field: str | None, most: int = MAX_DEPTH) -> None:
 
 
 def dumps(value: Any) -> bytes:
-    """Compact JSON in the order of the keys, every digit as it is; raises ValueError for what JSON has not."""
+    """Encode compact JSON, preserving key order and all digits. Raise ValueError for NaN and infinity."""
     return _encode(value).encode()
 
 
 pack = msgspec.json.Encoder().encode
-"""The same for values that ``loads`` has read or this program has made: they are known to be JSON."""
+"""A faster ``dumps`` for values that are known to be valid JSON: those from ``loads`` or created by taskmq."""
 
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
@@ -107,13 +106,13 @@ def _pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         seen: set[str] = set()
         for key, _ in pairs:
             if key in seen:
-                raise NotStrict(f"the key {key[:60]!r} stands twice in one object", key[:60])
+                raise NotStrict(f"the key {key[:60]!r} appears twice in one object", key[:60])
             seen.add(key)
     return value
 
 
 def _constant(name: str) -> Any:
-    raise NotStrict(f"{name} is no JSON number")
+    raise NotStrict(f"{name} is not a JSON number")
 
 
 def _integer(text: str) -> int:
@@ -135,7 +134,7 @@ _decode = json.JSONDecoder(
 
 
 _decode_short = json.JSONDecoder(object_pairs_hook=_pairs, parse_constant=_constant, parse_float=_number).decode
-"""For texts in which no integer can be too long: without a call for each."""
+"""A decoder for documents too short to contain an oversized integer. It avoids a call per integer."""
 
 
 def _check_surrogates(value: Any, path: list[str | int]) -> None:
@@ -143,7 +142,7 @@ def _check_surrogates(value: Any, path: list[str | int]) -> None:
         try:
             value.encode()
         except UnicodeEncodeError:
-            raise NotStrict("text has half a surrogate pair", dotted(path) or None) from None
+            raise NotStrict("a string contains a lone surrogate", dotted(path) or None) from None
     elif isinstance(value, _NESTING):
         for key, inner in value.items() if isinstance(value, dict) else enumerate(value):
             _check_surrogates(key, path)

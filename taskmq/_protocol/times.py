@@ -1,4 +1,4 @@
-"""Times on the wire: RFC 3339 with an offset in, UTC with six digits out; microseconds since the epoch inside."""
+"""Convert between RFC 3339 times and microseconds since the epoch. Output is UTC with six fractional digits."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 def parse_time(text: str) -> int:
-    """Microseconds since the epoch; raises ValueError for all but an RFC 3339 time of the years 1970 to 9999."""
+    """Return microseconds since the epoch. Raise ValueError unless the text is an RFC 3339 time from 1970 to 9999."""
     match = _TIME.fullmatch(text)
     if match is None:
         raise ValueError("not a time like 2026-11-29T21:47:15.123456Z, with Z or an offset")
     year, month, day, hour, minute, second, fraction, _, sign, hours, minutes = match.groups()
     offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
     if (hours is not None and int(hours) > 23) or (minutes is not None and int(minutes) > 59):
-        raise ValueError("its offset is no offset")
+        raise ValueError("the UTC offset is out of range")
     try:
         moment = datetime(
             *(int(year), int(month), int(day), int(hour), int(minute), int(second)),
@@ -41,12 +41,12 @@ MAX_TIME = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 
 @lru_cache(256)  # the tasks of a batch have the same times
 def format_time(us: int) -> str:
-    """``2026-11-29T21:47:15.123456Z``."""
+    """Format microseconds since the epoch as ``2026-11-29T21:47:15.123456Z``."""
     seconds, fraction = divmod(us, 1_000_000)
     return f"{_second(seconds)}.{fraction:06}Z"
 
 
 @lru_cache(256)
 def _second(seconds: int) -> str:
-    """Most times that are written are of a few seconds."""
+    """Format whole seconds. This is cached because most formatted times fall within a few seconds."""
     return (_EPOCH + timedelta(seconds=seconds)).isoformat()[:19]

@@ -1,4 +1,4 @@
-"""Signatures of Standard Webhooks 1.0.0, the symmetric kind: HMAC-SHA256 with a ``whsec_`` secret."""
+"""Symmetric signatures of Standard Webhooks 1.0.0: HMAC-SHA256 with a ``whsec_`` secret."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ PREFIX = "whsec_"
 
 
 def new_secret() -> str:
-    """256 random bits."""
+    """Return a new secret of 256 random bits."""
     return PREFIX + base64.b64encode(secrets.token_bytes(32)).decode()
 
 
 def signed(message_id: str, timestamp: int, body: bytes, signed_with: Iterable[str]) -> dict[str, str]:
-    """The headers of a message, with a signature by each secret. ``timestamp``: seconds since the epoch."""
+    """Return a message's headers, with one signature per secret. ``timestamp`` is in seconds since the epoch."""
     content = b"%b.%d.%b" % (message_id.encode(), timestamp, body)
     return {
         "webhook-id": message_id,

@@ -1,4 +1,4 @@
-"""A client of a taskmq server: submit tasks, look at them, and work them off."""
+"""Clients and workers for a taskmq server: submit, inspect and run tasks."""
 
 from __future__ import annotations
 

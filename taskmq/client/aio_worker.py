@@ -1,4 +1,4 @@
-"""``AsyncWorker``: a Worker whose handlers may be coroutines, with awaitable names. Nothing is decided here."""
+"""An asyncio wrapper around ``Worker`` that also accepts coroutine functions as handlers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from taskmq.worker.os_signals import signals_of_this_process
 
 
 class _LoopWorker(Worker):
-    """A Worker whose handlers may be coroutines, run on this loop."""
+    """A Worker that runs coroutine handlers on ``loop``."""
 
     loop: asyncio.AbstractEventLoop
 
@@ -30,7 +30,7 @@ class _LoopWorker(Worker):
 
 
 class AsyncWorker:
-    """``Worker`` for asyncio: the same arguments and names, awaitable. Handlers may be coroutines."""
+    """The asyncio version of ``Worker``, with the same arguments and methods. Handlers may be coroutine functions."""
 
     def __init__(
         self,
@@ -53,25 +53,25 @@ class AsyncWorker:
         await self.stop()
 
     def handler(self, name: str, *, version: str = "v1") -> Callable[[H], H]:
-        """Register a function or coroutine function for tasks of this handler."""
+        """Return a decorator that registers a function or coroutine function as the handler ``name``."""
         return self._core.handler(name, version=version)
 
     async def start(self) -> None:
-        """Connect and work, in the background."""
+        """Connect and start running tasks in the background."""
         self._core.loop = asyncio.get_running_loop()
         self._core.start()
 
     async def run(self) -> None:
-        """Work until SIGTERM or SIGINT, then drain. Raises what ended it otherwise."""
-        loop, asked = asyncio.get_running_loop(), asyncio.Event()
+        """Run tasks until SIGTERM or SIGINT, then drain. If an error stops the worker, raise that error."""
+        loop, stop_requested = asyncio.get_running_loop(), asyncio.Event()
         with signals_of_this_process(*SIGNALS) as taken:
             for number in taken:
-                loop.add_signal_handler(number, asked.set)
+                loop.add_signal_handler(number, stop_requested.set)
             try:
                 await self.start()
-                while not asked.is_set() and not self._core.ended:
+                while not stop_requested.is_set() and not self._core.ended:
                     with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(asked.wait(), 0.2)
+                        await asyncio.wait_for(stop_requested.wait(), 0.2)
                 if not self._core.ended:
                     await self.drain(25.0)
             finally:
@@ -80,17 +80,17 @@ class AsyncWorker:
                 await self.stop()
         self._core.raise_failure()
 
-    async def drain(self, timeout: float) -> bool:  # noqa: ASYNC109 - the name that both workers have
-        """Take nothing more, let what runs end; whether the server confirmed that nothing is held."""
+    async def drain(self, timeout: float) -> bool:  # noqa: ASYNC109  # same signature as Worker.drain
+        """Stop claiming and wait for running tasks. Return whether the server confirmed that none is left."""
         return await asyncio.to_thread(self._core.drain, timeout)
 
     async def stop(self) -> None:
-        """End now."""
+        """Stop immediately; see ``Worker.stop``."""
         await asyncio.to_thread(self._core.stop)
 
 
 async def _awaited(value: Awaitable[Any]) -> tuple[Any, BaseException | None]:
-    """What it returns, or what would end the loop if it were raised in it."""
+    """Return ``(result, None)``, or ``(None, error)`` for an exception that would stop the event loop."""
     try:
         return await value, None
     except (SystemExit, KeyboardInterrupt) as error:

@@ -1,7 +1,7 @@
-"""Requests of one kind about many tasks: what comes while one is on its way goes together with the next.
+"""Batch a worker's ``start`` and ``finish`` requests.
 
-A lone task is asked about at once. Where handlers are short, a hundred of them end while the server confirms the
-hundred before.
+A single request is sent immediately. Requests that arrive while one is in flight are sent together in the next message,
+so short handlers can finish a hundred tasks while the server confirms the previous hundred.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.client.execution import Token
 
 MOST = 100
-"""Items of a message."""
+"""Maximum number of items in one message."""
 ROOM = MAX_MESSAGE - 1024
-"""Bytes for them."""
+"""Maximum size of those items in bytes."""
 
 Message = dict[str, Any]
 
 
 class Batches:
-    """Requests of one kind, ``start`` or ``finish``. Callers hold the worker's lock."""
+    """The pending requests of one type, ``start`` or ``finish``. Callers must hold the worker's lock."""
 
     def __init__(self, send: Callable[[Message], int | None]) -> None:
         self._send = send
@@ -35,16 +35,16 @@ class Batches:
         self._most = MOST
 
     def reset(self) -> None:
-        """A new connection: nothing has been asked on it."""
+        """Discard all pending requests for a new connection."""
         self._waiting.clear()
         self._ref, self._asked, self._most = None, [], MOST
 
     def add(self, token: Token, message: Message) -> None:
-        """Ask this about a task, alone or with others."""
+        """Queue a request for a task."""
         self._waiting[token] = message
 
     def go(self) -> None:
-        """Send what waits, unless an answer is awaited."""
+        """Send the queued requests, unless a request is in flight."""
         if self._ref is not None or not self._waiting:
             return
         first = next(iter(self._waiting.values()))
@@ -60,15 +60,15 @@ class Batches:
         for token in self._asked:
             del self._waiting[token]
         together = {"type": first["type"], "items": items} if len(items) > 1 else first
-        self._ref = self._send(together)  # without a connection, resuming sees to it
+        self._ref = self._send(together)  # without a connection, the request is repeated when the session resumes
 
     def answered(self, ref: int | None) -> list[Token]:
-        """The tasks that a request was about, if it was the one on its way; the next one may go."""
+        """Return the deliveries of the in-flight request if ``ref`` matches it, and allow the next request."""
         if ref is None or ref != self._ref:
             return []
         asked, self._asked, self._ref = self._asked, [], None
         return asked
 
     def one_by_one(self) -> None:
-        """A request was refused and nobody knows for which of its tasks: from here on each has its own."""
+        """Send one task per request, because the server rejected a batch without naming the task."""
         self._most = 1

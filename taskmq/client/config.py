@@ -1,4 +1,4 @@
-"""Where the server is and who we are: arguments, environment, credentials file; and what of it is unsafe."""
+"""Resolve and validate a client's URL, credentials and TLS settings."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ from taskmq.errors import ConfigError
 
 
 def resolve(url: str | None, credentials: Credentials | str | None, *, insecure: bool) -> tuple[str, Credentials]:
-    """The server's URL without a slash at its end, and the credentials; raises ConfigError."""
+    """Return the server's URL without a trailing slash, and the credentials. Raise ConfigError if either is invalid."""
     if credentials is None:
         credentials = os.environ.get("TASKMQ_CREDENTIALS_FILE") or None
     if credentials is None:
-        raise ConfigError("whose credentials? Give credentials=, or set TASKMQ_CREDENTIALS_FILE")
+        raise ConfigError("no credentials are configured: pass credentials= or set TASKMQ_CREDENTIALS_FILE")
     if not isinstance(credentials, Credentials):
         credentials = Credentials.read(os.fspath(credentials))
     found = url or os.environ.get("TASKMQ_URL") or credentials.url
     if not found:
-        raise ConfigError("where is the server? Give url=, set TASKMQ_URL, or write it into the credentials file")
+        raise ConfigError("no server URL is configured: pass url=, set TASKMQ_URL, or add it to the credentials file")
     check_url(found)
     parts = urlsplit(found)
     if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ConfigError(f"{without_secrets(found)!r} is no server's URL: it must start with http:// or https://")
+        raise ConfigError(f"{without_secrets(found)!r} is not a server URL: it must start with http:// or https://")
     if parts.username is not None or parts.query or parts.fragment:
-        raise ConfigError(f"{without_secrets(found)!r} has more than scheme, host, port and path")
+        raise ConfigError(f"{without_secrets(found)!r} may contain only a scheme, host, port and path")
     if parts.scheme == "http" and not insecure and not is_loopback(parts.hostname):
         raise ConfigError(
             f"{without_secrets(found)!r} would send the token unencrypted to another machine: use https://, "
-            "or say insecure=True"
+            "or pass insecure=True"
         )
     return found.rstrip("/"), credentials
 
 
 def trust(verify: Any) -> Any:
-    """``verify`` as an SSL context, for calls and workers alike; True: as the system does it. Raises ConfigError."""
+    """Convert ``verify`` to an SSL context, or leave it True for the system's certificates. Raise ConfigError."""
     if verify is False:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -49,4 +49,4 @@ def trust(verify: Any) -> Any:
         folder = os.path.isdir(verify)
         return ssl.create_default_context(cafile=None if folder else verify, capath=verify if folder else None)
     except OSError as error:
-        raise ConfigError(f"verify={os.fspath(verify)!r} has no certificates that can be read: {error}") from None
+        raise ConfigError(f"cannot read certificates from verify={os.fspath(verify)!r}: {error}") from None

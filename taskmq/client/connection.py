@@ -1,7 +1,7 @@
-"""A worker's connection, which comes back: connecting, sending, reading, and after how long to try again.
+"""A worker's WebSocket connection, with reconnection and backoff.
 
-The thread that reads runs a loop of asyncio, and only this loop touches the socket: two threads that read and write at
-the same time do not share a TLS line well. What is said while a message is being heard leaves without another thread.
+The reader thread runs an asyncio loop, and only that loop uses the socket, because a TLS connection is not safe for
+concurrent reads and writes from two threads. Messages sent while a message is being handled need no thread switch.
 """
 
 from __future__ import annotations
@@ -34,20 +34,20 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.client")
 
 FINAL = frozenset(close.reason for close in CLOSES if close.code == 1008 and not close.again)
-"""Words of a close with 1008 after which coming back is no use."""
+"""Reasons of close code 1008 after which the worker does not reconnect."""
 ENDING = frozenset(close.code for close in CLOSES if close.code != 1008 and not close.again)
-"""Codes of a close after which a worker does not come back: it has drained, is at fault, or goes on elsewhere."""
+"""Other close codes after which the worker does not reconnect: drained, protocol error, or superseded."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.5, 10.0
 STEADY = 60.0
-"""Seconds of connection after which pauses start short again."""
+"""Seconds that a connection must last for the backoff to reset."""
 GRANTING = ("start", "renew")
-"""Requests whose answers grant a lease, which counts from when they were sent."""
+"""Requests whose responses grant a lease. The lease counts from when the request was sent."""
 
 Message = dict[str, Any]
 
 
 class Final(Exception):
-    """Coming back is no use."""
+    """A connection error that reconnecting cannot fix."""
 
     def __init__(self, cause: TaskMQError) -> None:
         super().__init__(str(cause))
@@ -55,15 +55,15 @@ class Final(Exception):
 
 
 class _Connect(connect):
-    """It goes to the server that the worker was given, and to no other."""
+    """A WebSocket connector that does not follow redirects."""
 
     def process_redirect(self, exc: Exception) -> Exception | str:
-        """A redirect is a refusal."""
+        """Treat a redirect as a rejection."""
         return exc
 
 
 class _Quiet(ClientConnection):
-    """It writes nothing of what it sends into the log: at level DEBUG that would be the token, and tasks' payloads."""
+    """A connection without debug logging, which would expose the token and task payloads."""
 
     def __init__(self, protocol: ClientProtocol, **options: Any) -> None:
         protocol.debug = False
@@ -71,7 +71,7 @@ class _Quiet(ClientConnection):
 
 
 class Line:
-    """An open connection, for all threads. Made on the loop that has it."""
+    """A thread-safe wrapper of an open connection. Create it on the connection's event loop."""
 
     def __init__(self, link: ClientConnection) -> None:
         self._link = link
@@ -81,24 +81,24 @@ class Line:
         self._closing: asyncio.Task[None] | None = None
 
     def say(self, data: str) -> None:
-        """Send a message after those before it."""
+        """Queue a message. Messages are sent in order."""
         self._unsent.append(data)
         self._call(self._filled.set)
 
     def later(self, seconds: float, what: Callable[[], object]) -> None:
-        """Call this on the thread that reads, if the connection lasts that long."""
+        """Call ``what`` on the reader thread after ``seconds``, if the connection is still open."""
         self._call(lambda: self._loop.call_later(seconds, what))
 
     def close(self) -> None:
-        """Leave."""
+        """Close the connection with a closing handshake."""
         self._call(self._close)
 
     def close_socket(self) -> None:
-        """Be gone without a word."""
+        """Abort the connection without a closing handshake."""
         self._call(self._link.transport.abort)
 
     async def write(self) -> None:
-        """Send what there is, until cancelled, or until the connection ends, which its reader will notice."""
+        """Send queued messages until cancelled or until the connection closes, which the reader detects."""
         with contextlib.suppress(ConnectionClosed):
             while True:
                 while self._unsent:
@@ -106,25 +106,27 @@ class Line:
                 self._filled.clear()
                 await self._filled.wait()
 
-    def _call(self, what: Callable[[], object]) -> None:
-        """At once where this is the loop's own thread, or as soon as it gets to it."""
+    def _call(self, callback: Callable[[], object]) -> None:
+        """Call a function on the loop's thread: immediately if this is that thread, otherwise as soon as possible."""
         if asyncio._get_running_loop() is self._loop:
-            what()
+            callback()
         else:
-            with contextlib.suppress(RuntimeError):  # it has ended
-                self._loop.call_soon_threadsafe(what)
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(callback)
 
     def _close(self) -> None:
         self._closing = asyncio.ensure_future(self._link.close())
 
 
 class Link:
-    """One connection at a time. ``send`` is for every thread, the rest for the one that reads.
+    """A reconnecting connection. ``send`` is thread-safe; ``run`` belongs to the reader thread.
 
-    ``lock``      guards the connection, and what its user keeps of it: with two, each thread could hold the other's
-    ``hello``     makes the first message of a connection
-    ``welcomed``  is called with the answer to it, and when it was sent, before anything else can be
-    ``heard``     is called with every other message, and for the answer to a ``start`` or ``renew`` when that was sent
+    Args:
+        lock: Guards both the connection and the caller's state, because two locks could deadlock.
+        hello: Returns the first message of each connection.
+        welcomed: Called with the welcome and the time at which hello was sent, before any other message is sent.
+        heard: Called with every other message and, for a response to ``start`` or ``renew``, the request's send time.
+
     """
 
     def __init__(
@@ -145,7 +147,7 @@ class Link:
         self.socket: Line | None = None
 
     def send(self, message: Message) -> int | None:
-        """Send a request; its ref, or None without a connection: then resuming will see to it."""
+        """Send a request and return its ref. Return None if disconnected; resuming the session repeats the request."""
         with self._lock:
             if self.socket is None:
                 return None
@@ -156,13 +158,13 @@ class Link:
             return self._ref
 
     def close(self) -> None:
-        """End the connection there is."""
+        """Close the current connection, if any."""
         with self._lock:
             if self.socket is not None:
                 self.socket.close()
 
     def run(self, over: Callable[[], bool], wait: Callable[[float], object], lost: Callable[[], None]) -> None:
-        """Connect, read, come back, until it is ``over``. ``lost`` is called after each end; raises Final."""
+        """Connect, read and reconnect until ``over()`` is true. Call ``lost`` on each disconnect. May raise Final."""
         pause, first = FIRST_PAUSE, True
         while not over():
             if not first:
@@ -173,9 +175,9 @@ class Link:
                 asyncio.run(self._converse(over))
             except (ConnectionClosed, InvalidHandshake, OSError, TimeoutError, EOFError) as error:
                 if self.socket is None:
-                    log.warning("cannot connect to %s, and try again: %s", self._client.url, error)
+                    log.warning("cannot connect to %s, retrying: %s", self._client.url, error)
                 else:
-                    log.info("the connection to %s is lost: %s", self._client.url, error)
+                    log.info("lost the connection to %s: %s", self._client.url, error)
             finally:
                 with self._lock:
                     self.socket = None
@@ -226,7 +228,7 @@ class Link:
                 if closed is not None and closed.code == 1008 and closed.reason in FINAL:
                     raise Final(_of_close(closed.reason))
                 if closed is not None and closed.code in ENDING and not over():
-                    raise Final(TaskMQError(f"the server has ended this worker: {closed.code} {closed.reason}"))
+                    raise Final(TaskMQError(f"the server disconnected this worker: {closed.code} {closed.reason}"))
 
 
 async def _welcome(link: ClientConnection) -> Message:
@@ -247,6 +249,6 @@ def _refused(error: InvalidStatus) -> TaskMQError:
     return of_error(value.get("error") if isinstance(value, dict) else None, error.response.status_code)
 
 
-def _of_close(word: str) -> TaskMQError:
-    kind = {"UNAUTHENTICATED": Unauthenticated, "PERMISSION_DENIED": PermissionDenied}.get(word)
-    return ConfigError(f"the server refuses this worker: {word}") if kind is None else kind(word)
+def _of_close(reason: str) -> TaskMQError:
+    kind = {"UNAUTHENTICATED": Unauthenticated, "PERMISSION_DENIED": PermissionDenied}.get(reason)
+    return ConfigError(f"the server rejected this worker: {reason}") if kind is None else kind(reason)

@@ -1,10 +1,10 @@
-"""What the client raises. Each is the library's error of that name, with what the server said of it beside.
+"""The client's exceptions. Those named like a library exception extend it with the fields of the server's error.
 
 TaskMQError
 ├── InvalidArgument · PayloadTooLarge · IdempotencyConflict · LeaseLost ← AlreadySettled · ConfigError
 ├── Unauthenticated · PermissionDenied · NotFound · AlreadyExists · FailedPrecondition · RevisionConflict
 ├── RateLimited ← QuotaExceeded
-└── TransportError ← TransportUnavailable (nothing happened) · OutcomeUnknown (it may have)
+└── TransportError ← TransportUnavailable (not applied) · OutcomeUnknown (possibly applied)
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from taskmq.errors import ConfigError, TaskMQError, TransportError
 
 
 class Problem:
-    """What the server said: ``code status field request_id retryable retry_after details``; ``retry_after`` in s."""
+    """The fields of a server's error response. ``retry_after`` is in seconds."""
 
     code: str = ""
     status: int = 0
@@ -39,7 +39,7 @@ class PayloadTooLarge(Problem, errors.PayloadTooLarge):
 
 
 class IdempotencyConflict(Problem, errors.IdempotencyConflict):
-    """The key belongs to a task with other content."""
+    """The idempotency key belongs to a task with different content."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, key="", task_id="")
@@ -50,7 +50,7 @@ class LeaseLost(Problem, errors.LeaseLost):
 
 
 class AlreadySettled(LeaseLost):
-    """The epoch was finished with another outcome."""
+    """The delivery was already finished with a different outcome."""
 
 
 class Unauthenticated(Problem, TaskMQError):
@@ -58,39 +58,39 @@ class Unauthenticated(Problem, TaskMQError):
 
 
 class PermissionDenied(Problem, TaskMQError):
-    """The token has no scope for this."""
+    """The token lacks the required scope."""
 
 
 class NotFound(Problem, TaskMQError, LookupError):
-    """There is no such resource, or it belongs to somebody else."""
+    """The resource does not exist, or belongs to another environment."""
 
 
 class AlreadyExists(Problem, TaskMQError):
-    """The name is taken by something else."""
+    """A resource with this name exists and has different settings."""
 
 
 class FailedPrecondition(Problem, TaskMQError):
-    """The state forbids it."""
+    """The resource's current state does not allow the operation."""
 
 
 class RevisionConflict(Problem, TaskMQError):
-    """Somebody else has changed it since."""
+    """The resource has changed since the given revision."""
 
 
 class RateLimited(Problem, TaskMQError):
-    """Too many requests."""
+    """The token has sent too many requests."""
 
 
 class QuotaExceeded(RateLimited):
-    """A quota is used up."""
+    """A quota has been reached."""
 
 
 class TransportUnavailable(Problem, errors.TransportUnavailable):
-    """The server cannot be reached; nothing happened."""
+    """The server is unavailable; the request had no effect."""
 
 
 class OutcomeUnknown(Problem, errors.OutcomeUnknown):
-    """The answer was lost or is no answer of ours: it may or may not have happened."""
+    """The response was lost or unrecognized; the request may have taken effect."""
 
 
 KINDS: dict[str, type[Any]] = {
@@ -113,16 +113,16 @@ KINDS: dict[str, type[Any]] = {
 
 
 def of_error(content: Any, status: int = 0, retry_after: float | None = None) -> TaskMQError:
-    """The exception for an ``error`` of the server; OutcomeUnknown for what is none."""
+    """Return the exception for a server's ``error`` object, or OutcomeUnknown if the object is not recognized."""
     if not isinstance(content, dict) or not isinstance(content.get("code"), str):
-        stranger = unknown(f"the answer with status {status} is none of taskmq's")
-        stranger.status = status
-        return stranger
+        unrecognized = unknown(f"the response with status {status} is not from a taskmq server")
+        unrecognized.status = status
+        return unrecognized
     code, details = content["code"], content.get("details") or {}
     kind = KINDS.get(code)
     if kind is None:
-        certain = code == "UNAVAILABLE" and details.get("outcome") == "not_applied"
-        kind = TransportUnavailable if certain else OutcomeUnknown
+        not_applied = code == "UNAVAILABLE" and details.get("outcome") == "not_applied"
+        kind = TransportUnavailable if not_applied else OutcomeUnknown
     error = kind(str(content.get("message", code)))
     error.code, error.status, error.details = code, status, details
     error.field, error.request_id = content.get("field"), content.get("request_id")
@@ -131,19 +131,19 @@ def of_error(content: Any, status: int = 0, retry_after: float | None = None) ->
         error.limit = details.get("max", 0)
     if isinstance(error, IdempotencyConflict):
         error.task_id, error.differs = details.get("task_id", ""), tuple(details.get("differs", ()))
-    made: TaskMQError = error
-    return made
+    result: TaskMQError = error
+    return result
 
 
 def unknown(message: str) -> OutcomeUnknown:
-    """The answer was lost."""
+    """Return the error for a lost response."""
     error = OutcomeUnknown(message)
     error.details, error.retryable = {}, True
     return error
 
 
 def unavailable(message: str) -> TransportUnavailable:
-    """Nothing was sent."""
+    """Return the error for a request that was not sent."""
     error = TransportUnavailable(message)
     error.details, error.retryable = {}, True
     return error

@@ -1,4 +1,4 @@
-"""One execution in a worker's hands: what the handler sees of it, and how its end becomes a message."""
+"""A task's execution: the object that a handler receives, and the ``finish`` message for its outcome."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from taskmq.policy.lease import shutdown_is_free
 from taskmq.worker.failure import STOPPED, Interrupted, interrupted, timed_out, trace
 
 MAX_RESULT = 900 * 1024
-"""Bytes of a result that fit into a message of any server; what it is set to take may be less."""
+"""Maximum result size in bytes that fits in a message. A server may be configured with a lower limit."""
 MAX_NOTE = 256
 MAX_TRACEBACK = 12_000
 
@@ -25,7 +25,7 @@ Token = tuple[str, int]
 
 
 class RunPlace(msgspec.Struct, frozen=True):
-    """Its place in a run of an ordered partition."""
+    """A task's position in a run of an ordered partition."""
 
     id: str
     pos: int
@@ -59,7 +59,7 @@ class Dispatched(msgspec.Struct, kw_only=True):
 
 
 class Execution:
-    """What a handler gets. ``cancelled`` and ``lease_lost`` become true while it runs; look at them now and then.
+    """The argument of a handler. A long handler should check ``cancelled`` or ``lease_lost`` regularly.
 
     A handler that reads either as True and then returns has not succeeded, and its return value is discarded.
     """
@@ -72,11 +72,11 @@ class Execution:
         self._say = say
         self._progressed = 0.0
         self._news: dict[str, Any] | None = None
-        """What was said of its progress and has not been sent."""
+        """The latest progress message that has not been sent."""
         self.until = float("inf")
-        """Monotonic time at which the lease is over, if nothing renews it."""
+        """Monotonic time at which the lease expires unless it is renewed."""
         self.ends = float("inf")
-        """Monotonic time at which its timeout ends the attempt, whatever the lease."""
+        """Monotonic time at which the attempt times out, regardless of the lease."""
 
     @property
     def payload(self) -> Any:
@@ -85,12 +85,12 @@ class Execution:
 
     @property
     def cancelled(self) -> bool:
-        """Whether it should stop: somebody asked for it, its time is over, or its lease is."""
+        """Whether the handler should stop, because the task was cancelled, timed out or lost its lease."""
         return self._note_stop(self._cancelled.is_set() or self.expired)
 
     @property
     def lease_lost(self) -> bool:
-        """Whether somebody else may be running it by now: what it does to the world may be done twice."""
+        """Whether another worker may be running the task by now, so that its side effects could happen twice."""
         return self._note_stop(self.expired)
 
     @property
@@ -111,30 +111,30 @@ class Execution:
         raise interrupted()
 
     def cancel(self, *, lost: bool = False) -> None:
-        """Tell the handler to stop."""
+        """Ask the handler to stop."""
         self._lost = self._lost or lost
         self._cancelled.set()
 
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
-        """Say how far it is; at most one message a second leaves, and the last word when the handler has ended."""
-        news = {"type": "progress", "task_id": self.task.task_id, "epoch": self.task.epoch, "done": done}
-        self._news = news | _given(total=total, note=None if note is None else note[:MAX_NOTE])
+        """Report progress. At most one update per second is sent; the last one is sent when the handler returns."""
+        update = {"type": "progress", "task_id": self.task.task_id, "epoch": self.task.epoch, "done": done}
+        self._news = update | _given(total=total, note=None if note is None else note[:MAX_NOTE])
         now = monotonic()
         if now - self._progressed >= 1.0:
             self._progressed = now
             self.say_rest()
 
     def say_rest(self) -> None:
-        """Send what was said of its progress last, if that has not left yet."""
-        news, self._news = self._news, None
-        if news is not None:
-            self._say(news)
+        """Send the latest progress update if it has not been sent."""
+        update, self._news = self._news, None
+        if update is not None:
+            self._say(update)
 
 
 def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
-    """Run a handler and put its end, whatever it is, into a ``finish`` message that a server can read.
+    """Run a handler and return a valid ``finish`` message for any outcome.
 
-    A thread that died here, or a message that is refused unread, would leave the task running for ever.
+    An exception here, or a message that the server cannot parse, would leave the task running indefinitely.
     """
     message: dict[str, Any] = {"type": "finish", "task_id": task.task_id, "epoch": task.epoch}
     try:
@@ -148,7 +148,7 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
         return message | {"outcome": "defer", **_delay(signal)}
     except Dead as signal:
         return message | {"outcome": "dead", "reason": storable(signal.reason).encode()[:256].decode("utf-8", "ignore")}
-    except BaseException as error:  # also sys.exit(): it ends the handler, not the worker
+    except BaseException as error:  # includes sys.exit(), which must not stop the worker
         return message | {"outcome": "retry", "error": _failure(error)}
     try:
         result = _readable(data)
@@ -166,12 +166,12 @@ def finish_at_shutdown(task: Dispatched) -> dict[str, Any]:
 
 
 def unkept(why: str) -> dict[str, Any]:
-    """The end of an execution whose result the server does not take: running it again would not change that."""
+    """Return the outcome for a result that the server rejects. The task fails, since a retry would not help."""
     return {"outcome": "dead", "error": {"type": "InvalidResult", "message": why, "traceback": ""}}
 
 
 def _readable(data: bytes) -> Any:
-    """The result as a server reads it; raises NotStrict where it would not."""
+    """Decode a result as the server would. Raise NotStrict if the server would reject it."""
     if len(data) > MAX_RESULT:
         raise NotStrict(f"the result has {len(data)} bytes, more than {MAX_RESULT}")
     result = loads(data)
@@ -183,7 +183,7 @@ def _failure(error: BaseException) -> dict[str, str]:
     try:
         text = str(error)
     except Exception:
-        text = "an error without words: its __str__ raises"
+        text = "<exception str() failed>"
     return {"type": type(error).__name__, "message": storable(text[:4000]), "traceback": trace(error, MAX_TRACEBACK)}
 
 

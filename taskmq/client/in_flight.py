@@ -1,4 +1,4 @@
-"""What a worker holds: offered, running, or finished and not confirmed; and what each message makes of it."""
+"""Track a worker's deliveries (reserved, running, or finished but unconfirmed) and apply server messages to them."""
 
 from __future__ import annotations
 
@@ -17,65 +17,65 @@ from taskmq.client.execution import Dispatched, Execution, Token, finish_at_shut
 log = logging.getLogger("taskmq.client")
 
 AGAIN = 0.5
-"""Seconds before a message whose outcome is unknown is sent again."""
+"""Seconds before a request with an unknown outcome is repeated."""
 NOT_TAKEN = ("PAYLOAD_TOO_LARGE", "INVALID_ARGUMENT")
-"""Codes that refuse what a finish says, not that it is said."""
+"""Error codes that reject the content of a ``finish`` message while the worker still holds the task."""
 
 Message = dict[str, Any]
 
 
 class Held:
-    """A delivery."""
+    """A delivery that the worker holds."""
 
     def __init__(self, execution: Execution) -> None:
         self.execution = execution
         self.running = False
         self.lease = float("inf")
-        """Seconds of the lease, or reservation, that was granted last."""
+        """Duration in seconds of the most recent lease or reservation."""
         self.result: Message | None = None
 
 
 class HeldTasks:
-    """The deliveries of one worker. ``send`` may return without having sent: resuming sees to it.
+    """The deliveries of one worker. ``send`` may drop a request; resuming the session repeats it.
 
-    Callers hold ``lock``, the worker's.
+    Callers must hold ``lock``, the worker's lock.
     """
 
     def __init__(self, send: Callable[[Message], int | None], lock: AbstractContextManager[Any] | None = None) -> None:
         self._lock = lock or threading.RLock()
         self.queue: queue.SimpleQueue[Held | None] = queue.SimpleQueue()
         self.shorter = threading.Event()
-        """Set when a lease is granted that is shorter than the one that ``shortest`` told last."""
+        """Set when a lease is granted that is shorter than the last result of ``shortest``."""
         self._told = float("inf")
         self._stray: set[Held] = set()
-        """Lost, but their handlers still run."""
+        """Lost deliveries whose handlers are still running."""
         self._send = send
         self._held: dict[Token, Held] = {}
         self._starts, self._ends = Batches(send), Batches(send)
         self.unsaid = 0
-        """Ends that wait for others that are about to come."""
+        """Number of outcomes that are held back to be sent with the next ones."""
         self.unbegun = 0
-        """Those that were put on ``queue``, and for which no slot has asked ``may_begin`` yet."""
+        """Number of deliveries put on ``queue`` for which no worker slot has called ``may_begin``."""
 
     def __len__(self) -> int:
         return len(self._held) + len(self._stray)
 
     def busy(self) -> int:
-        """Those that take a slot, or are about to: a result that waits for its confirmation does not."""
+        """Count the deliveries that use or will use a worker slot. Unconfirmed results do not count."""
         return sum(held.result is None for held in self._held.values()) + len(self._stray)
 
     def named(self) -> list[Message]:
-        """All of them, as messages name them."""
+        """Return the task id and epoch of every delivery."""
         return [named(token) for token in self._held]
 
     def shortest(self) -> float:
-        """Seconds of the shortest lease that is held; infinite for none."""
+        """Return the shortest lease in seconds, or infinity if there is none."""
         self.shorter.clear()
         self._told = min((held.lease for held in self._held.values()), default=float("inf"))
         return self._told
 
     def cancel(self) -> None:
-        """Tell every handler to stop."""
+        """Ask every handler to stop."""
         for held in self._held.values():
             held.execution.cancel()
 
@@ -91,21 +91,21 @@ class HeldTasks:
         return any(held.result is not None for held in self._held.values())
 
     def stands(self, held: Held) -> bool:
-        """Whether it was not lost meanwhile."""
+        """Return whether the worker still holds a delivery."""
         task = held.execution.task
         return self._held.get((task.task_id, task.epoch)) is held
 
     def may_begin(self, held: Held) -> bool:
-        """Whether its handler may be called now: a lease can be over before that, when the server's answer was late."""
+        """Return whether a handler may start. Its lease can already have expired if the server's response was late."""
         self.unbegun -= 1
         if held.execution.expired:
             self.lose(_token(held))
         return self.stands(held)
 
     def ended(self, held: Held, result: Message, *, alone: bool = True) -> None:
-        """A handler has ended: its result is said until it is confirmed, or lost.
+        """Record a handler's outcome, which is resent until it is confirmed or the delivery is lost.
 
-        Not ``alone``: others are about to end, and it goes with theirs, at ``say``.
+        If ``alone`` is false, the outcome is held back and sent with others by ``say``.
         """
         self._stray.discard(held)
         self.unsaid += 1
@@ -117,14 +117,14 @@ class HeldTasks:
             self.say()
 
     def say(self) -> None:
-        """Say what has ended."""
+        """Send the pending outcomes."""
         self.unsaid = 0
         self._ends.go()
 
-    # ── what the server says ──
+    # ── server messages ──
 
     def resume(self, welcome: Message, sent: float) -> None:
-        """What of all that is held still stands; ``sent``: when it was asked."""
+        """Reconcile the deliveries with a welcome message. ``sent`` is the time at which hello was sent."""
         self._starts.reset()
         self._ends.reset()
         for lost in welcome["lost"]:
@@ -141,9 +141,9 @@ class HeldTasks:
         self._go()
 
     def hear(self, message: Message, sent: float) -> bool:
-        """One message; whether it was about what is held.
+        """Apply a server message, and return whether it answers a request about deliveries.
 
-        A lease lasts from when it was asked for, not from when it was heard of.
+        A lease counts from ``sent``, the time of the request, not from the arrival of the response.
         """
         kind = message["type"]
         asked = self._starts.answered(message.get("ref")) or self._ends.answered(message.get("ref"))
@@ -164,7 +164,7 @@ class HeldTasks:
         return bool(asked)
 
     def _answered(self, kind: str, item: Message, sent: float) -> None:
-        """What became of one task's start or finish."""
+        """Apply the response to one task's ``start`` or ``finish``."""
         token = (item["task_id"], item["epoch"])
         if "error" in item:
             self._refused(item["error"], [token])
@@ -179,7 +179,7 @@ class HeldTasks:
         held = self._held[task.task_id, task.epoch] = Held(Execution(task, self._send))
         if task.run is None or task.run.pos == 0:
             self._ask(held)
-        else:  # it waits for the one before it, for as long as that runs
+        else:  # stays reserved until the previous task of the run has finished
             self._lasts(held, task.reserve_ms / 1000)
 
     def _lasts(self, held: Held, seconds: float) -> None:
@@ -188,7 +188,7 @@ class HeldTasks:
             self.shorter.set()
 
     def _ask(self, held: Held) -> None:
-        """Have it started; or ended, if it has its result."""
+        """Queue a ``start`` request, or a ``finish`` request if the delivery has a result."""
         token = _token(held)
         if held.result is None:
             self._starts.add(token, {"type": "start", **named(token)})
@@ -200,7 +200,7 @@ class HeldTasks:
         self._ends.go()
 
     def _begin(self, held: Held, lease_ms: int, sent: float) -> None:
-        """Authority to run; a repeated one changes the lease only."""
+        """Hand a started task to a worker slot. A repeated call only updates the lease."""
         self._lasts(held, lease_ms / 1000)
         held.execution.until = sent + held.lease
         if not held.running:
@@ -223,7 +223,7 @@ class HeldTasks:
                 self._ask(held)
 
     def lose(self, token: Token) -> None:
-        """Somebody else may have it now."""
+        """Drop a delivery that another worker may now hold, and ask its handler to stop."""
         held = self._held.pop(token, None)
         if held is None:
             return
@@ -231,7 +231,7 @@ class HeldTasks:
         if held.running and held.result is None:
             self._stray.add(held)
         if held.running:
-            log.warning("the lease of task %s is lost; its result is dropped", token[0])
+            log.warning("task %s lost its lease; its result is discarded", token[0])
 
     def _renewed(self, message: Message, sent: float) -> None:
         until = sent + message["lease_ms"] / 1000
@@ -243,7 +243,7 @@ class HeldTasks:
         for item in message["lost"]:
             token = (item["task_id"], item["epoch"])
             lost = self._held.get(token)
-            if lost is not None and lost.result is None:  # else its end was stored a moment ago, or the answer says no
+            if lost is not None and lost.result is None:  # otherwise the response to finish decides
                 self.lose(token)
 
     def _cancel(self, item: Message) -> None:
@@ -252,29 +252,29 @@ class HeldTasks:
             held.execution.cancel()
 
     def _refused(self, error: Message, asked: Sequence[Token]) -> None:
-        """What was asked for deliveries is refused: it is asked again, changed, or given up, but never left lying."""
-        standing = [(token, held) for token in asked if (held := self._held.get(token)) is not None]
+        """Handle a rejected request: repeat it, replace it, or drop its deliveries."""
+        remaining = [(token, held) for token in asked if (held := self._held.get(token)) is not None]
         if error.get("retryable") or error["code"] == "TIMEOUT":
-            timer = threading.Timer(AGAIN, self._again, [standing])
+            timer = threading.Timer(AGAIN, self._again, [remaining])
             timer.daemon = True
             timer.start()
-        elif len(asked) > 1:  # for one of them, and nobody says which
+        elif len(asked) > 1:  # the error does not say which task caused it
             self._starts.one_by_one()
             self._ends.one_by_one()
-            for _, held in standing:
+            for _, held in remaining:
                 self._ask(held)
         else:
-            for token, held in standing:
+            for token, held in remaining:
                 if error["code"] in NOT_TAKEN and held.result is not None and held.result["outcome"] == "success":
                     held.result = {"type": "finish", **named(token), **unkept(error["message"])}
                     self._ask(held)
                 else:
                     self.lose(token)
 
-    def _again(self, standing: Sequence[tuple[Token, Held]]) -> None:
-        """The outcome is unknown: the same again, a little later."""
+    def _again(self, remaining: Sequence[tuple[Token, Held]]) -> None:
+        """Repeat requests whose outcome is unknown."""
         with self._lock:
-            for token, held in standing:
+            for token, held in remaining:
                 if self._held.get(token) is held:
                     self._ask(held)
             self._go()
@@ -285,5 +285,5 @@ def _token(held: Held) -> Token:
 
 
 def named(token: Token) -> Message:
-    """A delivery, as messages name it."""
+    """Return the fields that identify a delivery in messages."""
     return {"task_id": token[0], "epoch": token[1]}

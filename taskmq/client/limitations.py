@@ -1,18 +1,18 @@
-"""What the conformance suite asks and a server does not offer to tokens: scenario, or family of them → why."""
+"""The conformance scenarios, or families of scenarios, that a server does not support, with the reasons."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-_IDS = "a server knows its queues by ids: among equal ones the older goes first, whatever their names"
-_TURN = "a claim brings 100 tasks at most: that is a turn in the server's claim pool"
-_PERIOD = "a server's rates count a second or longer"
-_RECORDS = "a server keeps records until their retention is over, also those of a queue that is deleted"
-_SAMPLES = "a server keeps no samples of other programs"
-_LOCKS = "a server does the housekeeping that named leases are for"
-_OWN = "a queue on a server has the settings that it was made with until somebody changes them there, or by force"
-_STEPS = "a server's are started over HTTP, POST /v1/workflows"
-_TICKS = "a server's are made over HTTP, POST /v1/schedules"
+_IDS = "a server breaks ties between queues by id, so the older queue goes first regardless of its name"
+_TURN = "a claim returns at most 100 tasks, one turn in the server's claim pool"
+_PERIOD = "a server's rate periods are at least one second"
+_RECORDS = "a server keeps records until their retention ends, even those of a deleted queue"
+_SAMPLES = "a server does not store samples for clients"
+_LOCKS = "a server does its own maintenance, so clients get no named leases"
+_OWN = "a queue on a server keeps its initial settings until they are changed on the server or overwritten"
+_STEPS = "on a server, workflows are started with POST /v1/workflows"
+_TICKS = "on a server, schedules are created with POST /v1/schedules"
 
 LIMITATIONS: Mapping[str, str] = {
     "reserve_of_nothing_brings_nothing": _IDS,

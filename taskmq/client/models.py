@@ -1,4 +1,4 @@
-"""What the client returns. Unknown fields are ignored, so a newer server is understood."""
+"""The objects that the client returns. Unknown fields are ignored for compatibility with newer servers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq._protocol.credentials import Credentials
 
 
 class TaskFailure(msgspec.Struct, frozen=True, kw_only=True):
-    """What a handler reported."""
+    """An error that a handler reported."""
 
     type: str = ""
     message: str = ""
@@ -32,7 +32,7 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Task(msgspec.Struct, kw_only=True):
-    """A task. ``duplicate``: its key was known, it is the first one's."""
+    """A task. ``duplicate`` is true if an earlier submit with the same idempotency key created it."""
 
     task_id: str
     queue_id: str = ""
@@ -77,7 +77,7 @@ class Task(msgspec.Struct, kw_only=True):
 
     @property
     def terminal(self) -> bool:
-        """Whether it has ended."""
+        """Whether the task is in a terminal state."""
         return self.state in ("SUCCEEDED", "FAILED", "CANCELLED", "EXPIRED")
 
 
@@ -103,7 +103,7 @@ class Queue(msgspec.Struct, kw_only=True):
 
 
 class Hold(msgspec.Struct, frozen=True, kw_only=True):
-    """One rule that holds a task back."""
+    """A reason why a task cannot start."""
 
     rule: str
     text: str
@@ -124,9 +124,9 @@ class Partition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
-    """A schedule: ``waiting`` for its next tick, ``paused``, ``resting`` or ``over``; ``why`` says it in words.
+    """A schedule. ``status`` is ``waiting``, ``paused``, ``resting`` or ``over``, and ``why`` explains it.
 
-    ``definition`` is as the API has it, and may be sent again.
+    ``definition`` is in the format of the HTTP API and can be sent back unchanged.
     """
 
     schedule_id: str
@@ -142,7 +142,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScheduleVersion(msgspec.Struct, frozen=True, kw_only=True):
-    """A version of a schedule, which never changes."""
+    """An immutable version of a schedule."""
 
     schedule_id: str
     version: int
@@ -151,7 +151,7 @@ class ScheduleVersion(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Firing(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of a tick, or of all from ``nominal_at`` to ``last_nominal_at``."""
+    """The outcome of one tick, or of all ticks from ``nominal_at`` to ``last_nominal_at``."""
 
     nominal_at: datetime
     fired_at: datetime
@@ -164,7 +164,7 @@ class Firing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Scope(msgspec.Struct, frozen=True):
-    """What a token may do: in all queues, or in those of these ids."""
+    """A permission for all queues (``"*"``) or for a list of queue ids."""
 
     scope: str
     queues: str | list[str] = "*"
@@ -183,13 +183,13 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MadeToken(Token, frozen=True, kw_only=True):
-    """A new token. ``credentials`` open the server, and nobody tells them again; ``repr`` hides the secret."""
+    """A new token. The server returns its ``credentials`` only once, and ``repr`` hides the secret."""
 
     credentials: Credentials
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """Whom a token stands for."""
+    """The application, environment and scopes of a token."""
 
     token_id: str
     application: str
@@ -201,7 +201,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Quotas(msgspec.Struct, frozen=True, kw_only=True):
-    """What an application may have and do, in all its environments together; None: as much as it likes."""
+    """An application's quotas across all its environments. None means unlimited."""
 
     max_queued: int | None = None
     max_running: int | None = None
@@ -212,7 +212,7 @@ class Quotas(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
-    """What an application has; ``submits`` and ``starts``: how much of a rate's burst is taken, None without a rate."""
+    """An application's usage. ``submits`` and ``starts`` are the used part of a rate's burst, if it has a rate."""
 
     queued: int
     running: int
@@ -222,7 +222,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """The quotas of this client's application, and what of them is used."""
+    """The quotas and current usage of an application."""
 
     application: Quotas
     usage: Usage

@@ -1,4 +1,4 @@
-"""Settings of a queue: the library has them in seconds, a server in milliseconds and partly under other names."""
+"""Convert queue settings between the library (seconds) and the HTTP API (milliseconds, and some other names)."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from taskmq.client.models import Queue
 from taskmq.queue import QueueConfig, Rate
 
 _DEFAULT_LEASE = Queue(queue_id="", name="").lease_ms
-"""Of a server's queue that nobody has given another one: the library's workers bring their own."""
+"""A server queue's default lease. It maps to None, so that the library's workers use their own setting."""
 _SAME = ("weight", "order", "max_running", "max_queued", "paused", "on_dead")
 
 
 def as_server(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Settings of the library, ``asdict(QueueConfig(…))`` or some of them, as options of the client's calls."""
+    """Convert some or all fields of ``asdict(QueueConfig(…))`` to options of the client's methods."""
     options = dict(settings)
     if "rate" in options:
         rate = options.pop("rate")
@@ -28,7 +28,7 @@ def as_server(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def as_library(queue: Queue) -> QueueConfig:
-    """A server's queue as the library has it."""
+    """Convert a server's queue to a QueueConfig."""
     rate = queue.start_rate
     settings = {name: getattr(queue, name) for name in _SAME}
     return QueueConfig(
@@ -40,7 +40,7 @@ def as_library(queue: Queue) -> QueueConfig:
 
 
 def stored_config(settings: Mapping[str, Any]) -> QueueConfig:
-    """The same of what a server's store has."""
+    """Convert the settings in a ``/v1/store/stats`` response to a QueueConfig."""
     rate = settings["rate"]
     return QueueConfig(
         **{name: settings[name] for name in _SAME},

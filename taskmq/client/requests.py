@@ -1,4 +1,4 @@
-"""Every call of the API as a value: what to send, whether it may be sent again, how its answer is read. No I/O."""
+"""Describe each API call without doing I/O: its request, whether it can be retried, and how to parse the response."""
 
 from __future__ import annotations
 
@@ -34,14 +34,15 @@ from taskmq.errors import TaskMQError
 T = TypeVar("T")
 Duration = float | timedelta
 Answer = tuple[dict[str, Any], Mapping[str, str]]
-"""The data, and the headers in lower case."""
+"""A response's data and its headers, with lowercase names."""
 
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[T]):
-    """One request. ``again``: to send it twice does no more than to send it once.
+    """One request. ``again`` is true if the request is idempotent.
 
-    ``parse``: reads a whole answer instead of ``read``, which is given its data; raises msgspec.DecodeError
+    ``read`` converts the response's data. If ``parse`` is set, it decodes the whole body instead and may raise
+    msgspec.DecodeError.
     """
 
     method: str
@@ -51,21 +52,21 @@ class Call(Generic[T]):
     headers: dict[str, str] = field(default_factory=dict)
     again: bool = False
     extra: float = 0.0
-    """Seconds that the server may wait before it answers."""
+    """Seconds that the server may wait before it responds."""
     patient: bool = True
-    """Whether to wait where something has reached its limit."""
+    """Whether to retry after a 429 response."""
     parse: Callable[[bytes], T] | None = None
 
 
 def invalid(message: str, where: str | None = None) -> InvalidArgument:
-    """A wrong argument, found before anything was sent."""
+    """Return the error for an invalid argument that was detected before sending."""
     error = InvalidArgument(message)
     error.code, error.field, error.details = "INVALID_ARGUMENT", where, {}
     return error
 
 
 def ms(name: str, value: Duration) -> int:
-    """A duration in whole milliseconds."""
+    """Convert a duration to whole milliseconds."""
     if isinstance(value, timedelta):
         return round(value.total_seconds() * 1000)
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 <= value < math.inf:
@@ -74,7 +75,7 @@ def ms(name: str, value: Duration) -> int:
 
 
 def moment(name: str, value: datetime) -> str:
-    """An aware datetime as text."""
+    """Format an aware datetime for the API."""
     if not isinstance(value, datetime) or value.tzinfo is None:
         raise invalid(f"{name} must be a datetime with a time zone", name)
     return value.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
@@ -129,14 +130,14 @@ _KEY = re.compile(r"[!-~]([ -~]{0,510}[!-~])?\Z")
 
 
 def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Keywords as fields of a body: None left out, durations and times converted."""
+    """Convert keyword arguments to body fields: omit None, and convert durations and times."""
     fields: dict[str, Any] = {}
     for name, value in options.items():
         if value is None:
             continue
         if name in ("deadline", "expires_at", "available_at") and not isinstance(value, datetime):
-            twin = {"deadline": "deadline_ms", "expires_at": "expires_ms", "available_at": "delay_ms"}[name]
-            fields[twin] = ms(name, value)
+            relative_name = {"deadline": "deadline_ms", "expires_at": "expires_ms", "available_at": "delay_ms"}[name]
+            fields[relative_name] = ms(name, value)
         elif name in _DURATIONS:
             fields[_DURATIONS[name]] = ms(name, value)
         elif name in _TIMES:
@@ -149,7 +150,7 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _without(fields: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Without what is as it is anyway: a server that does not know a field yet need not."""
+    """Omit fields that have their default value, so that older servers need not know them."""
     return {
         name: value
         for name, value in fields.items()
@@ -158,7 +159,7 @@ def _without(fields: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str
 
 
 def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
-    """The body of a submission; raises InvalidArgument for types that cannot be right."""
+    """Return the body of a submit request. Raise InvalidArgument for values of the wrong type."""
     priority = options.get("priority", 0)
     if not isinstance(priority, int) or type(priority) is bool or not 0 <= priority <= 9:
         raise invalid(f"priority {priority!r:.60} is not an integer from 0 to 9", "priority")
@@ -176,11 +177,11 @@ def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def check_names(value: Any, where: str) -> None:
-    """Raise InvalidArgument where a name in an object is not text: JSON would make it text and say nothing."""
+    """Raise InvalidArgument for an object key that is not a string, which JSON would silently convert."""
     if isinstance(value, dict):
         for name, inner in value.items():
             if not isinstance(name, str):
-                raise invalid(f"the name {name!r:.60} of an object is not text", where)
+                raise invalid(f"the object key {name!r:.60} must be a string", where)
             check_names(inner, f"{where}.{name}")
     elif isinstance(value, (list, tuple)):
         for index, inner in enumerate(value):
@@ -188,7 +189,7 @@ def check_names(value: Any, where: str) -> None:
 
 
 def encode(body: Any) -> bytes:
-    """A body as JSON; raises InvalidArgument for what JSON has not."""
+    """Encode a body as JSON. Raise InvalidArgument for values that JSON cannot represent."""
     try:
         return dumps(body)
     except (TypeError, ValueError, RecursionError) as error:
@@ -201,24 +202,24 @@ def _json(method: str, path: str, read: Any, body: Any, *, again: bool, headers:
 
 
 def as_task(data: dict[str, Any], headers: Mapping[str, str]) -> Task:
-    """A task of an answer."""
+    """Convert a response to a Task."""
     task = msgspec.convert(data, Task)
     task.duplicate = headers.get("idempotency-replayed") == "true"
     return task
 
 
 def as_queue(data: dict[str, Any], headers: Mapping[str, str]) -> Queue:
-    """A queue of an answer."""
+    """Convert a response to a Queue."""
     return msgspec.convert({name: value for name, value in data.items() if value is not None}, Queue)
 
 
 def data_of(data: dict[str, Any], headers: Mapping[str, str]) -> dict[str, Any]:
-    """The data as it is."""
+    """Return a response's data unchanged."""
     return data
 
 
 def page_of(kind: type[T]) -> Callable[[dict[str, Any], Mapping[str, str]], tuple[list[T], str | None]]:
-    """Items and the next cursor."""
+    """Return a function that converts a response to its items and the next cursor."""
 
     def read(data: dict[str, Any], headers: Mapping[str, str]) -> tuple[list[T], str | None]:
         items = [{name: value for name, value in item.items() if value is not None} for item in data["items"]]
@@ -238,21 +239,23 @@ def submit_task(key: str, handler: str, options: Mapping[str, Any]) -> Call[Task
 
 
 def check_key(key: str) -> str:
-    """An idempotency key that a header can carry; raises InvalidArgument."""
+    """Return an idempotency key if it is valid in a header; otherwise raise InvalidArgument."""
     if not isinstance(key, str) or not _KEY.match(key):
-        raise invalid("the key must be 1 to 512 printable ASCII characters, no space around", "header.Idempotency-Key")
+        raise invalid(
+            "the key must be 1 to 512 printable ASCII characters without surrounding spaces", "header.Idempotency-Key"
+        )
     return key
 
 
 def batches(items: Sequence[Mapping[str, Any]]) -> list[Call[list[Task | TaskMQError]]]:
-    """``POST /v1/tasks:batch``, as many as it takes: at most 1,000 items and 8 MiB each."""
+    """Split items into ``POST /v1/tasks:batch`` calls of at most 1,000 items and 8 MiB each."""
     encoded = []
     for item in items:
         options = dict(item)
         key = options.pop("key", options.pop("idempotency_key", None))
         handler = options.pop("handler", None)
         if not isinstance(key, str):
-            raise invalid("the key must be text", "idempotency_key")
+            raise invalid("the key must be a string", "idempotency_key")
         encoded.append(encode({"idempotency_key": key, **submission(handler, options)}))
     calls = []
     chunk: list[bytes] = []
@@ -285,7 +288,7 @@ def _batch_answer(data: dict[str, Any], headers: Mapping[str, str]) -> list[Task
 
 def _id(value: str) -> str:
     if not isinstance(value, str):
-        raise invalid("an id is text")
+        raise invalid("an id must be a string")
     return quote(value, safe="")
 
 
@@ -297,7 +300,7 @@ def get_task(task_id: str, wait: Duration) -> Call[Task]:
 
 
 def list_page(path: str, kind: type[T], filters: Mapping[str, Any]) -> Call[tuple[list[T], str | None]]:
-    """One page of a list."""
+    """Return the call for one page of a list."""
     query = {}
     for name, value in filters.items():
         if value is not None:
@@ -352,7 +355,7 @@ def get_queue(queue_id: str) -> Call[Queue]:
 
 
 def update_queue(queue_id: str, if_match: int | None, options: Mapping[str, Any]) -> Call[Queue]:
-    """``PATCH /v1/queues/{id}``; None brings a default back."""
+    """``PATCH /v1/queues/{id}``. A value of None restores the default."""
     nulls = {_DURATIONS.get(name, name): None for name, value in options.items() if value is None}
     headers = {} if if_match is None else {"If-Match": f'"{if_match}"'}
     body = {**fields_of(options), **nulls}
@@ -361,14 +364,14 @@ def update_queue(queue_id: str, if_match: int | None, options: Mapping[str, Any]
 
 
 def queue_action(queue_id: str, action: str, body: dict[str, Any] | None = None) -> Call[dict[str, Any]]:
-    """pause, resume or purge."""
+    """``POST /v1/queues/{id}/{action}``, where the action is pause, resume or purge."""
     path = f"/v1/queues/{_id(queue_id)}/{action}"
     call: Call[dict[str, Any]] = _json("POST", path, data_of, body or {}, again=action != "purge")
     return call
 
 
 def purge_queue(queue_id: str, states: Sequence[str]) -> Call[dict[str, Any]]:
-    """Cancel what waits in these states."""
+    """``POST /v1/queues/{id}/purge``."""
     return queue_action(queue_id, "purge", {"states": [state.upper() for state in states]})
 
 
@@ -395,7 +398,7 @@ def partition_action(queue_id: str, partition: str, action: str) -> Call[dict[st
 
 
 def definition_body(definition: Mapping[str, Any]) -> dict[str, Any]:
-    """A schedule's definition: durations and times converted where they are not yet; raises InvalidArgument."""
+    """Convert the durations and times in a schedule's definition. Raise InvalidArgument for invalid values."""
     body = dict(definition)
     for name in ("task", "trigger", "misfire"):
         if name in body and not isinstance(body[name], Mapping):
@@ -410,13 +413,13 @@ def definition_body(definition: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _converted(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Like ``fields_of``, but what is text already stays."""
+    """Convert options like ``fields_of``, but leave strings unchanged."""
     texts = {name: value for name, value in options.items() if isinstance(value, str)}
     return {**texts, **fields_of({name: value for name, value in options.items() if name not in texts})}
 
 
 def as_schedule(data: dict[str, Any], headers: Mapping[str, str]) -> Schedule:
-    """A schedule of an answer."""
+    """Convert a response to a Schedule."""
     return msgspec.convert(data, Schedule)
 
 
@@ -429,7 +432,7 @@ def _times(data: dict[str, Any], headers: Mapping[str, str]) -> list[datetime]:
 
 
 def schedule_path(schedule_id: str, more: str = "") -> str:
-    """Of a schedule, or of something below it."""
+    """Return the path of a schedule, followed by ``more``."""
     return f"/v1/schedules/{_id(schedule_id)}{more}"
 
 
@@ -457,7 +460,7 @@ def get_schedule(schedule_id: str) -> Call[Schedule]:
 
 
 def schedule_action(schedule_id: str, action: str) -> Call[Schedule]:
-    """Pause or resume."""
+    """``POST /v1/schedules/{id}/{action}``, where the action is pause or resume."""
     call: Call[Schedule] = _json("POST", schedule_path(schedule_id, f"/{action}"), as_schedule, {}, again=True)
     return call
 
@@ -493,7 +496,7 @@ def run_schedule(schedule_id: str, key: str, at: datetime | None) -> Call[Task]:
 def create_token(
     name: str, scopes: Iterable[str | Scope], expires_at: datetime | None, environment_id: str | None
 ) -> Call[MadeToken]:
-    """``POST /v1/tokens``; each time another one."""
+    """``POST /v1/tokens``. Not idempotent: each request creates a token."""
 
     def read(data: dict[str, Any], headers: Mapping[str, str]) -> MadeToken:
         shown = msgspec.convert(data, Token)

@@ -1,6 +1,6 @@
-"""The tries of one call, for both clients: what is sent, what its answer means, whether and when to send it again.
+"""Retry logic for both clients: build each request, interpret its response, and decide whether and when to retry.
 
-A client only does the I/O and the waiting:
+A client only performs the I/O and sleeps:
 
     while True:
         try:
@@ -33,11 +33,11 @@ FAILURES = (httpx2.TransportError, TaskMQError)
 _NOT_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout)
 _AGAIN = (429, 502, 503, 504)
 _NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-"""To read the system's certificates takes 20 ms."""
+"""Used for ``http://`` URLs, because loading the system's certificates takes 20 ms."""
 
 
 class Configured:
-    """What both clients are made of; see ``Client``."""
+    """The configuration that both clients share; see ``Client``."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Configured:
         self._open({"headers": headers, "transport": transport, "verify": trusted})
 
     def _open(self, options: dict[str, Any]) -> None:
-        """Make the HTTP client beneath."""
+        """Create the underlying HTTP client."""
         raise NotImplementedError
 
     def _attempts(self, call: Call[T]) -> Attempts[T]:
@@ -67,7 +67,7 @@ class Configured:
 
 
 class Attempts(Generic[T]):
-    """All within ``timeout`` seconds, ``most`` of them beyond the first."""
+    """The attempts of one call: at most ``most`` retries, all within ``timeout`` seconds."""
 
     def __init__(self, call: Call[T], url: str, timeout: float, most: int) -> None:
         self._call = call
@@ -78,25 +78,25 @@ class Attempts(Generic[T]):
         self._end = time.monotonic() + timeout + call.extra
 
     def request(self) -> dict[str, Any]:
-        """Arguments of an httpx2 request."""
+        """Return the arguments of the next httpx2 request."""
         call, left = self._call, max(0.001, self._end - time.monotonic())
         self._status = 0
         where = {"method": call.method, "url": self._url + call.path}
         return {**where, "content": call.body, "headers": call.headers, "timeout": left}
 
     def in_time(self, chunk: bytes) -> bytes:
-        """A piece of an answer, if there is time for it: the request's own timeout is one between two pieces."""
+        """Return a response chunk, or raise if the deadline has passed. httpx2's own timeout applies per chunk."""
         if time.monotonic() > self._end:
-            raise httpx2.ReadTimeout("it took too long")
+            raise httpx2.ReadTimeout("the response exceeded the timeout")
         return chunk
 
     def answer(self, response: httpx2.Response, content: bytes) -> T:
-        """The value of an answer; raises its error."""
+        """Return the value of a response, or raise its error."""
         self._status = response.status_code
         return _read(self._call, response.status_code, response.headers, content)
 
     def pause_after(self, failure: Exception) -> float:
-        """Seconds to wait before the next try; raises the error that the failure is, where there is none."""
+        """Return the seconds to wait before retrying, or raise the failure as a TaskMQError if it cannot be retried."""
         error, sent = self._error_of(failure)
         pause = self._pause(error, sent)
         if pause is None:
@@ -104,12 +104,12 @@ class Attempts(Generic[T]):
         return pause
 
     def _error_of(self, failure: Exception) -> tuple[TaskMQError, bool]:
-        """The error, and whether the request may have reached the server."""
+        """Return the error for a failure, and whether the request may have reached the server."""
         if isinstance(failure, TaskMQError):
             return failure, True
         if isinstance(failure, _NOT_SENT):
             return unavailable(f"{self._url} cannot be reached: {failure}"), False
-        return unknown(f"the answer of {self._url} was lost: {failure}"), True
+        return unknown(f"the response from {self._url} was lost: {failure}"), True
 
     def _pause(self, error: TaskMQError, sent: bool) -> float | None:
         if self._left <= 0 or (self._status and self._status not in _AGAIN):
@@ -132,7 +132,7 @@ def _read(call: Call[T], status: int, headers: Mapping[str, str], content: bytes
         try:
             return call.parse(content)
         except msgspec.DecodeError as error:
-            raise unknown(f"the answer cannot be read: {error}") from None
+            raise unknown(f"cannot decode the response: {error}") from None
     try:
         value = strict_json.loads(content)
     except ValueError:

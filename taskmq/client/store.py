@@ -1,8 +1,7 @@
-"""``App("https://…")``: a server's environment as a store of the library, as far as a token goes.
+"""The store behind ``App("https://…")``: one environment of a server, limited to the token's scopes.
 
-What producers, workers and onlookers ask often has a route for each verb (``_protocol/store_api.py``); queues and
-partitions are steered by the same routes as by anybody. A server looks after its tasks itself, so there is nothing to
-maintain here.
+Frequent operations have their own routes (``_protocol/store_api.py``). Queues and partitions are managed through the
+public routes. The server does its own maintenance, so the maintenance operations here do nothing.
 """
 
 from __future__ import annotations
@@ -77,7 +76,7 @@ from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
 T = TypeVar("T")
 
 ROOM = MAX_BATCH_BODY - 64 * 1024
-"""Bytes of outcomes or messages in one request."""
+"""Maximum bytes of outcomes or messages in one request."""
 LONGEST_WATCH = 20.0
 _OPTIONS = {"insecure", "verify"}
 _DEFAULTS = QueueConfig()
@@ -91,21 +90,21 @@ def open_url(
     clock: Clock | None = None,
     credentials: Credentials | str | None = None,
 ) -> ServerStore:
-    """The store behind a server's URL; raises ConfigError, TransportError."""
+    """Open the store at a server's URL. Raise ConfigError or TransportError on failure."""
     parts = urlsplit(url)
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     refuse_unknown("option of a server's URL", options, _OPTIONS, ConfigError)
     if namespace != "default":
-        raise ConfigError(f"a server's token has a namespace of its own: leave out the namespace {namespace!r}")
+        raise ConfigError(f"the token determines the namespace on a server: remove the namespace {namespace!r}")
     if options.get("insecure", "0") not in ("0", "1"):
-        raise ConfigError(f"{without_secrets(url)!r}: insecure is 1 or 0")
+        raise ConfigError(f"{without_secrets(url)!r}: insecure must be 1 or 0")
     insecure = options.get("insecure") == "1"
     where, found = resolve(parts._replace(query="").geturl(), credentials, insecure=insecure)
     return ServerStore(partial(Client, where, found, insecure=insecure, verify=trust(options.get("verify", True))))
 
 
 class ServerStore:
-    """See ``transport/base.py`` for what the verbs promise. Threads may share it."""
+    """A thread-safe store that calls a server. ``transport/base.py`` specifies the operations."""
 
     name = "server"
     capabilities = Capabilities(durable=True, shared=True)
@@ -125,19 +124,19 @@ class ServerStore:
             self.close()
             if isinstance(error, NotFound) or (isinstance(error, OutcomeUnknown) and error.status):
                 raise ConfigError(
-                    f"{self._client.url} is no taskmq server that serves App: upgrade the server, or correct the URL, "
+                    f"{self._client.url} is not a taskmq server with App support: upgrade the server, or fix the URL, "
                     "which has no path unless a proxy adds one"
                 ) from error
             raise
 
     def _renew(self) -> None:
-        """Connect; a forked process must not speak on its parent's connections."""
+        """Create a new client, so that a forked process does not use its parent's connections."""
         self._client = self._connect()
 
     # ── requests ──
 
     def _ask(self, verb: str, body: Any, kind: type[T], *, again: bool = False) -> T:
-        """The answer to a verb; ``again``: it changes nothing, so it may be sent again."""
+        """Call a store operation and return its result. ``again`` marks it as safe to retry."""
         call: Call[T] = _call(verb, _encode(body), kind, again=again)
         return self._run(call)
 
@@ -157,7 +156,7 @@ class ServerStore:
             raise self._as_of_a_store(error) from error
 
     def _as_of_a_store(self, error: TaskMQError) -> TaskMQError:
-        """An error of the client as every store has it."""
+        """Convert a client error to the error that other stores raise."""
         where = self._client.url
         if isinstance(error, Unauthenticated):
             return ConfigError(f"{where} does not accept the token: it is unknown, revoked or has expired")
@@ -173,14 +172,14 @@ class ServerStore:
             return ServerAway(f"{where}: {error}")
         if isinstance(error, IdempotencyConflict):
             error.holders = error.details.get("holders", {})
-            error.tasks = dict.fromkeys(error.holders.values())  # the server has looked at them
+            error.tasks = dict.fromkeys(error.holders.values())  # the server has already read these tasks
             return error
         if isinstance(error, InvalidArgument) and error.field is not None:
             error.args = (f"{error.field}: {error}",)
         if not isinstance(error, TransportUnavailable):
             return error
         if _is_due_to(error, ssl.SSLCertVerificationError):
-            return ConfigError(f"{error}; a certificate authority of your own goes behind the URL: ?verify=FILE")
+            return ConfigError(f"{error}; to use your own certificate authority, append ?verify=FILE to the URL")
         return ServerAway(str(error))
 
     # ── producers ──
@@ -197,7 +196,7 @@ class ServerStore:
         return until_stored(lambda: self._into_queues(call), messages, RESTART)
 
     def _into_queues(self, call: Call[T]) -> T:
-        """Put tasks into queues; as everywhere, a queue is there when something is put into it."""
+        """Run a call that adds tasks to queues, creating missing queues on first use as other stores do."""
         while True:
             try:
                 return self._run(call)
@@ -208,8 +207,8 @@ class ServerStore:
                 try:
                     self._make_queue(name)
                 except ConfigError as refusal:
-                    told = f"{self._client.url} has no queue {name!r}, and the token may not make one"
-                    raise ConfigError(f"{told}: it takes the scope queues:manage, for all queues") from refusal
+                    message = f"{self._client.url} has no queue {name!r}, and the token may not create it"
+                    raise ConfigError(f"{message}: that needs the scope queues:manage for all queues") from refusal
 
     # ── workers ──
 
@@ -231,8 +230,8 @@ class ServerStore:
             last = portion is portions[-1]
             if not portion and claim is None:
                 break
-            wish = _encode(claim) if last and claim is not None else b"null"
-            body = b'{"ended":[%b],"claim":%b}' % (b",".join(portion), wish)
+            encoded_claim = _encode(claim) if last and claim is not None else b"null"
+            body = b'{"ended":[%b],"claim":%b}' % (b",".join(portion), encoded_claim)
             answer = self._run(_call("exchange", body, store_api.Exchanged))
             settled += answer.settled
             found = answer.reserved or found
@@ -242,8 +241,8 @@ class ServerStore:
         answers: list[Renewed] = []
         for start in range(0, len(params.items), store_api.MOST):
             items = params.items[start : start + store_api.MOST]
-            wishes = [store_api.Renewal(str(item.delivery.token), item.started, item.progress) for item in items]
-            answers += self._ask("extend", store_api.Extend(wishes), list[Renewed])
+            renewals = [store_api.Renewal(str(item.delivery.token), item.started, item.progress) for item in items]
+            answers += self._ask("extend", store_api.Extend(renewals), list[Renewed])
         return answers
 
     def wait(self, params: Wait) -> bool:
@@ -252,7 +251,9 @@ class ServerStore:
         return self._interruptible(lambda: self._run(call), self._waiting)
 
     def _interruptible(self, ask: Callable[[], bool], those: set[SimpleQueue[Any]]) -> bool:
-        """What a server that takes its time answers; False as soon as somebody says so to ``those`` who wait."""
+        """Return the result of a long poll, or False as soon as ``wake`` or ``close`` interrupts the waiters in
+        ``those``.
+        """
         self._check_open()
         answers: SimpleQueue[Any] = SimpleQueue()
         those.add(answers)
@@ -282,7 +283,7 @@ class ServerStore:
     def forget(self, worker_id: str) -> None:
         self._ask("forget", store_api.Names([worker_id]), type(None), again=True)
 
-    # ── what a server does itself ──
+    # ── operations that the server performs itself ──
 
     def maintain(self, params: Maintain) -> Maintained:
         self._check_open()
@@ -290,7 +291,7 @@ class ServerStore:
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
         self._check_open()
-        return False  # the server has them all
+        return False  # the server holds all locks
 
     def unlock(self, name: str, owner: str) -> None:
         self._check_open()
@@ -301,7 +302,7 @@ class ServerStore:
 
     def keep_sample(self, slot: int, data: str) -> None:
         self._check_open()
-        raise ConfigError("a server keeps no samples")
+        raise ConfigError("a server does not store samples")
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
         self._check_open()
@@ -309,7 +310,7 @@ class ServerStore:
 
     def purge(self, task_ids: Sequence[str]) -> int:
         self._check_open()
-        raise ConfigError("a server keeps records until their retention is over: a token cannot delete them")
+        raise ConfigError("a server keeps records until their retention ends: a token cannot delete them")
 
     def flush(self) -> None:
         self._check_open()
@@ -346,7 +347,7 @@ class ServerStore:
                 task = self._run(requests.get_task(task_id, min(max(0.0, timeout), LONGEST_WATCH)))
             except NotFound:
                 return True
-            return task.terminal or self.get([task_id]) == [None]  # it may have gone with its end
+            return task.terminal or self.get([task_id]) == [None]  # it may have been deleted when it finished
 
         return self._interruptible(ask, self._watching)
 
@@ -386,13 +387,13 @@ class ServerStore:
         return next(iter(self._run(requests.list_page("/v1/queues", Queue, {"name": name}))[0]), None)
 
     def _make_queue(self, name: str, config: QueueConfig = _DEFAULTS) -> tuple[Queue, bool]:
-        """The queue of this name, and whether it had to be made."""
+        """Return the named queue, creating it if necessary, and whether it was created."""
         found = self._find_queue(name)
         if found is not None:
             return found, False
         try:
             return self._run(requests.create_queue(name, as_server(asdict(config)))), True
-        except AlreadyExists:  # somebody was faster
+        except AlreadyExists:  # created concurrently
             return self._make_queue(name, config)
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
@@ -401,7 +402,7 @@ class ServerStore:
             queue, made = self._make_queue(name, wanted)
             known = as_library(queue)
             differs = [] if made else config_drift(wanted, known, known.paused)
-            unset = queue.revision == 1 and known == _DEFAULTS  # a publish has made it
+            unset = queue.revision == 1 and known == _DEFAULTS  # created implicitly by an enqueue
             if differs and (overwrite or unset):
                 settings = asdict(wanted)
                 if not overwrite and queues_to_sort(self, {name: wanted}):  # a server only reorders empty queues
@@ -473,12 +474,12 @@ def _reader(kind: Any) -> Callable[[bytes], Any]:
 
 
 def _ended(params: Settle) -> list[bytes]:
-    """What is said of each delivery that has ended."""
+    """Encode the outcome of each finished delivery."""
     return [_encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago)) for item in params.items]
 
 
 def _portions(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    """As much as fits into a request, at a time."""
+    """Split encoded outcomes into batches that each fit in one request."""
     start = size = 0
     for index, data in enumerate(ended):
         if index > start and (index - start == store_api.MOST or size + len(data) > ROOM):
@@ -489,7 +490,7 @@ def _portions(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
 
 
 def _stats(found: dict[str, Any]) -> QueueStats:
-    """A queue as it stands. Fields that this version does not know are dropped."""
+    """Convert a response to QueueStats, ignoring fields that this version does not know."""
     values = {field.name: found[field.name] for field in fields(QueueStats) if field.name in found}
     by_priority: dict[str, Any] = {
         name: {int(priority): number for priority, number in values[name].items()}

@@ -1,15 +1,18 @@
-"""A worker of a server. Essay: what it holds, and how it comes back.
+"""A worker that uses a server's WebSocket protocol.
 
-One thread reads. It connects, claims while a slot is free, and takes what comes: a ``dispatch`` becomes a ``start``,
-and only ``started`` puts a task on a slot's queue. Another thread sends heartbeats. Neither ever waits for a handler.
+The reader thread connects, claims while a worker slot is free, and handles messages: it answers a ``dispatch`` with
+``start``, and only ``started`` hands a task to a slot. A second thread sends heartbeats. Neither thread waits for a
+handler.
 
-A result leaves as ``finish`` and stays here until the server has confirmed it. When the connection breaks, handlers go
-on; the reader comes back with the session and all that is held – offered, running, or finished and not confirmed – and
-the server says which of it still stands. What was only offered is started again; what the server takes for started and
-nobody here has begun is begun now, for that is the authority; what is finished is said again; what is lost is told to
-its handler, and its result is dropped with a word in the log.
+A result is sent as ``finish`` and kept until the server confirms it. Handlers keep running when the connection breaks.
+The reader then reconnects with the session id and all deliveries, and the server reports which are still valid:
 
-``connection.py`` is the connection, ``in_flight.py`` is what is held; here is who does what, and when it ends.
+* A reserved task gets another ``start`` request.
+* A task that the server considers started begins to run, if it has not already.
+* An unconfirmed result is sent again.
+* The handler of a lost task is asked to stop, its result is discarded, and a warning is logged.
+
+``connection.py`` manages the connection and ``in_flight.py`` tracks the deliveries. This module runs the threads.
 """
 
 from __future__ import annotations
@@ -38,26 +41,40 @@ log = logging.getLogger("taskmq.client")
 sanitize_own_records()
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
-"""They end ``run``."""
+"""The signals that stop ``run``."""
 REFUSED_PAUSE = 1.0
-"""Seconds before the next claim after one that was refused for good."""
+"""Seconds before the next claim after a rejection that gives no retry delay."""
 FASTEST_BEAT = 0.25
-"""Seconds between two heartbeats however short a lease is: one that a deadline cuts is not made longer by renewing."""
+"""Minimum seconds between heartbeats. Renewing cannot extend a lease that a deadline has shortened."""
 CONFIRM_TIMEOUT = 2.0
 """Seconds that ``stop`` waits for the server to confirm the last results."""
 STRAGGLER = 0.002
-"""Seconds that the ends of a burst wait for its last task, which would otherwise cost transactions of its own."""
+"""Seconds that a burst's outcomes wait for its last task, which would otherwise need separate transactions."""
 
 Handler = Callable[[Execution], Any]
 H = TypeVar("H", bound=Callable[..., Any])
 
 
 class Worker:
-    """Works off tasks of these queues, ``capacity`` at once, on threads.
+    """A worker that runs a server's tasks on threads.
 
-    ``queues``: names or ids; in ``"api.*"`` the star stands for any text, and queues that appear later are found, too.
+    Example::
 
-    ``handlers``: ``name`` or ``(name, version)`` → function of an Execution; or use ``@worker.handler``.
+        worker = Worker(client, ["initial"], handlers={"greet": lambda execution: f"Hello {execution.payload}"})
+        worker.run()
+
+    Args:
+        client: The client that provides the server's URL and credentials.
+        queues: Queue names or ids. In a name such as ``"api.*"``, the star matches any text, including queues that are
+            created later.
+        capacity: The number of tasks that run concurrently.
+        worker_id: The worker's name. Defaults to the host name, process id and a random suffix.
+        handlers: A mapping from ``name`` or ``(name, version)`` to a function that takes an ``Execution``. Handlers can
+            also be registered with ``@worker.handler``.
+
+    Raises:
+        ConfigError: ``queues`` is empty or a single string.
+
     """
 
     def __init__(
@@ -86,18 +103,18 @@ class Worker:
         self._max_claim = 1
         self._stopping = threading.Event()
         self._draining = False
-        """For good: somebody has asked for it."""
+        """Whether a drain was requested. It is never reset."""
         self._leaving = False
-        """This connection's server shuts down; the next one may be another's."""
+        """Whether the current server is shutting down. It is reset on reconnecting."""
         self._drained = threading.Event()
         self._finished = threading.Event()
-        """It has drained, or never will: it was stopped, or has failed."""
+        """Set when the worker has drained, was stopped or has failed."""
         self._told = False
         self._failure: BaseException | None = None
         self._threads: list[threading.Thread] = []
 
     def handler(self, name: str, *, version: str = "v1") -> Callable[[H], H]:
-        """Register a function for tasks of this handler."""
+        """Return a decorator that registers a function as the handler ``name``."""
 
         def register(function: H) -> H:
             self._handlers[name, version] = function
@@ -105,7 +122,7 @@ class Worker:
 
         return register
 
-    # ── life ──
+    # ── lifecycle ──
 
     def __enter__(self) -> Worker:
         self.start()
@@ -116,7 +133,7 @@ class Worker:
         self.stop()
 
     def start(self) -> None:
-        """Connect and work, in the background."""
+        """Connect and start running tasks in the background. Raise ConfigError if no handler is registered."""
         if not self._handlers:
             raise ConfigError("the worker has no handlers: register some with @worker.handler")
         targets = [self._read, self._beat] + [self._slot] * self._capacity
@@ -125,14 +142,14 @@ class Worker:
             thread.start()
 
     def run(self) -> None:
-        """Work until SIGTERM or SIGINT, then drain. Raises what ended it otherwise."""
-        asked = threading.Event()
+        """Run tasks until SIGTERM or SIGINT, then drain. If an error stops the worker, raise that error."""
+        stop_requested = threading.Event()
         with signals_of_this_process(*SIGNALS) as taken:
             for number in taken:
-                signal.signal(number, lambda *_: asked.set())
+                signal.signal(number, lambda *_: stop_requested.set())
             try:
                 self.start()
-                while not asked.wait(0.2) and not self.ended:
+                while not stop_requested.wait(0.2) and not self.ended:
                     pass
                 if not self.ended:
                     self.drain(25.0)
@@ -142,16 +159,19 @@ class Worker:
 
     @property
     def ended(self) -> bool:
-        """Whether it works no more: it was stopped, has drained, or the server will not have it."""
+        """Whether the worker has stopped, has drained, or was rejected by the server."""
         return self._stopping.is_set()
 
     def raise_failure(self) -> None:
-        """Raise what ended it, unless that was asked for."""
+        """Raise the error that stopped the worker, if any."""
         if self._failure is not None:
             raise self._failure
 
     def drain(self, timeout: float) -> bool:
-        """Take nothing more, let what runs end; whether the server confirmed that nothing is held."""
+        """Stop claiming and wait up to ``timeout`` seconds for running tasks.
+
+        Return whether the server confirmed that the worker holds no tasks.
+        """
         with self._lock:
             self._ask_to_drain()
         self._finished.wait(timeout)
@@ -193,10 +213,10 @@ class Worker:
         for _ in range(self._capacity):
             self._held.queue.put(None)
 
-    # ── the thread that reads ──
+    # ── reader thread ──
 
     def _read(self) -> None:
-        """Connect, read, come back."""
+        """Run the connection until the worker stops, and record any fatal error."""
         try:
             self._link.run(lambda: self._stopping.is_set() or self._drained.is_set(), self._stopping.wait, self._cut)
         except Final as error:
@@ -207,7 +227,7 @@ class Worker:
         self._end()
 
     def _cut(self) -> None:
-        """The connection is gone."""
+        """Reset the state of a lost connection."""
         with self._lock:
             self._claim, self._told, self._leaving = None, False, False
 
@@ -263,7 +283,7 @@ class Worker:
             later.start()
 
     def _claim_more(self) -> None:
-        """Claim as many tasks as slots are free, unless a claim is on its way."""
+        """Claim a task for each free worker slot, unless a claim is in flight."""
         with self._lock:
             free = self._capacity - self._held.busy()
             over = self._draining or self._leaving or self._stopping.is_set()
@@ -271,20 +291,20 @@ class Worker:
                 claim = {"type": "claim", "queues": self._queues, "n": min(free, self._max_claim)}
                 self._claim = self._link.send(claim)
 
-    # ── the other threads ──
+    # ── heartbeat and handler threads ──
 
     def _beat(self) -> None:
-        """Heartbeats, also while every handler is busy; sooner than was meant when a shorter lease is granted."""
-        beaten = monotonic()
+        """Send heartbeats, even while all handlers are busy. A shorter lease brings the next heartbeat forward."""
+        last_heartbeat = monotonic()
         while True:
             with self._lock:
                 pause = max(FASTEST_BEAT, min(self._heartbeat, self._held.shortest() / 3))
             if self._stopping.is_set():
                 return
-            if self._held.shorter.wait(max(0.0, beaten + pause * random.uniform(0.8, 1.0) - monotonic())):
+            if self._held.shorter.wait(max(0.0, last_heartbeat + pause * random.uniform(0.8, 1.0) - monotonic())):
                 continue
             with self._lock:
-                beaten = monotonic()
+                last_heartbeat = monotonic()
                 self._link.send({"type": "renew", "items": self._held.named()})
 
     def _slot(self) -> None:
@@ -307,7 +327,7 @@ class Worker:
                 self._speak()
 
     def _speak(self) -> None:
-        """Say what has ended and claim anew, unless more is about to end: a burst of short tasks stays together."""
+        """Send outcomes and claim again, unless more tasks are about to run, so that a burst is sent as one batch."""
         with self._lock:
             if self._held.unsaid and (not self._held.unbegun or self._stopping.is_set()):
                 self._held.say()

@@ -1,6 +1,6 @@
-"""A dashboard over any store, for browsers: what fails, why tasks wait, who is served next, and hands on all of it.
+"""A browser dashboard for any store: inspect failures, waiting tasks and queue order, and act on them.
 
-``taskmq web`` serves it; ``Dashboard`` is mounted into an application of one's own.
+``taskmq web`` serves it. Mount ``Dashboard`` to embed it in your own application.
 """
 
 from taskmq.web.access import Access

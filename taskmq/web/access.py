@@ -1,4 +1,4 @@
-"""Who may look, who may act, and whether a form is our own."""
+"""Dashboard permissions and the cross-site request check for forms."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from taskmq.web.http import Refused, Request
 
 
 class Access(NamedTuple):
-    """Who asks, and whether they may change things; else they may only look."""
+    """A user's access to the dashboard. Without ``act``, the access is read-only."""
 
     user: str
     act: bool = False
 
 
 Rule = Callable[[Request], Access | None]
-"""Decides about a request; None: no access."""
+"""A function that returns the access for a request, or None to deny it."""
 
 
 def check_origin(request: Request) -> None:
-    """Raise Refused for a form that another site has sent.
+    """Raise Refused for a form that was submitted from another site.
 
-    Browsers say where a request comes from: by ``Sec-Fetch-Site`` over HTTPS and to this machine, else by ``Origin``.
-    So there is no token, which needs a session, and behind proxies fails for reasons that nobody finds.
+    Browsers identify the origin with ``Sec-Fetch-Site`` over HTTPS and on localhost, and with ``Origin`` otherwise.
+    Unlike a CSRF token, this needs no session and causes no obscure failures behind proxies.
     """
     site = request.headers.get("sec-fetch-site")
     if site is not None:
@@ -32,4 +32,4 @@ def check_origin(request: Request) -> None:
         origin = request.headers.get("origin", "").partition("://")[2]
         own = bool(origin) and origin.lower() == request.headers.get("host", "").lower()
     if not own:
-        raise Refused(403, "the form does not come from this dashboard, as far as your browser tells; open it anew")
+        raise Refused(403, "the form was not submitted from this dashboard; reload the page and try again")

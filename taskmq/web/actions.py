@@ -1,4 +1,4 @@
-"""What people can do: each action is a POST that does one thing, tells it to the log, and leads back to a page."""
+"""Dashboard actions. Each is a POST that makes one change, logs it, and redirects to a page."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger("taskmq.web")
 
 
 Do = Callable[[Look, Mapping[str, str]], bool]
-"""Does what a form says; False: there was nothing to do."""
+"""A function that performs a form's action. It returns False if there was nothing to do."""
 
 
 def _queue(form: Mapping[str, str]) -> str:
@@ -65,7 +65,7 @@ def _schedule_paused(paused: bool) -> Do:
 
 
 def _skip_head(look: Look, form: Mapping[str, str]) -> bool:
-    """Unless it is another one by now: who clicks twice means one task."""
+    """Skip the head only if it is still the task in the form, so that a double click skips one task."""
     queue, code = _queue(form), _code(form)
     found = look.store.partitions(queue, [code])
     return bool(found) and [found[0].head] == _task(form) and look.store.skip_head(queue, code)
@@ -98,30 +98,30 @@ ACTIONS: Mapping[str, Do] = {
 }
 NOTICES: Mapping[str, tuple[str, str | None]] = {
     "pause_queue": ("Queue {queue} is paused.", "resume_queue"),
-    "resume_queue": ("Queue {queue} goes on.", "pause_queue"),
+    "resume_queue": ("Queue {queue} is resumed.", "pause_queue"),
     "delete_queue": ("Queue {queue} is deleted.", None),
     "pause_partition": ("Partition {code} is paused.", "resume_partition"),
-    "resume_partition": ("Partition {code} goes on.", "pause_partition"),
-    "release_head": ("The head of {code} is tried again, in its place.", None),
-    "skip_head": ("Partition {code} goes on without its head.", None),
+    "resume_partition": ("Partition {code} is resumed.", "pause_partition"),
+    "release_head": ("The head of {code} is retried in its original position.", None),
+    "skip_head": ("Partition {code} continues without its head.", None),
     "pause_schedule": ("Schedule {schedule} is paused.", "resume_schedule"),
-    "resume_schedule": ("Schedule {schedule} goes on.", "pause_schedule"),
+    "resume_schedule": ("Schedule {schedule} is resumed.", "pause_schedule"),
     "run_schedule": ("The task of schedule {schedule} is queued.", None),
-    "retry_task": ("It is queued again.", "cancel_task"),
-    "cancel_task": ("It is cancelled, or asked to stop.", None),
-    "delete_task": ("Its record is deleted.", None),
+    "retry_task": ("The task is queued again.", "cancel_task"),
+    "cancel_task": ("The task is cancelled, or has been asked to stop.", None),
+    "delete_task": ("The task's record is deleted.", None),
     "settings": ("The settings of {queue} are changed.", None),
-    "retry": ("Retried {n}; these were all.", None),
-    "delete": ("Deleted the records of {n}; these were all.", None),
-    "cancel": ("Cancelled {n}; these were all.", None),
+    "retry": ("Retried {n}; none are left.", None),
+    "delete": ("Deleted the records of {n}; none are left.", None),
+    "cancel": ("Cancelled {n}; none are left.", None),
 }
-"""What the page says after an action, and the one that takes it back."""
+"""The notice shown after each action, and the action that undoes it."""
 ON = ("queue", "code", "schedule", "task")
-"""Fields that say what an action is done to."""
+"""The form fields that identify an action's target."""
 
 
 def act(look: Look, name: str) -> Response | Page:
-    """Do what a form asks for."""
+    """Perform the action of a submitted form."""
     form = look.request.form
     if name == "settings":
         return _settings(look, form)
@@ -133,9 +133,9 @@ def act(look: Look, name: str) -> Response | Page:
     on = {field: form[field] for field in ON if form.get(field)}
     _tell(look, name, on, int(done))
     if not done:
-        raise Refused(409, "there was nothing to do: somebody, or something, was quicker")
-    told = {f"done_{field}": value for field, value in on.items()}
-    return redirect(leads_back(look.request, form.get("back") or "/", done=name, **told))
+        raise Refused(409, "there was nothing to do: the state changed after the page was loaded")
+    message = {f"done_{field}": value for field, value in on.items()}
+    return redirect(leads_back(look.request, form.get("back") or "/", done=name, **message))
 
 
 def _tell(look: Look, name: str, on: Mapping[str, Any], tasks: int) -> None:
@@ -143,7 +143,7 @@ def _tell(look: Look, name: str, on: Mapping[str, Any], tasks: int) -> None:
 
 
 class Notice(NamedTuple):
-    """What the page before has done, the action that takes it back, and the fields of that."""
+    """A notice about the previous action, with the action that undoes it and that action's fields."""
 
     text: str
     undo: str | None
@@ -151,34 +151,34 @@ class Notice(NamedTuple):
 
 
 def notice(query: Mapping[str, str]) -> Notice | None:
-    """What a link says of the action that led to it."""
+    """Return the notice that a redirect's query describes, if any."""
     if query.get("done") not in NOTICES:
         return None
     text, undo = NOTICES[query["done"]]
     on = {field: query.get(f"done_{field}", "") for field in ON}
     count = query.get("done_n", "0")
     tasks = counted(int(count), "task") if count.isascii() and count.isdigit() and len(count) < 16 else "– tasks"
-    told = text.format(**on, n=tasks)
-    return Notice(told, undo, {field: value for field, value in on.items() if value})
+    message = text.format(**on, n=tasks)
+    return Notice(message, undo, {field: value for field, value in on.items() if value})
 
 
 def _settings(look: Look, form: Mapping[str, str]) -> Response | Page:
-    """Change what differs from what the form showed, unless somebody else has changed just that."""
+    """Save the settings that the user edited, unless another user has changed the same settings since."""
     queue = look.queue(_queue(form))
     (config,) = (one.config for one in look.store.stats([queue.name]))
     changes: dict[str, Any] = {}
-    meanwhile = []
+    conflicts = []
     for name in SETTINGS:
         shown, stored = form.get(f"was_{name}", ""), as_text(getattr(config, name))
         wanted = form.get(name, shown).strip()
         if wanted == shown:
             continue
         if stored not in (shown, wanted):
-            meanwhile.append(f"{name} was {shown or 'not set'}, and is {stored or 'not set'} by now")
+            conflicts.append(f"{name} was {shown or 'not set'}, and is now {stored or 'not set'}")
         changes[name] = _value(name, wanted)
     try:
-        if meanwhile:
-            raise InvalidArgument(f"somebody else has changed it: {'; '.join(meanwhile)}. Nothing was done")
+        if conflicts:
+            raise InvalidArgument(f"another user changed the settings: {'; '.join(conflicts)}. Nothing was saved")
         if changes:
             look.store.change_queue(queue.name, changes)
     except InvalidArgument as error:
@@ -188,14 +188,14 @@ def _settings(look: Look, form: Mapping[str, str]) -> Response | Page:
 
 
 def _value(name: str, text: str) -> Any:
-    """What a field of the form means. What it cannot mean is left as it is, for the store to refuse."""
+    """Parse a form field. Invalid text is returned unchanged, so that the store rejects it."""
     if not text:
         return getattr(QueueConfig(), name)
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
 def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
-    """One batch."""
+    """Apply a bulk action to one batch."""
     verb = VERBS.get(what)
     if verb is None:
         raise Refused(404, f"there is no action {what}")
@@ -205,13 +205,13 @@ def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
     pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MOST_PACE)
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
     batch = verb.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
-    # The preview names its ten: if the form is sent again, the oldest ten are other tasks.
+    # The preview names its ten tasks, because the oldest ten would differ if the form were submitted again.
     named = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
     ids = [task_id for task_id in batch.ids if task_id in named]
     try:
         done = verb.act(look.store, ids) if ids else 0
     except QueueFull as error:
-        raise Refused(409, f"{error}. Nothing of this batch was queued; {number(sofar)} were before") from None
+        raise Refused(409, f"{error}. This batch was not queued; {number(sofar)} were queued earlier") from None
     _tell(look, what, selection.words(), done)
     if first:
         more = {"ids": ",".join(named), "pace": pace, "at": look.store.now()}

@@ -1,4 +1,4 @@
-"""The dashboard as servers and frameworks call it: ASGI, WSGI, and a view of Django."""
+"""Adapters that expose the dashboard as an ASGI application, a WSGI application or a Django view."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ THREADS = 4
 
 
 def _request(answer: Answer, body: bytes, query: str, headers: Mapping[str, str], **rest: Any) -> Response:
-    """Answer what a server has brought; what cannot be read is refused before anybody looks at it."""
+    """Parse a request and return its response. A malformed request is rejected before ``answer`` is called."""
     try:
         given, typed = fields(query), form(body, headers.get("content-type", ""))
     except Refused as refused:
-        made = Response(status=refused.status, body=f"{refused.text}\n".encode(), kind="text/plain; charset=utf-8")
+        response = Response(status=refused.status, body=f"{refused.text}\n".encode(), kind="text/plain; charset=utf-8")
     else:
-        made = answer(Request(query=given, form=typed, headers=headers, **rest))
-    return replace(made, headers={**HEADERS, **made.headers})
+        response = answer(Request(query=given, form=typed, headers=headers, **rest))
+    return replace(response, headers={**HEADERS, **response.headers})
 
 
 def _below(path: str, root: str) -> str:
-    """The path below the place where we are mounted."""
+    """Return the path relative to the mount point."""
     return path[len(root) :] if root and path.startswith(f"{root}/") else path if path != root else "/"
 
 
@@ -35,7 +35,7 @@ Message = MutableMapping[str, Any]
 
 
 def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
-    """For Starlette, FastAPI and servers such as uvicorn. Answers come from threads of its own."""
+    """Return an ASGI application for Starlette, FastAPI or uvicorn. It handles requests on its own thread pool."""
     threads = ThreadPoolExecutor(THREADS, thread_name_prefix="taskmq-web")
 
     async def app(scope: Message, receive: Callable[[], Awaitable[Message]], send: Callable[..., Any]) -> None:
@@ -72,7 +72,7 @@ def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
 
 
 def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], Iterable[bytes]]:
-    """For Flask, Django and servers such as gunicorn."""
+    """Return a WSGI application for Flask, Django or gunicorn."""
 
     def app(environ: Mapping[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         length = environ.get("CONTENT_LENGTH") or "0"
@@ -85,7 +85,7 @@ def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], It
             environ.get("QUERY_STRING", ""),
             headers,
             method=environ["REQUEST_METHOD"],
-            # Paths are bytes that stand in a str as if they were Latin-1 (PEP 3333).
+            # WSGI passes paths as bytes decoded as Latin-1 (PEP 3333).
             path=environ.get("PATH_INFO", "").encode("latin-1").decode("utf-8", "replace") or "/",
             root=environ.get("SCRIPT_NAME", "").encode("latin-1").decode("utf-8", "replace").rstrip("/"),
             client=environ.get("REMOTE_ADDR"),
@@ -99,7 +99,7 @@ def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], It
 
 
 def django(answer: Answer) -> Callable[..., Any]:
-    """A view for ``re_path(r"^tasks/(?P<path>.*)$", …)``."""
+    """Return a Django view for ``re_path(r"^tasks/(?P<path>.*)$", …)``."""
 
     def view(request: Any, path: str = "") -> Any:
         from django.http import HttpResponse
@@ -121,7 +121,7 @@ def django(answer: Answer) -> Callable[..., Any]:
             sent[name] = value
         return sent
 
-    view.csrf_exempt = True  # type: ignore[attr-defined]  # the dashboard looks itself where forms come from
+    view.csrf_exempt = True  # type: ignore[attr-defined]  # the dashboard checks the origin of forms itself
     return view
 
 

@@ -1,4 +1,4 @@
-"""A dashboard with somebody at its door, who asks those that are not known yet."""
+"""Authentication middleware for the dashboard."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from taskmq.web.signin import SignIn, meant_here
 
 
 class Door:
-    """Lets people in who are known, and answers the others."""
+    """Middleware that passes authenticated requests to the dashboard and asks other users to sign in."""
 
     def __init__(self, dashboard: Dashboard, sign_in: SignIn, metrics_token: str | None = None) -> None:
         self._dashboard = dashboard
@@ -18,7 +18,7 @@ class Door:
         self._token = metrics_token
 
     def answer(self, request: Request) -> Response:
-        """The dashboard's answer, or the question who somebody is."""
+        """Return the dashboard's response, or the sign-in response for an unauthenticated request."""
         if request.path == "/metrics":
             client = request.client if meant_here(request) else None
             if may_scrape(client, request.headers.get, self._token):
@@ -27,10 +27,10 @@ class Door:
             return self._dashboard.answer(request)
         renderer = self._dashboard.renderer
         try:
-            made = self._sign_in.answer(request)
+            response = self._sign_in.answer(request)
         except Refused as refused:
-            made = renderer.refusal(request, refused)
-        if not isinstance(made, Response):
-            status = 403 if made else 401
-            made = Response(status=status, body=renderer.plain(request, "signin.html", "Sign in", error=made))
-        return made
+            response = renderer.refusal(request, refused)
+        if not isinstance(response, Response):
+            status = 403 if response else 401
+            response = Response(status=status, body=renderer.plain(request, "signin.html", "Sign in", error=response))
+        return response

@@ -1,9 +1,9 @@
-"""What can be done with thousands of tasks at once, batch by batch. Essay: who drives it.
+"""Bulk actions on tasks, driven by the browser in batches.
 
-The browser does. Each POST acts on one batch and answers with a page that says how far it is and has the form for the
-next one, which its script sends by itself, at the pace that was asked for. So no server keeps a job, any process can
-answer, and to stop is to send nothing more. A batch that is sent twice does nothing twice: what has been retried is no
-dead letter any more, and what has been cancelled or deleted is gone.
+Each POST handles one batch and leads to a progress page with the form for the next batch, which the page's script
+submits at the requested rate. The server therefore keeps no job state, any process can handle a batch, and closing the
+page stops the action. Repeating a batch is harmless: a retried task is no longer a dead letter, and a cancelled or
+deleted task no longer matches.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from taskmq.web.selection import Batch, Selection, dead, waiting
 
 
 class Verb(NamedTuple):
-    """Something to do with many tasks.
+    """A bulk action.
 
-    ``does``, ``done``  "Retry", "Retried", for sentences
-    ``batch``  finds the next ones · ``act``  does it, and says how many there were
+    ``does`` and ``done`` are its labels, such as "Retry" and "Retried". ``batch`` finds the next tasks, and ``act``
+    applies the action and returns the number of affected tasks.
     """
 
     does: str

@@ -1,4 +1,4 @@
-"""Lines over time, as paths of SVG elements, in percent of the picture; a gap in the data is one in the line."""
+"""Time series as SVG paths, in percent of the chart's size. Gaps in the data are drawn as gaps."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ _STEPS = (1, 2, 4, 5, 10)
 
 
 class Line(NamedTuple):
-    """``line`` is the path, ``area`` what lies below it."""
+    """The SVG paths of a line and of the area below it."""
 
     line: str
     area: str
 
 
 class Chart(NamedTuple):
-    """``top``: what the upper edge stands for; ``times``: four moments below it; ``what``: the chart in a sentence."""
+    """A chart. ``top`` is the axis maximum, ``times`` are four axis labels, and ``what`` is the alternative text."""
 
     lines: Sequence[Line]
     top: int
@@ -28,7 +28,7 @@ class Chart(NamedTuple):
 
 
 def nice_top(most: float) -> int:
-    """A round number above everything, which can be halved."""
+    """Return a round, even number that is at least ``most``."""
     size = 2
     while True:
         for step in _STEPS:
@@ -45,7 +45,7 @@ def chart(
     every: int,
     what: str,
 ) -> Chart:
-    """The points of the last ``length`` microseconds, one line for each reading."""
+    """Chart the last ``length`` microseconds, with one line for each function in ``reads``."""
     values = [[(at, read(point)) for at, point in points] for read in reads]
     top = nice_top(max((value for line in values for _, value in line), default=0))
     start = now - length
@@ -54,7 +54,7 @@ def chart(
 
 
 def path(values: Sequence[tuple[int, float]], start: int, length: int, top: float, every: int) -> Line:
-    """One line, broken where more than two samples are missing."""
+    """Return one line, with a gap wherever more than two samples are missing."""
     parts: list[list[str]] = []
     ends: list[tuple[float, float]] = []
     last = None

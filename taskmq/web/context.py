@@ -1,4 +1,4 @@
-"""What a page is made from: the request, who asks, and the store as it stands."""
+"""The context of a page: the request, the user, and the current state of the store."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from taskmq.web.snapshot import Shared, Snapshot
 
 
 class Page(NamedTuple):
-    """A template and its words; ``here`` is the entry of the navigation that it belongs to."""
+    """A template and its variables. ``here`` is the active navigation entry."""
 
     template: str
     title: str
@@ -37,11 +37,13 @@ class Page(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Look:
-    """One request of a page.
+    """The context of one page request.
 
-    ``findings``  doctor's, renewed now and then · ``groups`` dead letters in groups
-    ``stopped``   the badge of Partitions · ``missing`` parts of this page that could not be read
-    ``hide``      which names of arguments have values that nobody sees
+    * ``findings``: the cached results of ``taskmq doctor``.
+    * ``groups``: the grouped dead letters.
+    * ``stopped``: the badge of the Partitions page.
+    * ``missing``: the parts of this page that could not be read.
+    * ``hide``: a pattern for the names of arguments whose values are hidden.
     """
 
     request: Request
@@ -59,7 +61,7 @@ class Look:
 
     @contextmanager
     def part(self, name: str) -> Iterator[None]:
-        """A part that the page can do without: if it cannot be read, the page says so and shows the others."""
+        """Mark an optional part of the page. If it cannot be read, the page reports that and shows the rest."""
         try:
             yield
         except (ConfigError, TransportError) as error:
@@ -67,60 +69,61 @@ class Look:
 
     @property
     def now(self) -> int:
-        """The store's time of the snapshot."""
+        """The store's time when the snapshot was taken."""
         return self.snapshot.at
 
     @property
     def zone(self) -> tzinfo:
-        """The time zone in which times are shown; raises Refused."""
+        """The time zone for displayed times. An invalid ``tz`` parameter raises Refused."""
         name = self.request.query.get("tz")
         if not name or name == "UTC":
             return UTC
         try:
             return ZoneInfo(name)
         except (ValueError, OSError, KeyError):
-            raise Refused(400, f"tz={name} is no time zone; write one as Europe/Amsterdam") from None
+            raise Refused(400, f"tz={name} is not a time zone; use a name such as Europe/Amsterdam") from None
 
     def asked(self, *names: str) -> dict[str, str]:
-        """The parameters of the request, all of which must be among these; raises Refused."""
+        """Return the query parameters. Raise Refused for any that is not in ``names``."""
         given = {name: value for name, value in self.request.query.items() if value and name != "tz"}
         unknown = sorted(name for name in given if name not in names and not name.startswith("done"))
         if unknown:
-            raise Refused(400, f"this page knows no {unknown[0]}; it takes {', '.join(names) or 'no parameters'}")
+            raise Refused(400, f"unknown parameter {unknown[0]}; this page takes {', '.join(names) or 'no parameters'}")
         return given
 
     def queue(self, name: str) -> QueueStats:
-        """One queue as it stands; raises Refused for one that is not there."""
+        """Return a queue from the snapshot. Raise Refused if it does not exist."""
         found = self.snapshot.by_name.get(check_name("queue", name))
         if found is None:
-            raise Refused(404, f"there is no queue {name}: nothing was ever published to it, or it was deleted")
+            raise Refused(404, f"there is no queue {name}: no task was ever enqueued in it, or it was deleted")
         return found
 
     def args(self, task: TaskInfo) -> list[Any]:
-        """A task's positional arguments; secret ones are covered if the app knows its handler."""
+        """Return a task's positional arguments, with secrets hidden if the app defines its handler."""
         handler = self.app.handlers.get(task.handler)
         return task.args if handler is None else covered_by_position(task.args, handler.function, self.hide)
 
     def url(self, path: str, **query: object) -> str:
-        """A link inside the dashboard, in the same time zone."""
+        """Return a dashboard link that keeps the current time zone."""
         return link(self.request, path, **query)
 
 
 def queue_path(queue: str) -> str:
-    """The path of a queue's page.
+    """Return the path of a queue's page.
 
-    Slashes and a leading dot, which browsers and proxies would resolve, are written as signs that no name has.
+    Browsers and proxies would normalize slashes and a leading dot, so these are replaced with characters that are
+    invalid in names.
     """
     return f"/queues/{re.sub(r'^[.]', '!', queue).replace('/', '~')}"
 
 
 def queue_in(part: str) -> str:
-    """The queue that is meant by this part of such a path."""
+    """Return the queue name in a path segment created by ``queue_path``."""
     return part.replace("!", ".").replace("~", "/")
 
 
 def link(request: Request, path: str, /, **query: object) -> str:
-    """The address of a page of this dashboard."""
+    """Return the URL of a dashboard page."""
     given = {name: str(value) for name, value in query.items() if value not in (None, "")}
     if zone := request.query.get("tz"):
         given["tz"] = zone
@@ -128,14 +131,14 @@ def link(request: Request, path: str, /, **query: object) -> str:
 
 
 def leads_back(request: Request, place: str, **done: object) -> str:
-    """The address of the page that a form was on. Whatever ``place`` says, that is one of ours."""
+    """Return the URL of the page that contained a form. It is always inside the dashboard, whatever ``place`` is."""
     path, _, given = place.partition("?")
     query = {name: value for name, value in parse_qsl(given) if not name.startswith("done") and name != "tz"}
     return link(request, "/" + path.lstrip("/\\"), **query, **done)
 
 
 def number_of(text: str, name: str, low: int, high: int) -> int:
-    """A whole number out of a request; raises Refused."""
+    """Parse an integer parameter. Raise Refused if it is invalid or out of range."""
     if not text.isascii() or not text.isdigit() or len(text) > 19 or not low <= int(text) <= high:
         raise Refused(400, f"{name} is not a whole number from {low:,} to {high:,}")
     return int(text)

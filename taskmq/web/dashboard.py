@@ -1,8 +1,8 @@
-"""The dashboard: which page or action a request means, who may have it, and how it is answered. Essay: what it costs.
+"""Route, authorize and answer dashboard requests.
 
-All viewers share one look at the store's queues and workers, which is renewed every two seconds at most (snapshot.py);
-doctor's findings are renewed every 30. A page reads little beside that, and only from indexes. So the store has about
-the same work with ten viewers as with one, and none without.
+All viewers share one snapshot of the store's queues and workers, refreshed at most every two seconds (snapshot.py), and
+doctor's findings, refreshed every 30 seconds. A page reads little else, and only from indexes. Ten viewers therefore
+cost the store about as much as one.
 """
 
 from __future__ import annotations
@@ -65,13 +65,21 @@ PAGES: list[tuple[Pattern[str], Callable[..., Page | Response]]] = [
 
 
 class Dashboard:
-    """A dashboard over an app's store.
+    """A dashboard for an app's store.
 
-    ``access``     decides about each request: ``Access(user)`` may look, ``Access(user, act=True)`` may change things,
-                   None may do neither. There is no default
-    ``title``      stands beside the name, for people who have several
-    ``hide``       a regular expression for names of arguments whose values nobody sees
-    ``trace_url``  where a trace can be seen, with ``{trace_id}`` in it
+    Example::
+
+        dashboard = Dashboard(app, access=lambda request: Access("admin", act=True))
+        api.mount("/tasks", dashboard.asgi)
+
+    Args:
+        app: The app whose store is shown.
+        access: A function that is called for each request. It returns ``Access(user)`` for read-only access,
+            ``Access(user, act=True)`` to allow changes, or None to deny access. There is no default.
+        title: A label that distinguishes this dashboard from others.
+        hide: A regular expression for the names of arguments whose values are hidden.
+        trace_url: The URL of a trace in your tracing tool, containing ``{trace_id}``.
+
     """
 
     def __init__(
@@ -108,30 +116,30 @@ class Dashboard:
 
     @cached_property
     def asgi(self) -> Callable[..., Any]:
-        """For ``fastapi_app.mount("/tasks", dashboard.asgi)``, and for servers such as uvicorn."""
+        """An ASGI application, for ``fastapi_app.mount("/tasks", dashboard.asgi)`` or a server such as uvicorn."""
         return adapters.asgi(self.answer)
 
     @cached_property
     def wsgi(self) -> Callable[..., Any]:
-        """For Flask, and servers such as gunicorn."""
+        """A WSGI application, for Flask or a server such as gunicorn."""
         return adapters.wsgi(self.answer)
 
     @cached_property
     def django(self) -> Callable[..., Any]:
-        """A view: ``re_path(r"^tasks/(?P<path>.*)$", staff_member_required(dashboard.django))``."""
+        """A Django view: ``re_path(r"^tasks/(?P<path>.*)$", staff_member_required(dashboard.django))``."""
         return adapters.django(self.answer)
 
     def begin(self) -> None:
-        """Keep how queues stand from now on, and not only from the first request on."""
+        """Start recording queue history now instead of at the first request."""
         self._history.start()
 
     def close(self) -> None:
-        """Write no more samples. The app stays open."""
+        """Stop recording queue history. The app stays open."""
         if "_history" in self.__dict__:
             self._history.stop()
 
     def metrics(self) -> Response:
-        """What lies in the store, for Prometheus; from the same look at it that pages show."""
+        """Return the store's Prometheus metrics, from the same snapshot that the pages use."""
         from taskmq.metrics import as_text, of_store
 
         snapshot = self._snapshots.get()
@@ -141,7 +149,7 @@ class Dashboard:
         return Response(body=text, kind=kind)
 
     def answer(self, request: Request) -> Response:
-        """Answer a request; never raises for what is wrong with it, or with the store."""
+        """Return the response to a request. Invalid requests and store errors produce error pages, not exceptions."""
         if (file := static(request.path)) is not None:
             return file
         try:
@@ -153,34 +161,34 @@ class Dashboard:
         except InvalidArgument as error:
             return self.renderer.refusal(request, Refused(400, str(error)))
         except TransportError as error:
-            return self.renderer.refusal(request, Refused(503, f"the store does not answer: {error}"))
-        except TaskMQError as error:  # it answers, and refuses
+            return self.renderer.refusal(request, Refused(503, f"the store is not responding: {error}"))
+        except TaskMQError as error:  # the store rejected the operation
             return self.renderer.refusal(request, Refused(409, str(error)))
 
     def _answer(self, request: Request) -> Response:
         access = self._access(request)
-        if not isinstance(access, Access):  # also False, of ``is_staff and Access(…)``
-            raise Refused(403, "you may not see this dashboard; who runs it decides about that")
+        if not isinstance(access, Access):  # includes False from ``is_staff and Access(…)``
+            raise Refused(403, "you do not have access to this dashboard; ask its administrator")
         acts = request.method == "POST"
         if acts:
             check_origin(request)
             if not access.act:
-                raise Refused(403, "you may look at this dashboard, and change nothing")
+                raise Refused(403, "you have read-only access to this dashboard")
         elif request.method not in ("GET", "HEAD"):
-            raise Refused(405, f"{request.method} does nothing here")
+            raise Refused(405, f"the method {request.method} is not allowed")
         for name, value in (*request.query.items(), *request.form.items()):
-            if "\0" in value:  # PostgreSQL's refusal would look like an outage
+            if "\0" in value:  # PostgreSQL's error for NUL would look like an outage
                 raise Refused(400, f"{name} contains a NUL character")
         look = self._look(request, access)
-        made = self._acted(look) if acts else _page(look)
-        return made if isinstance(made, Response) else self.renderer.page(look, made, self._snapshots.error)
+        result = self._acted(look) if acts else _page(look)
+        return result if isinstance(result, Response) else self.renderer.page(look, result, self._snapshots.error)
 
     def _acted(self, look: Look) -> Page | Response:
         if not look.request.path.startswith("/do/"):
-            raise Refused(405, "this page takes no forms")
+            raise Refused(405, "this page does not accept forms")
         try:
             return act(look, look.request.path.removeprefix("/do/"))
-        finally:  # what the next page shows has changed
+        finally:  # the next page must show the change
             for shared in (self._snapshots, self._findings, self._groups):
                 shared.forget()
             if "sofar" not in look.request.form:  # not for every batch of a bulk action
@@ -189,13 +197,13 @@ class Dashboard:
     def _look(self, request: Request, access: Access) -> Look:
         snapshot = self._snapshots.get()
         if snapshot is None:
-            raise self._snapshots.error or TransportError("it could not be read")
+            raise self._snapshots.error or TransportError("the snapshot could not be read")
         self.begin()
         return Look(
             request=request,
             access=access,
             app=self._app,
-            # An action is waited for: one that was given up could still happen, unseen and unlogged.
+            # Actions have no page timeout: an abandoned action could still take effect without being logged.
             store=self._app.store if request.method == "POST" else self._patience.store(self._app.store),
             snapshot=snapshot,
             history=self._history,

@@ -1,4 +1,4 @@
-"""Dead letters in groups: what failed, as one line for thousands of tasks."""
+"""Group dead letters by queue, handler and error."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from taskmq.web.formatting import SHOWN, plain
 from taskmq.web.snapshot import Shared, Snapshot
 
 MOST_MESSAGES = 20
-"""A type with more messages than that is one group."""
+"""An error type with more distinct messages than this becomes a single group."""
 KEPT = 15.0
-"""Seconds for which groups are shown before they are read again."""
+"""Seconds for which groups are cached."""
 SELECTIONS = 16
 LONGEST = 200
-"""Characters of an error or message that tell groups apart."""
+"""Number of characters of an error type or message that distinguish groups."""
 WORST = 10
-"""Queues that are looked at when none is named, with an equal share each."""
+"""Number of queues that are scanned, in equal parts, when no queue is selected."""
 _DIGITS = re.compile(r"(?<!\S)[^\s\d]*\d\S*")
 
 
 class Kind(NamedTuple):
-    """What the tasks of a group have in common. ``message`` is None where a type has too many of them."""
+    """The key of a group. ``message`` is None if the error type has too many distinct messages."""
 
     queue: str
     handler: str
@@ -38,9 +38,9 @@ class Kind(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Tasks that failed the same way, of those that were looked at.
+    """The scanned tasks that failed in the same way.
 
-    ``examples``  ids of the newest, the middle and the oldest · ``about``  their number is estimated
+    ``examples`` has the ids of the newest, middle and oldest task. ``about`` is true if ``tasks`` is an estimate.
     """
 
     kind: Kind
@@ -54,7 +54,7 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """``looked_at`` of ``all`` dead letters were grouped, the latest ones."""
+    """The groups of the latest ``looked_at`` out of ``all`` dead letters."""
 
     groups: Sequence[Group]
     looked_at: int
@@ -62,12 +62,12 @@ class Failures:
 
     @property
     def complete(self) -> bool:
-        """Whether the counts are those of all dead letters."""
+        """Whether all dead letters were scanned."""
         return self.looked_at >= self.all
 
 
 def kind_of(task: TaskInfo) -> Kind:
-    """How a task failed: words with a digit in them – ids, times, addresses – say nothing about that."""
+    """Return a task's group key. Words that contain a digit, such as ids, times and addresses, are ignored."""
     error, colon, message = _line(task.error or task.reason or "unknown").partition(": ")
     if not colon:
         error, message = _line(task.reason or "failed"), error
@@ -75,12 +75,12 @@ def kind_of(task: TaskInfo) -> Kind:
 
 
 def _line(text: str) -> str:
-    """One line without control characters: forms bring these back as others."""
+    """Return text as one line without control characters, which would not survive a form submission."""
     return plain(" ".join(text[:SHOWN].split()))
 
 
 def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Failures:
-    """Group the latest dead letters of these queues. Where more lie there than are read, the counts are estimated."""
+    """Group the latest dead letters of these queues. Counts are estimated if not all dead letters are scanned."""
     worst = sorted((queue for queue in queues if queue.dead), key=lambda queue: (-queue.dead, queue.name))[:WORST]
     groups: list[Group] = []
     looked_at = 0
@@ -89,7 +89,7 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
         found = store.line(Line(queue=queue.name, state=TaskState.FAILED, brief=True, limit=look, look=look))
         tasks = [task for task in found.tasks if (task.finished_at or 0) >= since]
         looked_at += len(found.tasks)
-        # Of a time that was read to its beginning everything is known.
+        # Counts are exact if the scan reached the start of the period.
         share = 1.0 if found.cursor is None or len(tasks) < len(found.tasks) else len(found.tasks) / max(1, queue.dead)
         groups += [group if share >= 1 else _estimated(group, share) for group in grouped(tasks)]
     groups.sort(key=lambda group: (-group.tasks, -group.last, group.kind.handler))
@@ -97,7 +97,7 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
 
 
 def grouped(tasks: Iterable[TaskInfo]) -> list[Group]:
-    """The groups of these tasks."""
+    """Group tasks by ``kind_of``."""
     kinds: dict[Kind, list[TaskInfo]] = defaultdict(list)
     for task in tasks:
         kinds[kind_of(task)].append(task)
@@ -117,12 +117,12 @@ def _group(kind: Kind, tasks: Sequence[TaskInfo]) -> Group:
 
 
 def _estimated(group: Group, share: float) -> Group:
-    """The group with as many tasks as it has among all, if it has the same share of those that were not looked at."""
+    """Extrapolate a group's count from the ``share`` of dead letters that was scanned."""
     return replace(group, tasks=max(group.tasks, round(group.tasks / share)), about=True)
 
 
 class Groups:
-    """The groups of each selection of queues, for all viewers; each is read every 15 seconds at most."""
+    """A cache of failure groups that all viewers share. Each selection is read at most every 15 seconds."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -131,10 +131,10 @@ class Groups:
         self._lock = threading.Lock()
 
     def get(self, snapshot: Snapshot, queue: str | None = None, since: int = 0) -> Failures:
-        """The failures of one queue or of all, since some time; raises TransportError."""
+        """Return the failures of one queue or all queues since a timestamp. May raise TransportError."""
         self._queues = snapshot.queues
 
-        def read() -> Failures:  # much later, too: then the queues are others
+        def read() -> Failures:  # also called later, when the queues may have changed
             queues = [one for one in self._queues if queue in (None, one.name)]
             return failures(self._store, queues, since)
 
@@ -149,6 +149,6 @@ class Groups:
         return found
 
     def forget(self) -> None:
-        """Read them anew: something has been done."""
+        """Clear the cache after an action."""
         with self._lock:
             self._kept.clear()

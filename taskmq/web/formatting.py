@@ -1,4 +1,4 @@
-"""Numbers, times and users' text as people read them."""
+"""Format numbers, times and user-supplied text for display."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from taskmq.state import UNKNOWN
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
 SHOWN = 4096
-"""Characters of a text that a page shows."""
+"""Maximum number of characters of a string that a page shows."""
 _MOMENT = re.compile(r"\b(?:at|before|by|since|until) (2\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)")
 _UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
 
 
 def number(value: float | None) -> str:
-    """``10,214``; a dash where nobody knows."""
+    """Format a number as ``10,214``, or None as a dash."""
     return "–" if value is None else f"{value:,.0f}"
 
 
@@ -26,7 +26,7 @@ count = counted
 
 
 def span(us: float | None) -> str:
-    """A length of time in its largest units: ``0.4 s``, ``3 s``, ``38 s``, ``6 min``, ``1 h 47 min``, ``3 d 2 h``."""
+    """Format a duration in its largest units: ``0.4 s``, ``38 s``, ``6 min``, ``1 h 47 min``, ``3 d 2 h``."""
     if us is None:
         return "–"
     us = max(0, int(us))
@@ -44,7 +44,7 @@ def span(us: float | None) -> str:
 
 
 def clock(us: int | None, zone: tzinfo, now: int) -> str:
-    """A moment: the time today, else with its date."""
+    """Format a timestamp, with its date unless it is today."""
     if us is None or us >= UNKNOWN:
         return "–"
     when, today = datetime.fromtimestamp(us / 1e6, zone), datetime.fromtimestamp(now / 1e6, zone)
@@ -55,17 +55,17 @@ def clock(us: int | None, zone: tzinfo, now: int) -> str:
 
 
 def iso(us: int, zone: tzinfo) -> str:
-    """A moment for machines."""
+    """Format a timestamp as ISO 8601."""
     return datetime.fromtimestamp(us / 1e6, zone).isoformat(timespec="seconds")
 
 
 def zoned(text: str, zone: tzinfo, now: int) -> str:
-    """A sentence of ``why`` with its times as the rest of the page shows them."""
+    """Reformat the timestamps in a sentence from ``why`` to match the rest of the page."""
 
     def local(found: re.Match[str]) -> str:
         try:
             us = round(datetime.fromisoformat(found[1]).timestamp() * SECOND)
-        except ValueError:  # users' text that only looks like a time
+        except ValueError:  # user text that only resembles a timestamp
             return found[0]
         return found[0].replace(found[1], clock(us, zone, now))
 
@@ -80,10 +80,10 @@ def plain(text: object, most: int = SHOWN) -> str:
 
 
 def sentence(text: str) -> str:
-    """What is said elsewhere in the middle of a line, with a capital letter and a full stop."""
+    """Capitalize a message and end it with a period."""
     return f"{text[:1].upper()}{text[1:].rstrip('.')}."
 
 
 def short_id(task_id: str) -> str:
-    """The two ends of an id, which tell tasks of one page apart."""
+    """Abbreviate an id to its first and last characters."""
     return task_id if len(task_id) < 20 else f"{task_id[:8]}…{task_id[-6:]}"

@@ -1,13 +1,13 @@
-"""How queues stood in the last three hours, and the last seven days. Essay: who writes, and what it costs.
+"""Record and read the queues' history for the last three hours and the last seven days.
 
-A store keeps texts in numbered slots (``keep_sample``). One dashboard at a time, which holds a named lease, writes how
-all queues stand: every 15 seconds into a ring of three hours, every five minutes into one of seven days. Time modulo
-the ring says which slot, so writes replace, and nothing is ever deleted. Where no dashboard runs, nobody writes.
+A store keeps strings in numbered slots (``keep_sample``). One dashboard at a time holds a named lease and writes a
+sample of all queues: every 15 seconds to a three-hour ring, and every five minutes to a seven-day ring. The time modulo
+the ring's length selects the slot, so writes overwrite old samples and nothing is deleted. Nothing is recorded while no
+dashboard runs.
 
-All dashboards read: everything once, and then what is new. What cannot be written or read is a gap, and gaps are shown.
+Every dashboard reads all samples once and then only new ones. A sample that cannot be written or read appears as a gap.
 
-How many attempts ended is in the workers' rows, counted since each of them started; a sample has what was added to that
-since the one before.
+Workers report the number of finished attempts since they started; a sample holds the increase since the previous one.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ from taskmq.worker.counters import OTHERS
 
 LEASE = 40_000_000
 MOST_QUEUES = 200
-"""Queues that a sample names; those with the least to say are summed up under ``OTHERS``."""
+"""Maximum number of queues in a sample. The least busy ones are summed under ``OTHERS``."""
 
 
 class Ring(NamedTuple):
-    """Slots that are written one after the other, and over again."""
+    """A ring buffer of sample slots."""
 
     first: int
     size: int
     every: int
 
     def slot(self, at: int) -> int:
-        """Where a moment belongs."""
+        """Return the slot for a timestamp."""
         return self.first + at // self.every % self.size
 
     def moments(self, after: int, until: int) -> list[int]:
-        """The times whose samples may be there, the oldest first."""
+        """Return the timestamps whose samples may exist, oldest first."""
         newest = until // self.every
         oldest = max(newest - self.size + 1, after // self.every + 1)
         return [number * self.every for number in range(oldest, newest + 1)]
@@ -52,7 +52,7 @@ WEEK = Ring(720, 2016, 300_000_000)
 
 
 class Point(msgspec.Struct, array_like=True, frozen=True):
-    """A queue at one moment. ``succeeded`` and ``failed``: attempts a minute until then."""
+    """A queue's counts at one time. ``succeeded`` and ``failed`` are attempts per minute since the last sample."""
 
     ready: int = 0
     dead: int = 0
@@ -69,18 +69,18 @@ class Point(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """All queues at one moment."""
+    """The counts of all queues at one time."""
 
     at: int
     queues: dict[str, Point]
 
     def total(self) -> Point:
-        """Everything together."""
+        """Return the sum over all queues."""
         return sum(self.queues.values(), Point())
 
 
 def ended(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, tuple[int, int]]:
-    """How many attempts of each queue succeeded and failed between two looks at the workers."""
+    """Count each queue's succeeded and failed attempts between two readings of the workers."""
     known = {worker.id: worker.totals for worker in before}
     counts: dict[str, tuple[int, int]] = {}
     for worker in after:
@@ -95,7 +95,7 @@ def ended(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str
 
 
 def paces(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str, float]:
-    """Attempts that succeeded a minute, of each worker that has reported between two looks."""
+    """Return the successful attempts per minute of each worker that reported between two readings."""
     known = {worker.id: worker for worker in before}
     found = {}
     for worker in after:
@@ -107,24 +107,24 @@ def paces(before: Iterable[WorkerInfo], after: Iterable[WorkerInfo]) -> dict[str
 
 
 def sample(before: Snapshot | None, now: Snapshot) -> Sample:
-    """What there is to keep of a snapshot."""
+    """Build the sample for a snapshot."""
     minutes = 0.0 if before is None else (now.at - before.at) / 60e6
     counts = {} if before is None or minutes <= 0 else ended(before.workers, now.workers)
     points = {
         queue.name: Point(queue.ready, queue.dead, *(count / minutes for count in counts.get(queue.name, ())))
         for queue in now.queues
     }
-    if OTHERS in counts:  # of workers with more queues than they count by name
+    if OTHERS in counts:  # from workers with more queues than they count individually
         points[OTHERS] = Point(0, 0, *(count / minutes for count in counts[OTHERS]))
     if len(points) > MOST_QUEUES:
-        loudest = sorted(points, key=lambda name: (points[name].ready + points[name].dead, name), reverse=True)
-        rest = sum((points.pop(name) for name in loudest[MOST_QUEUES - 1 :]), Point())
+        busiest = sorted(points, key=lambda name: (points[name].ready + points[name].dead, name), reverse=True)
+        rest = sum((points.pop(name) for name in busiest[MOST_QUEUES - 1 :]), Point())
         points[OTHERS] = rest
     return Sample(now.at, points)
 
 
 class History:
-    """The samples that a store keeps, and the thread that writes them."""
+    """The samples in a store, and the thread that writes them."""
 
     def __init__(self, store: Store, snapshots: Shared[Snapshot]) -> None:
         self._store = store
@@ -134,15 +134,15 @@ class History:
         self._read_until = {HOURS: 0, WEEK: 0}
         self._before: Snapshot | None = None
         self.paces: Mapping[str, float] = {}
-        """What each worker has done a minute between the last two samples."""
+        """Each worker's successful attempts per minute between the last two samples."""
         self._alone = not {"listings", "samples_replace_one_another"}.isdisjoint(store.limitations)
-        """The store keeps no samples: what is known is what this process has seen while somebody looked."""
+        """Whether the store cannot keep samples. The history then has only what this process saw during requests."""
         self._lock = threading.Lock()
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Begin to write samples, unless this has begun already."""
+        """Start writing samples, unless already started."""
         if self._alone:
             self.tick()
             return
@@ -152,7 +152,7 @@ class History:
                 self._thread.start()
 
     def stop(self) -> None:
-        """End the thread."""
+        """Stop the writer thread."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join(10)
@@ -161,12 +161,12 @@ class History:
         while not self._stop.is_set():
             try:
                 self.tick()
-            except TaskMQError:  # a gap; pages say what is wrong with the store
+            except TaskMQError:  # leave a gap; the pages report store errors
                 pass
             self._stop.wait(HOURS.every / 1e6)
 
     def tick(self) -> None:
-        """Write how things stand, if this is the dashboard that does."""
+        """Take a sample, and store it if this dashboard holds the lease."""
         snapshot = self._snapshots.get()
         before = 0 if self._before is None else self._before.at
         if snapshot is None or snapshot.at // HOURS.every <= before // HOURS.every:
@@ -187,7 +187,7 @@ class History:
                     self._store.keep_sample(ring.slot(kept.at), text)
 
     def samples(self, ring: Ring) -> list[Sample]:
-        """What is known, the oldest first."""
+        """Return the known samples, oldest first."""
         snapshot = self._snapshots.get()
         if snapshot is None:
             return []
@@ -203,7 +203,7 @@ class History:
             del known[at]
 
     def _read(self, ring: Ring, now: int) -> None:
-        """Read what others have written since the last time."""
+        """Read the samples that were written since the last read."""
         wanted = ring.moments(self._read_until[ring], now)
         for start in range(0, len(wanted), 1000):
             slots = [ring.slot(at) for at in wanted[start : start + 1000]]
@@ -219,7 +219,7 @@ class History:
             self._read_until[ring] = max(self._samples[ring], default=self._read_until[ring])
 
     def rates(self) -> Mapping[str, Point]:
-        """The newest sample, for what happens in a minute."""
+        """Return the newest sample's points, for their rates per minute."""
         newest = self.samples(HOURS)[-1:]
         return newest[0].queues if newest else {}
 
@@ -227,12 +227,12 @@ class History:
 def _decoded(text: str | None) -> Sample | None:
     try:
         return None if text is None else msgspec.json.decode(text, type=Sample)
-    except msgspec.DecodeError:  # somebody has tampered with it, or a later version wrote it
+    except msgspec.DecodeError:  # corrupted, or written by a later version
         return None
 
 
 def series(samples: Sequence[Sample], queue: str | None = None) -> list[tuple[int, Point]]:
-    """One queue's points, or those of all together. A sample that does not name the queue knows nothing of it."""
+    """Return the points of one queue, or the totals of all queues. Samples without the queue are skipped."""
     if queue is None:
         return [(one.at, one.total()) for one in samples]
     return [(one.at, one.queues[queue]) for one in samples if queue in one.queues]

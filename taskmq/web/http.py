@@ -1,4 +1,4 @@
-"""Requests and answers as pages and actions see them, whatever server or framework brought them."""
+"""Framework-independent requests and responses for pages and actions."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ HEADERS = {
     "referrer-policy": "same-origin",
     "cache-control": "no-store",
 }
-"""Of every answer, unless it has others of its own."""
+"""Default headers of every response."""
 
 
 class Refused(Exception):
-    """The request is answered with this status and this sentence."""
+    """An error that is answered with an HTTP status and a message."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -31,12 +31,12 @@ class Refused(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """What a browser asks for.
+    """A browser's request.
 
-    ``path``     below the place where the dashboard is mounted, which is ``root``
-    ``headers``  by lower-case name
-    ``client``   the address that the request came from; None: not known
-    ``native``   the ASGI scope, the WSGI environment or Django's request, for ``access``
+    * ``path``: the path relative to the dashboard's mount point, ``root``.
+    * ``headers``: the headers, by lowercase name.
+    * ``client``: the client's address, or None if it is unknown.
+    * ``native``: the ASGI scope, WSGI environment or Django request, for the ``access`` function.
     """
 
     method: str
@@ -52,7 +52,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Response:
-    """What it gets."""
+    """An HTTP response."""
 
     status: int = 200
     body: bytes = b""
@@ -61,12 +61,12 @@ class Response:
 
 
 def redirect(to: str, **headers: str) -> Response:
-    """Go on there, by GET."""
+    """Return a 303 redirect."""
     return Response(status=303, headers={"location": to, **headers})
 
 
 def fields(text: str) -> dict[str, str]:
-    """A query or a form; raises Refused for one that is none. Of a name that comes twice the last one counts."""
+    """Parse a query string or form; the last value of a repeated name wins. Raise Refused if it is malformed."""
     try:
         return dict(parse_qsl(text, keep_blank_values=True, max_num_fields=MOST_FIELDS, errors="strict"))
     except ValueError as error:
@@ -74,12 +74,12 @@ def fields(text: str) -> dict[str, str]:
 
 
 def form(body: bytes, kind: str) -> dict[str, str]:
-    """The fields of a form; raises Refused."""
+    """Parse a form body. Raise Refused if it is too large or malformed."""
     if len(body) > LARGEST_FORM:
-        raise Refused(413, f"a form has at most {LARGEST_FORM // 1024} KiB")
+        raise Refused(413, f"a form may have at most {LARGEST_FORM // 1024} KiB")
     if body and kind.partition(";")[0].strip().lower() != "application/x-www-form-urlencoded":
-        raise Refused(415, "forms are sent as application/x-www-form-urlencoded")
+        raise Refused(415, "forms must be sent as application/x-www-form-urlencoded")
     try:
         return fields(body.decode("ascii"))
     except UnicodeDecodeError:
-        raise Refused(400, "a form is sent in ASCII, percent-encoded") from None
+        raise Refused(400, "a form must be percent-encoded ASCII") from None

@@ -1,4 +1,4 @@
-"""The order in which queues are served now, and what holds each of them back: the claim rule, applied to a snapshot."""
+"""Apply the claim rule to a snapshot: the order in which queues are served, and what blocks each queue."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from taskmq.web.snapshot import Snapshot
 
 
 class Served(NamedTuple):
-    """A queue in its place.
+    """A queue in the serving order.
 
-    ``band``  the priority with which it competes; None: it does not · ``words``  what holds it back
+    ``band`` is the priority level at which it competes, or None if it does not. ``words`` describes its status.
     """
 
     queue: QueueStats
@@ -22,7 +22,7 @@ class Served(NamedTuple):
 
 
 def order(snapshot: Snapshot) -> list[Served]:
-    """All queues: by band, in each by turn and then what is held back; after them paused ones, and empty ones."""
+    """Return all queues by priority level, eligible ones by turn before blocked ones; then paused and empty ones."""
     free = sum(max(0, worker.concurrency - worker.running) for worker in snapshot.workers)
     open_ = {queue.name: queue for queue in snapshot.queues if _competes(queue)}
     held = {name: _held(queue, snapshot) for name, queue in open_.items()}
@@ -52,15 +52,15 @@ def _band(queue: QueueStats) -> int:
 def _idle(queue: QueueStats) -> str:
     if queue.config.paused:
         return "Paused"
-    return "All that is ready stands in partitions that wait" if queue.ready else "Nothing is ready"
+    return "All ready tasks are in blocked partitions" if queue.ready else "Nothing is ready"
 
 
 def _held(queue: QueueStats, snapshot: Snapshot) -> str | None:
     config = queue.config
     if config.max_running is not None and queue.running >= config.max_running:
-        return f"Runs as many as it may ({config.max_running:,})"
+        return f"At its concurrency limit ({config.max_running:,})"
     if isinstance(config.rate, Rate) and queue.next_start_at is not None and queue.next_start_at > snapshot.at:
-        return f"Starts as many as it may ({config.rate})"
+        return f"At its rate limit ({config.rate})"
     if not snapshot.serving(queue.name):
         return "No worker serves it"
     return None
@@ -72,5 +72,5 @@ def _place(place: int, first_band: bool, free: int) -> str:
     if free:
         return "In turn"
     if not first_band:
-        return "Gets the slots that others leave"
-    return "Next but one" if place == 1 else "In turn"
+        return "Waiting behind higher priorities"
+    return "Second in turn" if place == 1 else "In turn"

@@ -1,4 +1,4 @@
-"""Arguments and results as people may see them: values of names like ``password`` are hidden."""
+"""Hide the values of names such as ``password`` in arguments and results."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ COVER = "•••"
 
 
 def covered(value: Any, hide: Pattern[str]) -> Any:
-    """The value with a cover over what names say is secret."""
+    """Return a value in which the values of keys that match ``hide`` are masked."""
     if isinstance(value, dict):
         return {name: COVER if hide.search(str(name)) else covered(one, hide) for name, one in value.items()}
     if isinstance(value, list):
@@ -24,10 +24,10 @@ def covered(value: Any, hide: Pattern[str]) -> Any:
 
 
 def covered_by_position(args: list[Any], function: Callable[..., Any], hide: Pattern[str]) -> list[Any]:
-    """Positional arguments are stored without names; those of the function's parameters say which are secret."""
+    """Mask secret positional arguments. They are stored without names, so the function's parameter names are used."""
     try:
         parameters = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):  # some callables in C tell nothing about themselves
+    except (TypeError, ValueError):  # some C callables have no signature
         return args
     names = [one.name for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
     names += [next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")] * len(args)
@@ -35,12 +35,12 @@ def covered_by_position(args: list[Any], function: Callable[..., Any], hide: Pat
 
 
 def as_call(args: list[Any], kwargs: dict[str, Any], hide: Pattern[str], between: str = ", ") -> str:
-    """Arguments as somebody would write them in a call."""
+    """Format arguments as in a function call."""
     positional = [msgspec.json.encode(covered(value, hide)).decode() for value in args]
     named = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in covered(kwargs, hide).items()]
     return between.join([*positional, *named]) or "none"
 
 
 def as_json(value: Any, hide: Pattern[str]) -> str:
-    """For people."""
+    """Format a value as indented JSON, with secrets masked."""
     return msgspec.json.format(msgspec.json.encode(covered(value, hide)), indent=2).decode()

@@ -1,4 +1,4 @@
-"""Pages as HTML, and the files that they need. Users' text is escaped by the templates, and told apart from ours."""
+"""Render pages as HTML and serve static files. User-supplied text is escaped and isolated from the page's own."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ PAGES = {
 }
 _TASK = re.compile(r"\b[0-9a-f]{32}\b")
 AS_OF = "\N{SYMBOL FOR SUBSTITUTE}"
-"""Stands for the time of the page until it is known whether anything else in it has changed."""
+"""A placeholder for the page's timestamp, so that the ETag depends only on the rest of the page."""
 
 
 @cache
 def _files() -> dict[str, Response]:
-    """Path → file. Its address changes with its content, so browsers keep it."""
+    """Return the static files by path. Each path contains a content hash, so browsers can cache it permanently."""
     kept = {"cache-control": "public, max-age=31536000, immutable"}
     found = {}
     for name, kind in FILES.items():
@@ -57,18 +57,18 @@ def _files() -> dict[str, Response]:
 
 
 def static(path: str) -> Response | None:
-    """A file that every page needs, and anybody may have."""
+    """Return the static file at a path, if any. Static files need no authentication."""
     return _files().get(path) if path.startswith("/static/") else None
 
 
 def say(text: object, most: int = formatting.SHOWN) -> Markup:
-    """Users' text: whatever is in it, it stays text, and apart from what stands beside it."""
+    """Escape user-supplied text and isolate its writing direction from the surrounding text."""
     return Markup("<bdi>{}</bdi>").format(formatting.plain(text, most))
 
 
 @cache
 def _templates() -> Environment:
-    """The templates, for all dashboards of the process."""
+    """Return the template environment that all dashboards in the process share."""
     templates = Environment(
         loader=FileSystemLoader(HERE / "templates"),
         autoescape=True,
@@ -91,7 +91,7 @@ def _templates() -> Environment:
 
 
 class Renderer:
-    """Templates, with what all pages have in common."""
+    """A renderer of templates with the variables that all pages share."""
 
     def __init__(self, title: str, store: str) -> None:
         self._common = {
@@ -104,7 +104,7 @@ class Renderer:
         }
 
     def page(self, look: Look, page: Page, error: Exception | None = None) -> Response:
-        """A page as it stands now; 304 if the browser has it already but for the time."""
+        """Render a page, or return 304 if only its timestamp differs from the browser's copy."""
         now, zone = look.now, look.zone
         context = {
             **self._context(look.request, page.title, page.here),
@@ -132,12 +132,12 @@ class Renderer:
         return Response(status=page.status if error is None else 503, body=body, headers=headers)
 
     def refusal(self, request: Request, refused: Refused) -> Response:
-        """A page that says what is wrong."""
-        body = self.plain(request, "refused.html", "That did not work", text=refused.text)
+        """Render an error page."""
+        body = self.plain(request, "refused.html", "Request failed", text=refused.text)
         return Response(status=refused.status, body=body)
 
     def plain(self, request: Request, template: str, heading: str, **fields: Any) -> bytes:
-        """A page that shows nothing of the store."""
+        """Render a page that shows no data from the store."""
         return _templates().get_template(template).render({**self._context(request, heading, ""), **fields}).encode()
 
     def _context(self, request: Request, heading: str, here: str) -> Mapping[str, Any]:
@@ -145,12 +145,12 @@ class Renderer:
             return link(request, path, **query)
 
         def act(action: str, label: str, looks: str, on: Mapping[str, str]) -> Markup:
-            """A button that does something, and leads back to this page."""
+            """Render a button that performs an action and returns to this page."""
             fields = {"action": action, "label": label, "looks": looks, "on": on, "url": url, "back": back}
-            return Markup(_templates().get_template("act.html").render(fields))  # noqa: S704  # it is escaped in there
+            return Markup(_templates().get_template("act.html").render(fields))  # noqa: S704  # the template escapes it
 
         def told(text: str) -> Markup:
-            """What is said of tasks, with links to those that it names."""
+            """Escape a message and link the task ids in it."""
             marks = Markup('<a class="id" href="{}">{}</a>')
             found = _TASK.sub(
                 lambda name: marks.format(url(f"/tasks/{name[0]}"), formatting.short_id(name[0])), say(text)
@@ -163,6 +163,6 @@ class Renderer:
 
 
 def _here(request: Request) -> str:
-    """The page itself, for forms that lead back to it."""
+    """Return the current page's path and query, for forms that return to it."""
     query = {name: value for name, value in request.query.items() if not name.startswith("done")}
     return request.path + (f"?{urlencode(query)}" if query else "")

@@ -1,4 +1,4 @@
-"""Which tasks a bulk action means, and the next batch of them."""
+"""Select the tasks of a bulk action, batch by batch."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from taskmq.web.failures import Kind, kind_of
 from taskmq.web.http import Refused
 
 BATCH = 200
-"""Most tasks that one request acts on."""
+"""Maximum number of tasks that one request acts on."""
 LOOK = 1000
-"""Dead letters that are read for a batch where only some of them are meant."""
+"""Number of dead letters that are scanned per batch when filtering by error."""
 LATEST = 8_000_000_000_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """Tasks of a queue that were there at the time ``until``; what comes later is not touched.
+    """The tasks of a queue that existed at the time ``until``. Later tasks are not affected.
 
-    ``handler``, ``error``, ``message``: only those that failed this way (``failures.Kind``)
+    ``handler``, ``error`` and ``message`` restrict the selection to one kind of failure (``failures.Kind``).
     """
 
     queue: str
@@ -36,9 +36,9 @@ class Selection:
 
     @classmethod
     def of(cls, given: Mapping[str, str], now: int) -> Selection:
-        """What a link or a form says; raises Refused or InvalidArgument."""
+        """Parse a selection from a query or form. Raise Refused or InvalidArgument if it is invalid."""
         if not given.get("queue"):
-            raise Refused(400, "which queue? the link has lost its end")
+            raise Refused(400, "the queue parameter is missing; check that the link is complete")
         return cls(
             queue=check_name("queue", given["queue"]),
             until=number_of(given.get("until") or str(now), "until", 0, LATEST),
@@ -48,13 +48,13 @@ class Selection:
         )
 
     def words(self) -> dict[str, str]:
-        """The same for the next form."""
+        """Return the selection as form fields."""
         fields = {"queue": self.queue, "until": str(self.until)}
         fields |= {"handler": self.handler or "", "error": self.error or "", "message": self.message or ""}
         return {name: value for name, value in fields.items() if value}
 
     def includes(self, kind: Kind) -> bool:
-        """Whether tasks that fail this way are among them."""
+        """Return whether the selection includes this kind of failure."""
         return (
             self.handler in (None, kind.handler)
             and self.error in (None, kind.error)
@@ -62,19 +62,19 @@ class Selection:
         )
 
     def means(self, task: TaskInfo) -> bool:
-        """Whether a dead letter is one of them."""
+        """Return whether the selection includes a dead letter."""
         return (task.finished_at or 0) <= self.until and self.includes(kind_of(task))
 
 
 class Batch(NamedTuple):
-    """Ids to act on, and where to go on: ``""`` at the beginning again, None nowhere, for these were the last."""
+    """The ids to act on and the next cursor: ``""`` to start from the beginning again, None after the last batch."""
 
     ids: Sequence[str]
     cursor: str | None
 
 
 def dead(store: Store, selection: Selection, after: str | None, most: int) -> Batch:
-    """The next dead letters, the oldest first, so that partitions keep their order."""
+    """Return the next dead letters, oldest first so that partitions keep their order."""
     line = Line(
         queue=selection.queue,
         state=TaskState.FAILED,
@@ -85,14 +85,14 @@ def dead(store: Store, selection: Selection, after: str | None, most: int) -> Ba
         backwards=True,
     )
     found = store.line(line)
-    meant = [task.id for task in found.tasks if selection.means(task)]
-    if len(meant) > most:  # the rest is found again, for these will not be dead letters then
-        return Batch(meant[:most], after or "")
+    selected = [task.id for task in found.tasks if selection.means(task)]
+    if len(selected) > most:  # the next scan finds the rest, because these will no longer be dead letters
+        return Batch(selected[:most], after or "")
     over = any((task.finished_at or 0) > selection.until for task in found.tasks)
-    return Batch(meant, None if over else found.cursor)
+    return Batch(selected, None if over else found.cursor)
 
 
 def waiting(store: Store, selection: Selection, after: str | None, most: int) -> Batch:
-    """The next tasks that wait, the newest first."""
+    """Return the next waiting tasks, newest first."""
     found = store.find(Find(queue=selection.queue, states=WAITING, after=after, limit=most, look=MOST_LOOKED_AT))
     return Batch([task.id for task in found.tasks if task.created_at <= selection.until], found.cursor)

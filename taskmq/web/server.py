@@ -1,4 +1,4 @@
-"""The dashboard's own server, uvicorn."""
+"""Serve the dashboard with uvicorn."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ except ImportError as error:
 
 
 class _Server(uvicorn.Server):
-    """uvicorn, which at its end would send the signal on to this process: to be told to stop is no failure."""
+    """A uvicorn server that does not re-raise the stop signal on exit, because a requested stop is not a failure."""
 
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:
         self.force_exit = self.should_exit
@@ -24,13 +24,13 @@ class _Server(uvicorn.Server):
 
 
 def serve(answer: Answer, listening: socket.socket, root: str, tls_cert: str | None, tls_key: str | None) -> None:
-    """Serve on this socket until a signal."""
+    """Serve on a socket until a signal arrives."""
     config = uvicorn.Config(
         asgi(answer),
         log_config=None,
         access_log=False,
         server_header=False,
-        proxy_headers=False,  # who a request comes from decides whether a header with a name is believed
+        proxy_headers=False,  # the real peer address decides whether the user header is trusted
         lifespan="off",
         ws="none",
         root_path=root,

@@ -1,6 +1,6 @@
-"""How people are known to ``taskmq web``: by a key that it prints, by a password, or by the header of a proxy.
+"""Authentication for ``taskmq web``: a printed key, a password file, or a proxy's header.
 
-Sessions are cookies that this process has signed, so they end with it. A cookie says who somebody is and until when.
+Sessions are cookies with a user name and an expiry time. This process signs them, so they end when it exits.
 """
 
 from __future__ import annotations
@@ -31,29 +31,29 @@ _LOCAL = re.compile(r"(localhost|127\.[0-9.]+|\[::1\])(:\d+)?", re.IGNORECASE)
 
 
 def meant_here(request: Request) -> bool:
-    """Whether somebody asks for this machine by its local name.
+    """Return whether the Host header names this machine locally.
 
-    A page of another site may have its own name lead here, and a proxy passes on the name that others have asked for.
+    The peer address is not enough: another site can use DNS rebinding, and a local proxy forwards remote requests.
     """
     return _LOCAL.fullmatch(request.headers.get("host", "")) is not None
 
 
 class SignIn(Protocol):
-    """A way to know people."""
+    """An authentication method."""
 
     def access(self, request: Request) -> Access | None:
-        """Who asks; None: not known."""
+        """Return the user's access, or None if the request is not authenticated."""
         ...
 
     def answer(self, request: Request) -> Response | str | None:
-        """What somebody gets who is not known: an answer, the error on a form that asks for a password, or nothing."""
+        """Handle an unauthenticated request. Return a response, an error for the sign-in form, or nothing."""
         ...
 
 
 def kept(request: Request, name: str) -> str:
-    """What a browser keeps under this name; empty: nothing.
+    """Return a cookie's value, or an empty string.
 
-    Cookies of other applications on this host come along, and not all of them are as they should be.
+    Parsing is lenient, because other applications on this host may set malformed cookies.
     """
     pairs = (pair.partition("=") for pair in request.headers.get("cookie", "").split(";"))
     cookies = {key.strip(): unquote(value.strip()) for key, _, value in pairs}
@@ -62,7 +62,7 @@ def kept(request: Request, name: str) -> str:
 
 
 def keep(request: Request, name: str, value: str, seconds: int) -> str:
-    """A header that lets a browser keep this for so long, and show it to nobody but us."""
+    """Return a Set-Cookie header for an HttpOnly, same-site cookie that lasts ``seconds``."""
     plain, safe = _cookie_names(request, name)
     rules = f"Path=/; HttpOnly; SameSite=Strict; Max-Age={seconds}"
     if request.secure or request.headers.get("origin", "").startswith("https:"):
@@ -71,7 +71,7 @@ def keep(request: Request, name: str, value: str, seconds: int) -> str:
 
 
 def _cookie_names(request: Request, name: str) -> tuple[str, str]:
-    """Without TLS, and with it. Browsers send a cookie to all ports of a host, where another dashboard may listen."""
+    """Return a cookie's names without and with TLS. They include the port, since all ports share cookies."""
     port = request.headers.get("host", "").rpartition(":")[2]
     own = f"{name}-{port}" if port.isdigit() else name
     return own, f"__Host-{own}"
@@ -104,33 +104,33 @@ class Sessions:
 
 
 class Key:
-    """For one person on this machine: the address that the command prints has a key in it."""
+    """Authentication for one local user, with a key in the URL that the command prints."""
 
     def __init__(self) -> None:
         self.key = secrets.token_urlsafe(24)
         self._sessions = Sessions()
 
     def access(self, request: Request) -> Access | None:
-        """Whoever has the cookie."""
+        """Return full access for a request with a session cookie."""
         user = self._sessions.user(request)
         return None if user is None else Access(user, act=True)
 
     def answer(self, request: Request) -> Response | str | None:
-        """Turn the key into a cookie."""
+        """Exchange the key for a session cookie."""
         if not meant_here(request):
-            raise Refused(403, "open it as localhost: this dashboard is for the machine that it runs on")
+            raise Refused(403, "open this dashboard as localhost: it accepts only local requests")
         if hmac.compare_digest(request.query.get("key", "").encode(), self.key.encode()):
             return redirect(link(request, "/"), **{"set-cookie": self._sessions.cookie("you", request)})
-        raise Refused(403, "open the whole address that taskmq web has printed, with its key")
+        raise Refused(403, "open the complete URL that taskmq web printed, including its key")
 
 
 class Passwords:
-    """For several people: names and passwords from a file."""
+    """Authentication with user names and passwords from a file."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._sessions = Sessions(lambda user: read_users(file).get(user, ""))
-        self._one_at_a_time = threading.Lock()  # each look at a password costs 50 ms and 16 MB
+        self._one_at_a_time = threading.Lock()  # each password check costs 50 ms and 16 MB
         read_users(file)
 
     def access(self, request: Request) -> Access | None:
@@ -140,21 +140,21 @@ class Passwords:
         return Access(user, act=not known.startswith("read:")) if user and known else None
 
     def answer(self, request: Request) -> Response | str | None:
-        """Ask for name and password, and look at them."""
+        """Show the sign-in form, or check the submitted name and password."""
         if request.method != "POST" or request.path != "/sign-in":
             return ""
         check_origin(request)
         user, password = request.form.get("user", ""), request.form.get("password", "")
         with self._one_at_a_time:
             stored = read_users(self._file).get(user)
-            well = is_password(password, stored)
-        if not well or stored is None:
-            return "No such name, or another password"
+            valid = is_password(password, stored)
+        if not valid or stored is None:
+            return "Incorrect name or password"
         return redirect(link(request, "/"), **{"set-cookie": self._sessions.cookie(user, request, stored)})
 
 
 class Proxy:
-    """For people whom a proxy has signed in: it says in a header who they are. Others could write that header, too."""
+    """Authentication by a proxy that sends the user's name in a header. Only the given addresses are trusted."""
 
     def __init__(self, header: str, addresses: tuple[str, ...]) -> None:
         self._header = header.lower()
@@ -164,7 +164,7 @@ class Proxy:
             raise ConfigError(f"--proxy {error}") from None
 
     def access(self, request: Request) -> Access | None:
-        """Who the header names, if the request comes from the proxy."""
+        """Return the user in the header, if the request comes from a trusted proxy."""
         user = request.headers.get(self._header)
         try:
             client = ipaddress.ip_address(request.client or "")
@@ -173,29 +173,29 @@ class Proxy:
         return Access(user, act=True) if user and any(client in proxy for proxy in self._proxies) else None
 
     def answer(self, request: Request) -> Response | str | None:
-        """Nothing: the proxy asks."""
-        raise Refused(403, "the proxy before this dashboard has not said who you are")
+        """Reject the request, because signing in is the proxy's job."""
+        raise Refused(403, "the request has no user header from a trusted proxy")
 
 
-# ── the file of names and passwords ──────────────────────────────────────────────────────────────────────────────────
+# ── password file ──
 
 
 def read_users(file: Path) -> Mapping[str, str]:
-    """Name → what the file has of the password; raises ConfigError."""
+    """Return each user's password hash. Raise ConfigError if the file is unreadable or has no users."""
     try:
         lines = file.read_text(encoding="utf-8").splitlines()
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigError(f"the password file {file} cannot be read: {error}") from None
     users = dict(line.split(":", 1) for line in lines if ":" in line and not line.startswith("#"))
     if not users:
-        raise ConfigError(f"the password file {file} names nobody: taskmq web --password-file {file} --add-user NAME")
+        raise ConfigError(f"the password file {file} has no users: taskmq web --password-file {file} --add-user NAME")
     return users
 
 
 def add_user(file: Path, user: str, password: str, read_only: bool) -> None:
-    """Write somebody's password, instead of an older one; raises ConfigError."""
+    """Add a user or replace a user's password. Raise ConfigError on failure."""
     if not _NAME.fullmatch(user):
-        raise ConfigError(f"a name has 1 to 64 letters, digits and . _ @ + -; {user!r} has others")
+        raise ConfigError(f"invalid user name {user!r}: use 1 to 64 letters, digits and . _ @ + -")
     users = dict(read_users(file)) if file.exists() and file.stat().st_size else {}
     salt = secrets.token_hex(16)
     users[user] = f"{'read:' if read_only else ''}scrypt:{salt}:{_hash(password, salt)}"
@@ -210,7 +210,7 @@ def add_user(file: Path, user: str, password: str, read_only: bool) -> None:
 
 
 def is_password(password: str, stored: str | None) -> bool:
-    """Whether it is this one. For an unknown name that takes as long."""
+    """Return whether a password matches a stored hash. The check takes equally long for an unknown user."""
     kind, salt, known = ["", "", "", *(stored or "").removeprefix("read:").split(":")][-3:]
     return hmac.compare_digest(_hash(password, salt), known) and kind == "scrypt"
 

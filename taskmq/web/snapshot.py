@@ -1,4 +1,4 @@
-"""The store as it stands: one look for all viewers, every two seconds and for a twentieth of the time at most."""
+"""A snapshot of the store that all viewers share, read at most every two seconds and 5% of the time."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
 T = TypeVar("T")
 OFTEN = 2.0
 BADGE, BADGE_QUEUES = 50, 20
-"""Most partitions, and queues, that are read for the badge."""
+"""Maximum numbers of partitions and queues that are read for the badge."""
 SHARE = 20
-"""A look may cost one of so many parts of the time."""
+"""The interval between reads is at least this multiple of a read's duration."""
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Queues and workers at one moment of the store's clock."""
+    """The queues and workers at one time on the store's clock."""
 
     at: int
     queues: Sequence[QueueStats]
@@ -32,20 +32,20 @@ class Snapshot:
 
     @classmethod
     def read(cls, store: Store) -> Snapshot:
-        """Ask a store."""
+        """Read a snapshot from a store."""
         queues, workers = store.stats(), store.workers()
         return cls(store.now(), queues, workers, {queue.name: queue for queue in queues})
 
     def serving(self, queue: str) -> list[WorkerInfo]:
-        """The workers that subscribe to a queue."""
+        """Return the workers that subscribe to a queue."""
         return [worker for worker in self.workers if covers(worker.queues, queue)]
 
 
 class Shared(Generic[T]):
-    """A value that is read anew at most every ``often`` seconds, by one thread at a time.
+    """A cached value that one thread at a time refreshes, at most every ``often`` seconds.
 
-    Who comes while another one reads gets the value before. When reading fails, ``error`` says why and the last value
-    stays. ``within`` runs the reading and may give up on it; a value that comes late is still kept.
+    During a refresh, other threads get the previous value. If a refresh fails, ``error`` is set and the previous value
+    is kept. ``within`` runs the refresh and may time out; a late result is still cached.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Shared(Generic[T]):
         self.error: TaskMQError | None = None
 
     def get(self) -> T | None:
-        """The value; None if it could never be read."""
+        """Return the value, or None if it has never been read successfully."""
         if time.monotonic() >= self._next:
             try:
                 self._within(self._renew_once)
@@ -83,17 +83,17 @@ class Shared(Generic[T]):
         except TaskMQError as error:
             self.error = error
         now = time.monotonic()
-        # Waiting for a timeout is no work of the store's: 20 times that would hide its return for minutes.
+        # A timeout is not load on the store, and waiting 20 times as long would hide its recovery for minutes.
         share = SHARE if self.error is None else 1
         self._next = now + max(self._often, share * (now - began))
 
     def forget(self) -> None:
-        """Read anew when it is next asked for: something has been changed."""
+        """Refresh the value on its next use."""
         self._next = 0.0
 
 
 def stopped(store: Store, snapshot: Snapshot | None) -> str:
-    """How many partitions have a dead head, as a badge: ``3``, ``50+`` if not all were read, empty for none."""
+    """Return the badge for partitions with a dead head: ``3``, ``50+`` if not all were read, or empty for none."""
     names = [queue.name for queue in (snapshot.queues if snapshot else ()) if queue.partitions]
     found: list[PartitionInfo] = []
     for name in names[:BADGE_QUEUES]:

@@ -1,4 +1,4 @@
-"""How long a page waits for the store. A driver's call cannot be interrupted, so it runs in a thread of its own."""
+"""Timeouts for a page's store calls. A driver call cannot be interrupted, so each runs in its own thread."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from taskmq.transport.base import Store
 
 T = TypeVar("T")
 LIMIT = 5.0
-"""Seconds that a call has."""
+"""Timeout of a call in seconds."""
 SHORT = 1.0
-"""The same while another call is overdue, so that a page does not wait in full for each of its parts."""
+"""Timeout while another call is overdue, so that a page does not wait the full time for each of its parts."""
 
 
 class Patience:
-    """Gives up on slow calls, and repeats none that is still overdue: threads do not pile up at a frozen store."""
+    """Run calls with a timeout. An overdue call is not repeated, so threads do not accumulate on a frozen store."""
 
     def __init__(self) -> None:
         self._late: dict[str, threading.Thread] = {}
 
     def call(self, name: str, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
-        """What the function returns; raises TransportUnavailable if it takes too long."""
+        """Return the function's result. Raise TransportUnavailable if it times out."""
         late = {other for other, thread in self._late.copy().items() if thread.is_alive()}
         if name in late:
             raise TransportUnavailable(f"an earlier call ({name}) is still unanswered")
@@ -47,7 +47,7 @@ class Patience:
         return answer.result()
 
     def store(self, store: Store) -> Store:
-        """The store, with the limit on each of its verbs."""
+        """Return a wrapper of the store that applies the timeout to each operation."""
         return cast("Store", _Limited(store, self))
 
 
@@ -55,7 +55,7 @@ class _Limited:
     def __init__(self, store: Store, patience: Patience) -> None:
         self._store = store
         self._patience = patience
-        # From Python 3.12 on, isinstance() with a protocol does not ask __getattr__.
+        # Since Python 3.12, isinstance() with a protocol does not call __getattr__.
         for name in dir(store):
             if not name.startswith("_") and callable(getattr(type(store), name, None)):
                 setattr(self, name, partial(self._call, name))

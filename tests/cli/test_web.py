@@ -29,7 +29,7 @@ FILE = "sqlite:///shop.db"
         (["--user-header", "X-User", "--proxy", "here"], "--proxy 'here' does not appear to be"),
         (["--user-header", "X-User", "--proxy", "10.0.0.2", "--password-file", "team"], "mutually exclusive"),
         (["--add-user", "kim"], "requires --password-file"),
-        (["--add-user", "kim:x", "--password-file", "team"], "'kim:x' has others"),
+        (["--add-user", "kim:x", "--password-file", "team"], "invalid user name 'kim:x'"),
     ],
 )
 def test_nobody_gets_in_by_mistake(taskmq: Taskmq, project: Path, words: list[str], said: str) -> None:

@@ -237,7 +237,7 @@ def test_configuration_is_checked_before_anything_is_sent(tmp_path: Path, monkey
     ):
         with pytest.raises(ConfigError):
             Client(url, credentials)
-    with pytest.raises(ConfigError, match="no certificates"):
+    with pytest.raises(ConfigError, match="cannot read certificates"):
         Client("https://127.0.0.1:1", good, verify=str(tmp_path / "missing"))
     file = tmp_path / "c.json"
     file.write_text(json.dumps({"format": 1, "token": token, "url": "http://127.0.0.1:1", "later": 1}))

@@ -275,7 +275,7 @@ TOKEN = "tmq_" + "0" * 16 + "_" + "a" * 43
 @pytest.mark.parametrize(
     ("url", "options", "told"),
     [
-        ("https://tasks.example", {}, "whose credentials"),
+        ("https://tasks.example", {}, "no credentials"),
         ("http://tasks.example", {"credentials": Credentials(token=TOKEN)}, "unencrypted"),
         ("https://tasks.example?retries=3", {"credentials": Credentials(token=TOKEN)}, "no option .* 'retries'"),
         ("https://tasks.example", {"credentials": Credentials(token=TOKEN), "namespace": "n"}, "namespace"),

@@ -22,7 +22,7 @@ from taskmq.transport.sql.mysql.drivers import mysqldb_driver, pymysql_driver
             "scheme must be one of amqp://, amqps://, http://, https://, mariadb://, memory://, mysql://, postgresql://",
         ),
         ("taskmq.db", "scheme must be one of"),
-        ("http://u:secret@h/", "whose credentials"),
+        ("http://u:secret@h/", "no credentials"),
         ("memory://name", "write memory://"),
     ],
 )

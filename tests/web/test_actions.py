@@ -34,7 +34,7 @@ def test_pause_is_taken_back_by_undo(app: App) -> None:
         assert app.queue("mail").stats().config.paused
         undo = next(fields for action, fields in forms(page) if action == "/do/resume_queue")
         page = visitor.follow(visitor.post("/do/resume_queue", **undo))
-        assert "Queue mail goes on." in text(page)
+        assert "Queue mail is resumed." in text(page)
     assert not app.queue("mail").stats().config.paused
 
 
@@ -53,7 +53,7 @@ def test_ten_first_then_the_rest(app: App) -> None:
         assert "0 of 10 succeeded, none failed again" in text(tried)
         ((action, fields),) = forms(tried)
         page = visitor.follow(visitor.post(action, **{**fields, "pace": "20"}))
-        assert f"Retried {DEAD - 10} tasks; these were all." in text(page)
+        assert f"Retried {DEAD - 10} tasks; none are left." in text(page)
     assert dead(app) == 0
 
 
@@ -67,8 +67,8 @@ def test_a_batch_leads_to_the_next(app: App) -> None:
         assert "Deleted 20 tasks so far" in text(page)
         ((action, fields),) = forms(page)
         again = visitor.follow(visitor.post(action, **fields))
-        assert f"Deleted the records of {DEAD} tasks; these were all." in text(again)
-        assert f"of {20} tasks; these were all." in text(visitor.follow(visitor.post(action, **fields)))
+        assert f"Deleted the records of {DEAD} tasks; none are left." in text(again)
+        assert f"of {20} tasks; none are left." in text(visitor.follow(visitor.post(action, **fields)))
     assert dead(app) == 0
 
 
@@ -117,7 +117,7 @@ def test_cancel_all_that_waits(app: App) -> None:
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/cancel?queue=mail"))
         page = visitor.follow(visitor.post(action, **fields))
-    assert "Cancelled 3 tasks; these were all." in text(page)
+    assert "Cancelled 3 tasks; none are left." in text(page)
     stats = app.queue("mail").stats()
     assert (stats.ready, stats.scheduled, stats.running) == (0, 0, 1)
 
@@ -133,7 +133,7 @@ def test_heads_of_partitions(app: App) -> None:
         assert "2 tasks of !acct-<script> can start" in text(question)
         ((action, fields),) = forms(question)
         page = visitor.follow(visitor.post(action, **fields))
-        assert "goes on without its head" in text(page)
+        assert "continues without its head" in text(page)
         assert visitor.post(action, **fields).status == 409
     assert app.store.partitions("orders", stopped=True) == []
 
@@ -145,7 +145,7 @@ def test_settings_that_somebody_else_has_changed(app: App) -> None:
         app.queue("mail").configure(max_running=60, weight=5)
         refused = visitor.post(action, **{**fields, "max_running": "50"})
         assert refused.status == 409
-        assert "max_running was 40, and is 60 by now. Nothing was done" in text(refused)
+        assert "max_running was 40, and is now 60. Nothing was saved" in text(refused)
         done = visitor.follow(visitor.post(action, **{**fields, "rate": "5/m", "order": "aging"}))
         assert "The settings of mail are changed." in text(done)
         wrong = visitor.post(action, **{**fields, "was_rate": "5/m", "rate": "often"})

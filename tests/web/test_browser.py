@@ -101,7 +101,7 @@ def test_ten_are_retried_by_keyboard_alone(browser: Browser, shop: tuple[App, st
         tab_to(page, "Retry the rest")
         page.keyboard.press("Enter")
         page.wait_for_url("**/failures?done=retry**")  # its script has sent the second batch
-        assert f"Retried {DEAD - 10} tasks; these were all." in page.inner_text(".notice")
+        assert f"Retried {DEAD - 10} tasks; none are left." in page.inner_text(".notice")
     assert app.queue("mail").stats().dead == 0
 
 
@@ -118,7 +118,7 @@ def test_focus_and_selection_survive_a_refresh(browser: Browser, shop: tuple[App
         page.wait_for_function("before => document.querySelector('.tabs').innerText !== before", arg=before)
         assert page.evaluate("document.activeElement.textContent") == focused
         page.click("#hold")
-        assert page.inner_text("#hold") == "Go on"
+        assert page.inner_text("#hold") == "Resume updates"
 
 
 def test_an_open_page_comes_back_with_its_store(browser: Browser, shop: tuple[App, str]) -> None:

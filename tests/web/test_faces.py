@@ -165,7 +165,7 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     assert "Sign in" in text(visitor.get("/queues/mail"))
     assert visitor.get("/queues/mail").status == 401
     wrong = visitor.post("/sign-in", user="kim", password="battery staple")
-    assert (wrong.status, "No such name, or another password." in text(wrong)) == (403, True)
+    assert (wrong.status, "Incorrect name or password." in text(wrong)) == (403, True)
     assert visitor.post("/sign-in", user="nobody", password="x").status == 403
     assert (
         visitor.post("/sign-in", {"sec-fetch-site": "cross-site"}, user="kim", password="correct horse").status == 403
@@ -180,7 +180,7 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     file.write_text(file.read_text().partition("\n")[2])
     assert door.access(kim) is None
     assert door.access(lee) is not None
-    add_user(file, "lee", "another password", read_only=True)
+    add_user(file, "lee", "Incorrect name or password", read_only=True)
     assert door.access(lee) is None, "a session ends with its password"
 
 
@@ -196,9 +196,11 @@ def test_a_proxy_names_people(dashboard: Dashboard) -> None:
         Proxy("x", ("proxy.example",))
 
 
-@pytest.mark.parametrize(("text_of_file", "said"), [(None, "be read"), ("", "names nobody"), ("#x:y\n", "nobody")])
+@pytest.mark.parametrize(
+    ("text_of_file", "said"), [(None, "be read"), ("", "has no users"), ("#x:y\n", "has no users")]
+)
 def test_password_files_that_let_nobody_in(tmp_path: Path, text_of_file: str | None, said: str) -> None:
-    """A password file that is not there, or names nobody, is an error at the start."""
+    """A password file that is not there, or has no users, is an error at the start."""
     file = tmp_path / "team"
     if text_of_file is not None:
         file.write_text(text_of_file)

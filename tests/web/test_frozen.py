@@ -17,9 +17,9 @@ from tests.web.shop import Visitor, fill, make_app, text
 @pytest.mark.parametrize(
     ("verb", "path", "status", "shown"),
     [
-        ("stats", "/workers", 503, "This is how it stood"),
+        ("stats", "/workers", 503, "Showing data from"),
         ("line", "/queues/mail", 200, "Pause queue"),
-        ("line", "/failures", 503, "The store does not answer"),
+        ("line", "/failures", 503, "The store is not responding"),
         ("limits", "/tasks/{}", 200, "What it waits for could not be read"),
     ],
 )

@@ -116,15 +116,15 @@ def test_secrets_are_covered(app: App) -> None:
     [
         ("/nowhere", 404, "There is no such page"),
         ("/queues/nowhere", 404, "There is no queue nowhere"),
-        (f"/tasks/{'0' * 32}", 404, "There is no such task: it was never published, or its retention is over"),
-        ("/queues/mail?state=odd", 400, "State is one of ready, running"),
+        (f"/tasks/{'0' * 32}", 404, "There is no such task: it was never enqueued, or its retention has ended"),
+        ("/queues/mail?state=odd", 400, "State must be one of ready, running"),
         ("/queues/mail?after=odd", 400, "odd"),
-        ("/queues/mail?colour=red", 400, "This page knows no colour"),
-        ("/?tz=Nowhere/City", 400, "Tz=Nowhere/City is no time zone"),
-        ("/?tz=../../etc/passwd", 400, "is no time zone"),
+        ("/queues/mail?colour=red", 400, "Unknown parameter colour"),
+        ("/?tz=Nowhere/City", 400, "Tz=Nowhere/City is not a time zone"),
+        ("/?tz=../../etc/passwd", 400, "is not a time zone"),
         ("/failures?since=yesterday", 400, "Since is not a whole number"),
         ("/partitions?queue=orders&code=%00", 400, "Code contains a NUL character"),
-        ("/bulk/retry", 400, "Which queue?"),
+        ("/bulk/retry", 400, "The queue parameter is missing"),
         ("/bulk/burn?queue=mail", 404, "There is no action burn"),
     ],
 )
@@ -269,7 +269,7 @@ def test_search_finds_queues_and_tasks(app: App) -> None:
         task = next(iter(app.tasks(queue="mail")))
         assert visitor.get(f"/search?q={task.id.upper()}").headers["location"] == f"/tasks/{task.id}"
         assert visitor.get("/search?q=impo").headers["location"] == "/queues/imports"
-        assert "Nothing is called " + EVIL[:10] in text(visitor.get(f"/search?q={EVIL[:10]}"))
+        assert "No results for " + EVIL[:10] in text(visitor.get(f"/search?q={EVIL[:10]}"))
 
 
 @pytest.mark.parametrize("name", ["a/../b", "..", ".a//b/", "x/settings", "{a}:b"])
@@ -333,7 +333,7 @@ def test_a_wrong_way_back_is_a_wrong_link(app: App) -> None:
     """Whatever parameters a form's way back has, the page there says what it makes of them."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/?path=1"))
-    assert "This page knows no path" in text(page)
+    assert "Unknown parameter path" in text(page)
 
 
 def test_a_finding_leads_to_its_queue(app: App) -> None:
@@ -387,7 +387,7 @@ def test_the_badge_counts_stopped_partitions(app: App) -> None:
         ("orders", "QUEUED", "What would let it run Retrying or skipping the dead head"),
         ("mail", "QUEUED", "What would let it run A worker for mail alone"),
         ("mail", "FAILED", "2 other tasks failed the same way since"),
-        ("orders", "FAILED", "Others of orders that failed"),
+        ("orders", "FAILED", "Other failures in orders"),
     ],
 )
 def test_a_task_says_where_to_go_next(app: App, queue: str, state: str, said: str) -> None:

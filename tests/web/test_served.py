@@ -47,4 +47,4 @@ def test_a_full_queue_keeps_no_slot_from_the_others() -> None:
         app.store.reserve(Reserve(queues=["full"], limit=1, worker="w1"))
         app.store.heartbeat(worker(running=4), 600_000_000)
         words = [(one.queue.name, one.words) for one in order(Snapshot.read(app.store))]
-    assert words == [("full", "Runs as many as it may (1)"), ("a", "Next in turn"), ("b", "Next but one")]
+    assert words == [("full", "At its concurrency limit (1)"), ("a", "Next in turn"), ("b", "Second in turn")]

@@ -1,1 +1,1 @@
-"""The pages: each a function from a look at the store to the words of its template."""
+"""The dashboard's pages. Each is a function from the page context to a template and its variables."""

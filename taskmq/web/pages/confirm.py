@@ -1,4 +1,4 @@
-"""What an action that cannot be taken back will do, before it is done."""
+"""Confirmation pages for irreversible actions."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq.web.pages.task import find
 
 
 class Question(NamedTuple):
-    """``button`` names what happens, ``happens`` says what that means."""
+    """A confirmation. ``button`` is the button's label, and ``happens`` lists the consequences."""
 
     title: str
     button: str
@@ -19,7 +19,7 @@ class Question(NamedTuple):
 
 
 def confirm(look: Look, action: str) -> Page:
-    """Ask before a task is cancelled or its record deleted, a head skipped, a queue deleted."""
+    """Ask for confirmation before cancelling or deleting a task, skipping a head, or deleting a queue."""
     asked = look.asked("queue", "code", "task", "back")
     if action in ("cancel_task", "delete_task"):
         question, here = _task(look, action, asked.get("task", "")), "/"
@@ -39,31 +39,31 @@ def _task(look: Look, action: str, task_id: str) -> Question:
     task = find(look, task_id)
     what = f"{task.handler} {short_id(task.id)}"
     if action == "delete_task":
-        gone = "The record is gone for good: arguments, result, attempts."
-        return Question(f"Delete the record of {what}", "Delete record", (gone, "Its key can be published again."))
-    runs = "If it runs, its handler is asked to stop, and decides when it does."
-    return Question(f"Cancel {what}", "Cancel task", ("It will not start any more.", runs))
+        gone = "The arguments, result and attempts are deleted permanently."
+        return Question(f"Delete the record of {what}", "Delete record", (gone, "Its key can be used again."))
+    runs = "If it is running, its handler is asked to stop but may finish first."
+    return Question(f"Cancel {what}", "Cancel task", ("The task will not start.", runs))
 
 
 def _head(look: Look, queue: str, code: str) -> tuple[Question, str]:
     found = next(iter(look.store.partitions(look.queue(queue).name, [code])), None)
     if found is None or found.head is None:
-        raise Refused(404, f"nothing stands at the head of {code or 'this partition'} any more")
+        raise Refused(404, f"there is no longer a task at the head of {code or 'this partition'}")
     head = find(look, found.head)
     happens = (
-        "It stays among the failures, or comes to them; it does not run unless somebody retries it.",
-        f"{count(found.waiting, 'task')} of {code} can start, the first one at once.",
+        "The task is listed under Failures and does not run unless it is retried.",
+        f"{count(found.waiting, 'task')} of {code} can start, the first one immediately.",
     )
-    return Question(f"Go on without {head.handler} {short_id(head.id)}", "Go on without it", happens), head.id
+    return Question(f"Skip {head.handler} {short_id(head.id)}", "Skip task", happens), head.id
 
 
 def _queue(look: Look, name: str) -> Question:
     queue = look.queue(name)
     left = queue.ready + queue.scheduled + queue.retrying + queue.running
     if left:
-        raise Refused(409, f"{name} has {count(left, 'unfinished task')}: cancel what waits, and let the others end")
+        raise Refused(409, f"{name} has {count(left, 'unfinished task')}: cancel them or let them finish")
     return Question(
         f"Delete queue {name}",
         "Delete queue",
-        (f"Its settings, its history and {count(queue.dead, 'failed task')} are gone for good.",),
+        (f"Its settings, its history and {count(queue.dead, 'failed task')} are deleted permanently.",),
     )

@@ -1,4 +1,4 @@
-"""What fails, in groups, and the way to try thousands of tasks again: ten first, what became of them, then the rest."""
+"""The failures page and bulk retries, which try ten tasks first and show their outcomes before the rest."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ SINCE = {"an hour ago": HOUR, "a day ago": DAY}
 PACE = 50
 MOST_PACE = 10_000
 FIRST = 10
-"""Tasks that are tried before the rest."""
+"""Number of tasks that are retried before the rest."""
 SHOWN = 100
-"""Groups on the page."""
+"""Maximum number of groups on the page."""
 WHICH = ("queue", "handler", "error", "message", "until")
 
 
 def failures(look: Look) -> Page:
-    """The groups of all queues, or of one."""
+    """Show the failure groups of one queue or all queues."""
     asked = look.asked("queue", "since")
     queue = look.queue(asked["queue"]).name if "queue" in asked else None
     since = number_of(asked.get("since", "0"), "since", 0, LATEST)
     times = [(f"Since {text}", look.now // MINUTE * MINUTE - length) for text, length in SINCE.items()]
-    if since and since not in dict(times).values():  # chosen some minutes ago, or by a colleague
+    if since and since not in dict(times).values():  # selected some minutes ago, or from a shared link
         times.append((f"Since {clock(since, look.zone, look.now)}", since))
     found = look.groups.get(look.snapshot, queue, since)
     words = {
@@ -48,14 +48,14 @@ def failures(look: Look) -> Page:
 
 
 def _bars(group: Group, now: int) -> list[tuple[int, int]]:
-    """Of each two minutes of the last hour that have some: their place, and their height of 20."""
+    """Return the position and height (up to 20) of a bar for each two minutes of the last hour with failures."""
     places = Counter((at - now + HOUR) // (2 * MINUTE) for at in group.times if at > now - HOUR)
     most = max(places.values(), default=1)
     return [(min(place, 29), math.ceil(number / most * 20)) for place, number in sorted(places.items())]
 
 
 def preview(look: Look, what: str) -> Page:
-    """How many tasks an action means, three of them, and what will happen."""
+    """Preview a bulk action: the number of tasks, three examples, and the consequences."""
     verb = VERBS.get(what)
     if verb is None:
         raise Refused(404, f"there is no action {what}")
@@ -80,7 +80,7 @@ def preview(look: Look, what: str) -> Page:
 
 
 def _meant(look: Look, selection: Selection, queue: QueueStats, what: str) -> tuple[list[TaskInfo], int, bool]:
-    """Some of the tasks, how many there are, and whether that is estimated."""
+    """Return example tasks, the number of selected tasks, and whether that number is an estimate."""
     if what == "cancel":
         waiting = VERBS[what].batch(look.store, selection, None, 3).ids
         tasks = queue.ready + queue.scheduled + queue.retrying
@@ -94,26 +94,26 @@ def _meant(look: Look, selection: Selection, queue: QueueStats, what: str) -> tu
 
 
 def _happens(look: Look, queue: QueueStats, examples: list[TaskInfo], tasks: int) -> list[str]:
-    """What a retry of so many tasks means for the queue."""
+    """Describe the effect of retrying this many tasks on the queue."""
     rate = look.history.rates().get(queue.name)
     pace = None if rate is None or rate.succeeded < 1 else rate.succeeded
     ahead = queue.ready
     if examples and queue.config.order == "strict":
         ahead = sum(ready for priority, ready in queue.by_priority.items() if priority >= examples[0].priority)
-    wait = "" if pace is None or not ahead else f" ({span(ahead / pace * MINUTE)} at the present pace)"
+    wait = "" if pace is None or not ahead else f" ({span(ahead / pace * MINUTE)} at the current rate)"
     budget = f", and gets {count(examples[0].max_attempts, 'new attempt')}" if examples else ""
-    said = [f"Each goes to the end of {queue.name}, behind {number(ahead)} others{wait}{budget}."]
+    effects = [f"Each goes to the end of {queue.name}, behind {number(ahead)} others{wait}{budget}."]
     if any((task.partition or "").startswith("!") for task in examples):
-        said.append("Those of ordered partitions run after what has been published to these since.")
+        effects.append("Tasks of ordered partitions run after the tasks that were enqueued there since.")
     if pace is not None:
-        said.append(f"At the present {number(pace)} a minute all of them take {span(tasks / pace * MINUTE)}.")
-    said.append("You can stop at any moment. What was queued and has not started can be cancelled.")
-    said.append("One that fails again comes back to the list. None is queued twice.")
-    return said
+        effects.append(f"At the current {number(pace)} per minute, they will take {span(tasks / pace * MINUTE)}.")
+    effects.append("You can stop at any time. Queued tasks that have not started can be cancelled.")
+    effects.append("A task that fails again returns to the list. No task is queued twice.")
+    return effects
 
 
 def first(look: Look) -> Page:
-    """What became of the tasks that were tried first, and the form for the rest."""
+    """Show the outcomes of the first retried tasks, and the form for the rest."""
     asked = look.asked(*WHICH, "ids", "pace", "at")
     selection = Selection.of(asked, look.now)
     ids = asked.get("ids", "").split(",")[:FIRST]
@@ -135,7 +135,7 @@ def first(look: Look) -> Page:
 
 
 def rest(look: Look, what: str) -> Page:
-    """How far a bulk action is, and the form for its next batch, which the page's script sends."""
+    """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
     asked = look.asked(*WHICH, "after", "pace", "sofar")
     verb = VERBS.get(what)
     if verb is None:

@@ -1,4 +1,4 @@
-"""What would let a waiting task run. It follows from the task's rules and the snapshot, and reads nothing more."""
+"""Suggest how to unblock a waiting task, using only its blocking rules and the snapshot."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from taskmq.web.context import Look, queue_path
 
 
 class Remedy(NamedTuple):
-    """Something to do, with the page or the command for it."""
+    """A suggestion, with its page or command."""
 
     text: str
     link: str | None = None
@@ -21,7 +21,7 @@ class Remedy(NamedTuple):
 
 
 def remedies(look: Look, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
-    """One for each rule that holds the task back and that a person can do something about."""
+    """Return a suggestion for each blocking rule that an operator can resolve."""
     holding = [rule.rule for rule in rules if rule.rule is not None]
     queue = look.url(queue_path(task.queue))
     partition = look.url("/partitions", queue=task.queue, code=task.partition)
@@ -44,7 +44,7 @@ def remedies(look: Look, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy
 
 
 def _outranked(look: Look, task: TaskInfo) -> Iterator[Remedy]:
-    """The largest queue whose more urgent tasks take the same workers."""
+    """Suggest aging for the largest queue whose higher-priority tasks use the same workers."""
     workers = look.snapshot.serving(task.queue)
     for queue in sorted(look.snapshot.queues, key=lambda queue: -queue.ready):
         urgent = any(ready and priority > task.priority for priority, ready in queue.by_priority.items())

@@ -1,4 +1,4 @@
-"""What is wrong, how much waits, and who is served next."""
+"""The overview page: problems, backlog, and the order in which queues are served."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from taskmq.web.http import Refused
 from taskmq.web.queue_order import Served, order
 
 SHOWN = 200
-"""Queues in the table; of more, those with trouble or work come first."""
+"""Maximum number of queues in the table. If there are more, those with failures or work come first."""
 SORTS = ("turn", "failed", "waiting", "name")
 LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE
@@ -25,15 +25,15 @@ WHERE = {
     "workflows": ("See workflows", "/workflows"),
     **dict.fromkeys(("workers", "handlers", "misfits", "versions", "heartbeat", "waits"), ("See workers", "/workers")),
 }
-"""Doctor's checks that have a page of their own, which shows more."""
+"""The doctor checks that have a page with more detail."""
 
 
 def overview(look: Look) -> Page:
-    """The first page."""
+    """Show the overview."""
     asked = look.asked("sort")
     sort = asked.get("sort", "turn")
     if sort not in SORTS:
-        raise Refused(400, f"sort is one of {', '.join(SORTS)}")
+        raise Refused(400, f"sort must be one of {', '.join(SORTS)}")
     served = _sorted(order(look.snapshot), sort)
     samples = look.history.samples(HOURS)
     rates = samples[-1].queues if samples else {}
@@ -69,7 +69,7 @@ def overview(look: Look) -> Page:
 
 
 def _where(look: Look, finding: Finding) -> tuple[str, str] | None:
-    """The text and address of a link that shows more."""
+    """Return the text and URL of a link with details of a finding."""
     if finding.check in WHERE:
         text, path = WHERE[finding.check]
         return text, look.url(path, queue=finding.queue)
@@ -78,10 +78,10 @@ def _where(look: Look, finding: Finding) -> tuple[str, str] | None:
 
 def _title(findings: int | None) -> str:
     if findings is None:
-        return "Looking for what is wrong"
+        return "Checking for problems"
     if not findings:
-        return "Nothing needs a look"
-    return "1 thing needs a look" if findings == 1 else f"{number(findings)} things need a look"
+        return "No problems found"
+    return "1 problem found" if findings == 1 else f"{number(findings)} problems found"
 
 
 def _sorted(served: list[Served], sort: str) -> list[Served]:
@@ -91,19 +91,19 @@ def _sorted(served: list[Served], sort: str) -> list[Served]:
         return sorted(served, key=lambda one: (-(one.queue.oldest_ready_age or 0), one.queue.name))
     if sort == "name":
         return sorted(served, key=lambda one: one.queue.name)
-    if len(served) > SHOWN:  # those that need a look must be among them
+    if len(served) > SHOWN:  # keep queues with failures or work within the limit
         return sorted(served, key=lambda one: not (one.queue.ready or one.queue.running or one.queue.dead))
     return served
 
 
 def _change(samples: Sequence[Sample], look: Look) -> int | None:
-    """How many more tasks are ready than ten minutes ago."""
+    """Return the change in the number of ready tasks over the last ten minutes."""
     before = [one for one in samples if look.now - 11 * MINUTE < one.at <= look.now - 10 * MINUTE]
     return sum(queue.ready for queue in look.snapshot.queues) - before[-1].total().ready if before else None
 
 
 def _longest(look: Look) -> tuple[int, str, int] | None:
-    """The longest wait: how long, in which queue, with which priority. Who paused a queue knows that it waits."""
+    """Return the longest wait with its queue and priority. Paused queues are excluded."""
     waits = [
         (age, queue.name, priority)
         for queue in look.snapshot.queues
@@ -114,7 +114,7 @@ def _longest(look: Look) -> tuple[int, str, int] | None:
 
 
 def priorities(queues: Sequence[QueueStats]) -> list[tuple[int, int, int | None, str]]:
-    """Of each priority that waits: how many are ready, and the longest wait of those that can start, with its queue."""
+    """Return, per priority, the number of ready tasks and the longest wait of an eligible task with its queue."""
     ready: Counter[int] = Counter()
     longest: dict[int, tuple[int, str]] = {}
     for queue in queues:
@@ -126,16 +126,16 @@ def priorities(queues: Sequence[QueueStats]) -> list[tuple[int, int, int | None,
 
 
 def charts(samples: Sequence[Sample], now: int, queue: str | None, ring: Ring = HOURS) -> list[Chart]:
-    """Ready tasks, and attempts a minute; nothing as long as there is nothing to compare."""
+    """Return the charts of ready tasks and attempts per minute, or none with fewer than two samples."""
     points = series(samples, queue)
     if len(points) < 2:
         return []
     latest = points[-1][1]
-    # Who has only just begun to look sees what there is, and not an empty picture with a line at its edge.
+    # Use a shorter time axis for a short history, so that the chart is not mostly empty.
     length = next((one for one in (QUARTER, HOUR) if points[0][0] > now - one), ring.size * ring.every)
     most = max(point.ready for _, point in points)
-    ready = f"Ready tasks: now {number(latest.ready)}, at most {number(most)} in this time"
-    attempts = f"Attempts a minute: now {number(latest.succeeded)} succeeded and {number(latest.failed)} failed"
+    ready = f"Ready tasks: now {number(latest.ready)}, at most {number(most)} in this period"
+    attempts = f"Attempts per minute: now {number(latest.succeeded)} succeeded and {number(latest.failed)} failed"
     both = [lambda point: point.succeeded, lambda point: point.failed]
     return [
         chart(points, [lambda point: point.ready], now, length, ring.every, ready),
@@ -144,7 +144,7 @@ def charts(samples: Sequence[Sample], now: int, queue: str | None, ring: Ring = 
 
 
 def _sparks(samples: Sequence[Sample], now: int, served: Sequence[Served]) -> dict[str, str]:
-    """How many tasks were ready in each queue, in the last hour."""
+    """Return each queue's sparkline of ready tasks over the last hour."""
     if len(samples) < 2:
         return {}
     lines = {}

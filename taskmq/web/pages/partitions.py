@@ -1,4 +1,4 @@
-"""Partitions of a queue that do not go on, with what stands at their heads, and whose turn comes next."""
+"""The partitions page: a queue's stopped partitions with their heads, and the partitions that are next in turn."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SHOWN = 50
 
 
 class State(NamedTuple):
-    """How a partition stands, in a word or two, and how that looks."""
+    """A partition's status label and its CSS class."""
 
     text: str
     looks: str
@@ -25,14 +25,14 @@ def _state(one: PartitionInfo, look: Look) -> State:
     if one.paused:
         return State("Paused", "warn")
     if one.blocked_until is None:
-        return State("Runs" if one.running else "Goes on", "")
+        return State("Running" if one.running else "Ready", "")
     if one.blocked_until >= UNKNOWN:
-        return State("Waits for steps", "")
+        return State("Waiting for steps", "")
     return State(f"Retry at {clock(one.blocked_until, look.zone, look.now)}", "")
 
 
 def partitions(look: Look) -> Page:
-    """The partitions of one queue."""
+    """Show the partitions of one queue."""
     asked = look.asked("queue", "code", "after", "turn")
     names = [queue.name for queue in look.snapshot.queues if queue.partitions]
     name = asked.get("queue") or (names[0] if names else None)

@@ -1,4 +1,4 @@
-"""One queue: why it stands as it does, how long tasks wait, and its tasks in their own order."""
+"""The queue page: status, waiting times, tasks in queue order, and the settings form."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ TABS = {
     "scheduled": TaskState.SCHEDULED,
     "failed": TaskState.FAILED,
 }
-COLUMNS = {"ready": "Waits", "running": "Runs", "retrying": "Next", "scheduled": "Due", "failed": "Failed"}
-"""What is said of a task's time."""
+COLUMNS = {"ready": "Waiting", "running": "Running", "retrying": "Next", "scheduled": "Due", "failed": "Failed"}
+"""The heading of the time column for each tab."""
 PAGE = 50
 SPANS = {"hours": HOURS, "week": WEEK}
 
 
 def queue(look: Look, part: str) -> Page:
-    """A queue's page."""
+    """Show one queue."""
     name = queue_in(part)
     asked = look.asked("state", "handler", "after", "span")
     stats = look.queue(name)
     state, ring = asked.get("state", "ready"), SPANS.get(asked.get("span", "hours"))
     if state not in TABS:
-        raise Refused(400, f"state is one of {', '.join(TABS)}")
+        raise Refused(400, f"state must be one of {', '.join(TABS)}")
     if ring is None:
-        raise Refused(400, f"span is one of {', '.join(SPANS)}")
+        raise Refused(400, f"span must be one of {', '.join(SPANS)}")
     line = Line(
         queue=name, state=TABS[state], handler=asked.get("handler"), after=asked.get("after"), limit=PAGE, brief=True
     )
@@ -74,14 +74,14 @@ def queue(look: Look, part: str) -> Page:
 
 
 def _forecast(stats: QueueStats, rate: Point | None) -> tuple[int, float] | None:
-    """How long what is ready takes at the present speed, and that speed, a minute."""
+    """Return the time that the ready tasks need at the current rate, and that rate per minute."""
     if rate is None or not stats.ready or rate.succeeded < 1:
         return None
     return round(stats.ready / rate.succeeded * MINUTE), rate.succeeded
 
 
 def _waits(look: Look, stats: QueueStats) -> list[tuple[int, int, int | None, int | None, int | None, int]]:
-    """Of each priority: ready, longest wait now; under which half and 95 % of the first attempts waited; how many."""
+    """Return, per priority: ready tasks, the longest current wait, the p50 and p95 of first waits, and their count."""
     started: dict[int, list[int]] = {}
     for worker in look.snapshot.workers:
         totals = worker.totals.get(stats.name)
@@ -102,7 +102,7 @@ def _waits(look: Look, stats: QueueStats) -> list[tuple[int, int, int | None, in
 
 
 def _below(counts: list[int], share: float) -> int | None:
-    """The bound under which this share of the waits was; None where there were none, or it was above all bounds."""
+    """Return the histogram bound for a quantile, or None if there is no data or the quantile exceeds all bounds."""
     sums = [sum(counts[: place + 1]) for place in range(len(counts))]
     if not sums or not sums[-1]:
         return None
@@ -111,22 +111,22 @@ def _below(counts: list[int], share: float) -> int | None:
 
 
 SETTINGS = tuple(field.name for field in fields(QueueConfig) if field.name != "paused")
-"""What the form has; a queue is paused and resumed by a button."""
+"""The fields of the settings form. Pausing and resuming have their own button."""
 LABELS = {
-    "weight": ("Weight", "its share among queues of one priority"),
-    "order": ("Order", "strict: by priority; aging: waiting counts, too"),
-    "aging_step": ("A priority is worth", "so much waiting, in an aging queue: 30s, 5m"),
-    "max_running": ("Runs at most", "so many at once; empty: no limit"),
-    "max_queued": ("Takes at most", "so many that wait; more are refused. Empty: no limit"),
-    "rate": ("Starts at most", "100/s, 5/m, 20/h; empty: no limit"),
-    "on_dead": ("A dead task", "hold: stops its ordered partition"),
-    "lease": ("Lease", "30s; empty: the app's"),
+    "weight": ("Weight", "share among queues at the same priority"),
+    "order": ("Order", "strict: by priority; aging: by priority and waiting time"),
+    "aging_step": ("Aging step", "waiting time that equals one priority level in an aging queue: 30s, 5m"),
+    "max_running": ("Max running", "concurrent tasks; empty: no limit"),
+    "max_queued": ("Max queued", "waiting tasks; further tasks are rejected. Empty: no limit"),
+    "rate": ("Rate limit", "100/s, 5/m, 20/h; empty: no limit"),
+    "on_dead": ("On dead task", "hold: stops its ordered partition"),
+    "lease": ("Lease", "30s; empty: the app's setting"),
 }
 CHOICES = {"order": ("strict", "aging"), "on_dead": ("continue", "hold")}
 
 
 def settings(look: Look, part: str) -> Page:
-    """The form for a queue's settings."""
+    """Show the form for a queue's settings."""
     look.asked()
     queue = look.queue(queue_in(part))
     return settings_form(look, queue, queue.config, {}, None)
@@ -135,7 +135,7 @@ def settings(look: Look, part: str) -> Page:
 def settings_form(
     look: Look, queue: QueueStats, config: QueueConfig, typed: Mapping[str, str], error: str | None
 ) -> Page:
-    """The form with what is stored, what somebody has typed, and why that cannot be."""
+    """Show the settings form with the stored values, the user's input and an error."""
     stored = {name: as_text(getattr(config, name)) for name in SETTINGS}
     values = {name: typed.get(name, text) for name, text in stored.items()}
     words: dict[str, Any] = {"queue": queue, "stored": stored, "values": values}
@@ -144,7 +144,7 @@ def settings_form(
 
 
 def as_text(value: object) -> str:
-    """A setting as a form has it; empty: none."""
+    """Format a setting for the form. None becomes an empty string."""
     if value is None:
         return ""
     if isinstance(value, Rate):

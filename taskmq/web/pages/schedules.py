@@ -1,4 +1,4 @@
-"""What runs when, what became of the last ten times, and whether the next one will."""
+"""The schedules page: each schedule's trigger, last ten outcomes and next tick."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _DAYS = ("Sundays", "Mondays", "Tuesdays", "Wednesdays", "Thursdays", "Fridays",
 
 
 class Row(NamedTuple):
-    """A schedule. ``runs``: how the last ten ticks ended, the oldest first: ``y`` well, ``x`` not, ``m`` no end."""
+    """A schedule. ``runs`` has its last ten ticks, oldest first: ``y`` succeeded, ``x`` did not, ``m`` no outcome."""
 
     info: ScheduleInfo
     when: str
@@ -27,7 +27,7 @@ class Row(NamedTuple):
 
 
 def schedules(look: Look) -> Page:
-    """The schedules' page."""
+    """Show the schedules."""
     asked = look.asked("after")
     try:
         infos = list_schedules(look.store)
@@ -66,7 +66,7 @@ def _run(decision: Decision, tasks: Mapping[str, TaskInfo]) -> str:
 
 
 def when(trigger: Cron | Interval | Once, look: Look) -> str:
-    """What makes it fire, in words where there are short ones."""
+    """Describe a trigger briefly."""
     if isinstance(trigger, Interval):
         return f"every {span(trigger.every)}"
     if isinstance(trigger, Once):
@@ -76,7 +76,7 @@ def when(trigger: Cron | Interval | Once, look: Look) -> str:
 
 
 def cron(expression: str) -> str:
-    """The common expressions in words, others as they are."""
+    """Describe a common cron expression in words. Other expressions are returned unchanged."""
     minute, hour, day, month, weekday = (expression.split() + [""] * 5)[:5]
     if (day, month) != ("*", "*") or len(expression.split()) != 5:
         return expression

@@ -1,4 +1,4 @@
-"""From what somebody types – a task's id, a queue, the beginning of its name – to the page that it means."""
+"""Search by task id, queue name or queue name prefix."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ID = re.compile(r"[0-9a-f]{32}")
 
 
 def search(look: Look) -> Page | Response:
-    """Go there, or show what it may be."""
+    """Redirect to the only match, or list the matches."""
     text = look.asked("q").get("q", "").strip()
     if _ID.fullmatch(task_id := text.lower().replace("-", "")):
         return redirect(look.url(f"/tasks/{task_id}"))
@@ -23,5 +23,5 @@ def search(look: Look) -> Page | Response:
     if len(found) == 1:
         return redirect(look.url(queue_path(found[0])))
     queues = counted(len(found), "queue begins", "queues begin")
-    title = f"{queues} with {plain(text, 60)}" if found else f"Nothing is called {plain(text, 60)}"
+    title = f"{queues} with {plain(text, 60)}" if found else f"No results for {plain(text, 60)}"
     return Page("search.html", title, {"found": found[:SHOWN], "more": max(0, len(found) - SHOWN)}, "")

@@ -1,4 +1,4 @@
-"""One task: which rules let it run and which one does not, or how it ended; its attempts on a line of time."""
+"""The task page: the rules that block a task or its outcome, and a timeline of its attempts."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from taskmq.web.pages.hints import remedies
 from taskmq.web.redaction import as_call, as_json
 
 NARROWEST = 4.0
-"""Of an attempt on the timeline, however short it was."""
+"""Minimum width of an attempt on the timeline."""
 WIDTH = 1000
-GONE = "there is no such task: it was never published, or its retention is over"
+GONE = "there is no such task: it was never enqueued, or its retention has ended"
 
 
 class Stretch(NamedTuple):
-    """A part of a task's life. ``kind``: ``wait``, ``delay``, ``ran``, ``ok``, ``lost`` or ``runs``."""
+    """A segment of a task's timeline. ``kind`` is ``wait``, ``delay``, ``ran``, ``ok``, ``lost`` or ``runs``."""
 
     kind: str
     at: float
@@ -32,7 +32,7 @@ class Stretch(NamedTuple):
 
 
 def task(look: Look, task_id: str) -> Page:
-    """A task's page."""
+    """Show one task."""
     look.asked()
     found = find(look, task_id)
     rules = []
@@ -66,7 +66,7 @@ def task(look: Look, task_id: str) -> Page:
 
 
 def _alike(look: Look, found: TaskInfo) -> Group | None:
-    """The other tasks that failed the same way, from the groups that all viewers share."""
+    """Return the group of other tasks that failed in the same way, from the shared cache."""
     kind = kind_of(found)
     with look.part("similar failures"):
         for group in look.groups.get(look.snapshot, found.queue).groups:
@@ -78,7 +78,7 @@ def _alike(look: Look, found: TaskInfo) -> Group | None:
 
 _ENDS = {
     TaskState.SUCCEEDED: "It succeeded",
-    TaskState.FAILED: "It failed for good",
+    TaskState.FAILED: "It failed permanently",
     TaskState.CANCELLED: "It was cancelled",
     TaskState.EXPIRED: "It expired",
 }
@@ -94,7 +94,7 @@ def _ended(found: TaskInfo, look: Look) -> str:
 
 
 def find(look: Look, task_id: str) -> TaskInfo:
-    """The task of this id; raises Refused."""
+    """Return the task with this id. Raise Refused if it does not exist."""
     found = look.store.get([check_id(task_id)])[0]
     if found is None:
         raise Refused(404, GONE)
@@ -102,7 +102,7 @@ def find(look: Look, task_id: str) -> TaskInfo:
 
 
 def part(look: Look, task_id: str, name: str) -> Response:
-    """All of a task's arguments or result, as text."""
+    """Return a task's complete arguments or result as a text download."""
     found = find(look, task_id)
     value = {"args": look.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result
     headers = {"content-disposition": f'attachment; filename="{found.id}-{name}.txt"'}
@@ -116,7 +116,7 @@ def _workflow(found: TaskInfo) -> str | None:
 
 
 def stretches(found: TaskInfo, now: int) -> Iterator[Stretch]:
-    """A task's life from its publish until its end, or until now."""
+    """Yield the segments of a task's timeline, from its enqueue until it finished or until now."""
     begin, end = found.created_at, found.finished_at or now
     length = max(1, end - begin)
 

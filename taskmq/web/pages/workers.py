@@ -1,4 +1,4 @@
-"""Who works, and where the slots go."""
+"""The workers page: live workers and the use of their slots."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from taskmq.web.context import Look, Page
 from taskmq.web.queue_order import order
 
 LATE = 15_000_000
-"""A worker reports every few seconds; one that is silent for longer may be gone."""
+"""Microseconds without a heartbeat after which a worker is marked as silent."""
 
 
 def workers(look: Look) -> Page:
-    """The workers' page."""
+    """Show the workers."""
     look.asked()
     snapshot = look.snapshot
     words = {

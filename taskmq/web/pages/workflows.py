@@ -1,4 +1,4 @@
-"""Workflows: those that are under way or have failed, and one of them as a graph that shows what it waits for."""
+"""The workflow pages: a list of unfinished and failed workflows, and one workflow as a dependency graph."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from taskmq.web.pages.task import find
 
 SHOWN = 50
 MOST_LOOKS = 40
-"""Lists that are read to find workflows: one of a queue that has some under way, one of a queue with failed tasks."""
+"""Maximum number of listings per page: one per queue with unfinished workflows, and one per queue with failures."""
 MOST_STAGES = 60
-"""A larger graph tells nobody anything: its stages are listed."""
+"""Maximum number of stages that are drawn, because a larger graph is unreadable."""
 COUNTED = 1000
-"""Steps of one stage that are read to say how they stand."""
+"""Maximum number of steps per stage that are read to count their states."""
 BOX = (190, 46)
 GAP = (60, 18)
 
 
 class Box(NamedTuple):
-    """A stage in the graph. ``looks``: as its worst step; ``waits``: what the step waits for, in words."""
+    """A stage in the graph. ``looks`` is the worst state of its steps, and ``waits`` describes what it waits for."""
 
     stage: Stage
     handler: str
@@ -42,7 +42,7 @@ class Box(NamedTuple):
 
 
 class Graph(NamedTuple):
-    """Boxes, the lines between them as paths, and the size of the picture."""
+    """The boxes of a graph, the SVG paths between them, and the graph's size."""
 
     boxes: Sequence[Box]
     lines: Sequence[str]
@@ -51,7 +51,7 @@ class Graph(NamedTuple):
 
 
 def workflows(look: Look) -> Page:
-    """Those that have not ended, and those that failed."""
+    """List the unfinished and failed workflows."""
     look.asked()
     places = [(queue.name, TaskState.WAITING) for queue in look.snapshot.queues if ROOT in queue.by_handler]
     places += [(queue.name, TaskState.FAILED) for queue in look.snapshot.queues if queue.dead]
@@ -65,12 +65,12 @@ def workflows(look: Look) -> Page:
 
 
 def workflow(look: Look, task_id: str) -> Page:
-    """One workflow, by the id of its root, of one of its steps, or of a task whose handler returned steps."""
+    """Show one workflow, given the id of its root, one of its steps, or a task whose handler returned steps."""
     look.asked()
     try:
         root = root_of(look.store, find(look, task_id))
         if root.returned is None:
-            raise Refused(404, "this task belongs to no workflow")
+            raise Refused(404, "this task is not part of a workflow")
         stages = workflows_in(look.store).stages(root.returned.workflow)[1:]
         boxes = [_box(look, root.returned.workflow, stage) for stage in stages[:MOST_STAGES]]
     except (TaskNotFound, ConfigError) as error:
@@ -108,7 +108,7 @@ _WORST = (
 
 
 def arranged(boxes: Sequence[Box]) -> Graph:
-    """Each stage stands right of all that it waits for."""
+    """Lay out the stages, each to the right of its dependencies."""
     columns = _columns({box.stage.first: [first for _, first in box.stage.opens] for box in boxes})
     rows: Counter[int] = Counter()
     placed: dict[int, Box] = {}
@@ -130,7 +130,7 @@ def arranged(boxes: Sequence[Box]) -> Graph:
 
 
 def _columns(opens: Mapping[int, Sequence[int]]) -> dict[int, int]:
-    """How many stages must have ended before each; a stage has a higher number than all that it waits for."""
+    """Return each stage's depth. A stage always has a higher number than its dependencies."""
     columns = dict.fromkeys(opens, 0)
     for first in sorted(opens):
         for after in opens[first]:

@@ -1,5 +1,5 @@
-// Keeps a page as it stands now, without a reload: focus, selection, scrolling and open details stay as they are.
-// Everything works without this file, too.
+// Refresh the page in place, preserving focus, selection, scroll position and open details.
+// The dashboard also works without this script.
 "use strict";
 
 const EVERY = 5000;
@@ -7,9 +7,9 @@ let tag = null;
 let held = false;
 let leaving = false;
 let sent = null;
-let live = false; // even while the store is away, and the page only says that
+let live = false; // stays true while the store is unreachable and the page shows only an error
 
-// Make `old` like `fresh`, changing as little as can be. Children with a data-key keep their elements wherever they go.
+// Update `old` to match `fresh` with minimal changes. Children with a data-key keep their elements when they move.
 function morph(old, fresh) {
   for (const { name } of [...old.attributes]) {
     if (!fresh.hasAttribute(name) && !(name === "open" && old.tagName === "DETAILS")) old.removeAttribute(name);
@@ -69,7 +69,7 @@ async function refresh() {
   }
 }
 
-// Say that the page is no longer live. The next good answer is a whole page, which takes the notice away.
+// Show that the page is no longer updated. The next successful response is a full page, which removes the notice.
 function stale(reason) {
   if (leaving) return;
   tag = null;
@@ -82,7 +82,7 @@ function stale(reason) {
   document.querySelector("main").prepend(notice);
 }
 
-// A bulk action: its page has a form that is sent again and again, until somebody stops it or nothing is left.
+// Submit a bulk action's form repeatedly, until the user stops it or no tasks are left.
 async function again(form) {
   try {
     const answer = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form)) });
@@ -91,7 +91,7 @@ async function again(form) {
     show(await answer.text());
   } catch {
     const go = document.getElementById("go");
-    if (go) go.textContent = "The server is away. Go on";
+    if (go) go.textContent = "Server unreachable. Continue";
   }
 }
 
@@ -100,7 +100,7 @@ function ready() {
   const hold = document.getElementById("hold");
   if (hold) {
     hold.hidden = false;
-    hold.textContent = held ? "Go on" : "Hold still";
+    hold.textContent = held ? "Resume updates" : "Pause updates";
     hold.onclick = () => { held = !held; ready(); refresh(); };
   }
   const form = document.querySelector("form[data-again]");
