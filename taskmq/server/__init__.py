@@ -1,1 +1,1 @@
-"""The server: HTTP and WebSocket in front of the same store, with identity, quotas and fair claims."""
+"""The server: an HTTP and WebSocket API for a SQL store, with authentication, quotas and fair claims."""

@@ -1,4 +1,4 @@
-"""The ASGI application: routes by path, the workers' socket, and the node's life around them."""
+"""The ASGI application: HTTP routes, the workers' WebSocket, and the node's startup and shutdown."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ OPENAPI = strict_json.pack(openapi.document(ROUTES))
 
 
 class Application:
-    """The ASGI application of one node. ``node`` and ``hub`` are there for who runs it."""
+    """The ASGI application of one node. ``node`` and ``hub`` are exposed for the code that runs it."""
 
     def __init__(self, settings: Settings) -> None:
         schema = strict_json.pack(worker_schema.document(settings))
@@ -55,7 +55,7 @@ class Application:
         self._router: ASGIApp = Router(routes, redirect_slashes=False, default=_default, lifespan=self._lifespan)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """One request, one socket, or the lifespan."""
+        """Handle an HTTP request, a WebSocket or the lifespan."""
         await self._router(scope, receive, send)
 
     @asynccontextmanager
@@ -71,7 +71,7 @@ class Application:
             await self.node.stop()
 
     async def drain(self, grace: float | None = None) -> None:
-        """Stop taking work and let what runs end; repeatable."""
+        """Stop accepting work and let running tasks finish. Further calls do nothing."""
         if self.node.closing:
             return
         self.node.closing = True
@@ -88,13 +88,13 @@ async def _default(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 class WorkerSocket:
-    """The upgrade of a worker's connection, and the connection."""
+    """The ASGI endpoint for workers' WebSocket connections."""
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Upgrade or refuse, then serve."""
+        """Accept or reject the upgrade, then serve the connection."""
         await receive()
         try:
             connection = await self._open(scope, receive, send)
@@ -109,7 +109,7 @@ class WorkerSocket:
             self._hub.left(connection)
 
     async def _open(self, scope: Scope, receive: Receive, send: Send) -> Connection:
-        """The connection, counted wherever connections are; raises what refuses the upgrade."""
+        """Create the connection and count it against all connection limits. Raise an error to reject the upgrade."""
         hub, peer = self._hub, (scope.get("client") or ("",))[0]
         token, identity = await self._check(scope, peer)
         application_id = None if identity is None else identity.application_id
@@ -125,17 +125,17 @@ class WorkerSocket:
         return connection
 
     async def _check(self, scope: Scope, peer: str) -> tuple[str | None, Identity | None]:
-        """The token and who it is, if one is in the header; raises what refuses the upgrade."""
+        """Validate the upgrade, and return the token and identity if the header has a token."""
         hub, headers = self._hub, read_headers(scope)
         hub.node.check_open()
         token = identity = None
         if b"authorization" in headers:
             token, identity = await hub.node.tokens.of_header(headers[b"authorization"].decode("latin-1"))
             if "workers:connect" not in identity.by_scope:
-                raise denied("the token has no scope for this")
+                raise denied("the token needs the scope workers:connect")
         origin = headers.get(b"origin")
         if origin is not None and urlsplit(origin).netloc != headers.get(b"host"):
-            raise denied("this page is not of this server")
+            raise denied("the Origin header does not match this server")
         if SUBPROTOCOL not in scope.get("subprotocols", ()):
             raise invalid(f"the subprotocol {SUBPROTOCOL} is missing", "header.Sec-WebSocket-Protocol")
         hub.check_room(peer, None if identity is None else identity.application_id)
@@ -143,7 +143,7 @@ class WorkerSocket:
 
 
 async def refuse(scope: Scope, send: Send, error: ApiError) -> None:
-    """Answer an upgrade with an envelope."""
+    """Reject an upgrade with an error response."""
     request_id = request_id_of(read_headers(scope))
     body = strict_json.pack({"error": error.body(request_id)})
     fixed = {"content-type": "application/json", "request-id": request_id, "cache-control": "no-store"}

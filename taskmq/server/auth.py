@@ -1,6 +1,6 @@
-"""From a header to an identity: parsed, looked up, remembered for less than revocation may take; and request rates.
+"""Authenticate tokens, cache their identities briefly, and limit each token's request rate.
 
-A session is the signed id of a token, for browsers: it stands for the token until it ends, or the token does.
+A browser session is a token's signed id. It authenticates as that token until the session or the token ends.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from taskmq.server.errors import ApiError
 from taskmq.server.permissions import Identity
 
 REMEMBERED = 1.5
-"""Seconds for which an identity is believed without a look: revocation acts within five."""
+"""Seconds for which an identity is cached. Revocation must take effect within five seconds."""
 LookUp = Callable[[str, str | None], Awaitable[Identity | None]]
 MOST_REMEMBERED = 4096
 SESSION = 12 * 3600
-"""Seconds for which a session holds."""
+"""Lifetime of a session in seconds."""
 
 
 def unauthenticated() -> ApiError:
-    """401, the same for every reason."""
+    """Return a 401 error that does not reveal the reason."""
     return ApiError("UNAUTHENTICATED", "a valid token is needed", headers={"WWW-Authenticate": "Bearer"})
 
 
@@ -37,7 +37,7 @@ class _Known:
 
 
 class Bucket:
-    """A token bucket on the monotonic clock: ``rate`` a second, ``burst`` at once."""
+    """A token bucket on the monotonic clock, with ``rate`` tokens per second and a capacity of ``burst``."""
 
     __slots__ = ("_at", "_burst", "_level", "_rate")
 
@@ -48,7 +48,7 @@ class Bucket:
         self._at = 0.0
 
     def take(self, now: float) -> float:
-        """0.0 if one was taken, else the seconds until there is one."""
+        """Take one token and return 0.0, or return the seconds until one is available."""
         self._level = min(self._burst, self._level + (now - self._at) * self._rate)
         self._at = now
         if self._level >= 1:
@@ -58,10 +58,10 @@ class Bucket:
 
 
 class Tokens:
-    """Who the tokens of requests stand for. ``look_up(token_id, secret)`` asks the database. A session has none."""
+    """A cache of token identities. ``look_up(token_id, secret)`` queries the database; sessions have no secret."""
 
     session_key: bytes = b""
-    """Signs sessions; the same on all servers of one database. Empty: there are none."""
+    """The key that signs sessions, shared by all servers of a database. If empty, sessions are disabled."""
 
     def __init__(self, look_up: LookUp, rate: float, burst: int) -> None:
         self._look_up = look_up
@@ -70,7 +70,7 @@ class Tokens:
         self._known: OrderedDict[str, _Known] = OrderedDict()
 
     async def of_header(self, header: str | None) -> tuple[str, Identity]:
-        """The token of an Authorization header and who it is; raises UNAUTHENTICATED."""
+        """Return the token in an Authorization header and its identity, or raise UNAUTHENTICATED."""
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() != "bearer":
             raise unauthenticated()
@@ -78,7 +78,7 @@ class Tokens:
         return token, await self.identify(token)
 
     async def identify(self, token: str) -> Identity:
-        """Who a token stands for; raises UNAUTHENTICATED."""
+        """Return the identity of a token or session, or raise UNAUTHENTICATED."""
         token_id, secret = self._read(token)
         known = self._known.get(token)
         if known is None or time.monotonic() - known.looked_up > REMEMBERED:
@@ -96,7 +96,7 @@ class Tokens:
         return known.identity
 
     def _read(self, token: str) -> tuple[str, str | None]:
-        """The id of a token and its secret, or None where a session takes its place; raises UNAUTHENTICATED."""
+        """Return a token's id and secret, or a session's token id and None. Raise UNAUTHENTICATED if invalid."""
         if (match := TOKEN.match(token)) is not None:
             return match[1], match[2]
         token_id, _, rest = token.partition(".")
@@ -108,7 +108,7 @@ class Tokens:
         return token_id, None
 
     def session(self, token_id: str) -> str:
-        """What stands for this token for the next hours."""
+        """Create a browser session for a token."""
         return self._signed(token_id, str(int(time.time()) + SESSION))
 
     def _signed(self, token_id: str, until: str) -> str:
@@ -116,9 +116,9 @@ class Tokens:
         return f"{name}.{hmac.new(self.session_key, name.encode(), 'sha256').hexdigest()}"
 
     def spend(self, token: str) -> None:
-        """Count a request; raises RATE_LIMITED."""
+        """Count a request against the token's rate, or raise RATE_LIMITED."""
         known = self._known.get(token)
         wait = 0.0 if known is None else known.bucket.take(time.monotonic())
         if wait:
             details = {"limit": "token.request_rate", "max": int(self._rate)}
-            raise ApiError("RATE_LIMITED", "too many requests of this token", details=details, retry_after=wait)
+            raise ApiError("RATE_LIMITED", "too many requests with this token", details=details, retry_after=wait)

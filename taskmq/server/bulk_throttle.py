@@ -1,19 +1,19 @@
-"""Bulk work gives way to applications that have little to do. Essay: why a light task must not wait at every step.
+"""Throttle bulk work so that applications with little traffic keep their latency.
 
-From its submit to its start a task makes three calls to the store, and each of them gives up the interpreter a dozen
-times. Beside threads that store a hundred tasks each, every one of these is a wait, and so is SQLite's one writer: a
-call of one millisecond takes ten. Fair turns for single calls do not help, for the task would still wait for one bulk
-call at each of its steps.
+Between its submit and its start, a task makes three store calls, and each releases the GIL about a dozen times. Next to
+threads that each store a hundred tasks, every release becomes a wait, as does SQLite's single writer, and a 1 ms call
+takes 10 ms. Scheduling individual calls fairly does not help, because the task would still wait for one bulk call at
+each step.
 
-So a call that moves many tasks is *bulk*, and an application that has made none lately is *light*. While a light one is
-around, bulk calls go one at a time, and begin only when no light call is under way or has just ended: the next step of
-its task is about to come. A light task then waits for the rest of one bulk call. Small calls never wait here, and
-without a light application nobody does.
+A call that moves many tasks is *bulk*, and an application that has made no such call recently is *light*. While a light
+application is active, bulk calls run one at a time, and start only when no light call is running or has just ended,
+since its task's next step is then imminent. A light task thus waits for the remainder of one bulk call. Small calls
+never wait here, and nothing waits if there is no light application.
 
-Nobody starves, and nothing that hangs holds up others: the bulk call whose turn it is waits no longer than its size
-allows, and none for more than a second in all. The turn goes round the applications, and their kinds of work, so that
-many producers do not crowd out their own workers. What is *urgent* does not wait at all: the start or the end of a task
-whose time is limited, which would fail for having waited here.
+No call starves, and a hung call blocks no others: the next bulk call waits at most a time proportional to its size, and
+no call waits more than a second in total. Turns rotate over applications and kinds of work, so that many producers
+cannot crowd out their own workers. *Urgent* calls never wait. These are the starts and finishes of tasks with a time
+limit, which the wait could cause to fail.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 BULK = 16
-"""Tasks of one call, from which on it gives way."""
+"""Minimum number of tasks in a bulk call."""
 LATELY = 2.0
-"""Seconds for which a call shows that its application is light, or is not."""
+"""Seconds for which a call classifies its application as light or not."""
 NEXT_STEP = 0.003
-"""Seconds after a light call in which the next one is expected."""
+"""Seconds after a light call within which the next one is expected."""
 PATIENCE = 0.0004
-"""Seconds for each of its tasks that a bulk call waits once it is the next."""
+"""Maximum seconds per task that a bulk call waits once it is next."""
 COUNTED = 100
-"""Most tasks that count for that: all other bulk calls wait behind it."""
+"""Maximum number of tasks counted for that wait, because all other bulk calls wait behind it."""
 LONGEST = 1.0
-"""Seconds that it waits in all."""
+"""Maximum total seconds that a bulk call waits."""
 NEVER = float("-inf")
 
 
@@ -46,23 +46,23 @@ class _Waiting(NamedTuple):
 
 
 class Precedence:
-    """When the calls of a node that move tasks may begin. On the loop's thread."""
+    """The scheduler of a node's calls that move tasks. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:
         self._lines: OrderedDict[tuple[str, str], deque[_Waiting]] = OrderedDict()
-        """By application and kind of work, in the order of their turns."""
+        """Waiting calls by application and kind of work, in turn order."""
         self._light: OrderedDict[str, float] = OrderedDict()
-        """When each light application last moved a task; the latest one is last."""
+        """When each light application last moved a task, most recent last."""
         self._heavy: dict[str, float] = {}
         """When each application last made a bulk call."""
         self._under_way = 0
-        """Bulk and light calls."""
+        """Number of running bulk and light calls."""
         self._light_ended = self._bulk_began = NEVER
         self._timer: asyncio.TimerHandle | None = None
 
     @asynccontextmanager
     async def turn(self, application: str, kind: str, tasks: int, *, urgent: bool = False) -> AsyncIterator[None]:
-        """Around a call that moves about so many tasks."""
+        """Wait for the turn of a call that moves about ``tasks`` tasks, and track it until it ends."""
         clock = asyncio.get_running_loop().time
         if tasks >= BULK:
             self._heavy[application] = clock()
@@ -75,7 +75,7 @@ class Precedence:
                 await self._wait(line, call)
                 yield
             finally:
-                self._begin(line, call)  # one that was cancelled leaves its line
+                self._begin(line, call)  # remove a cancelled call from its wait list
                 self._end()
         elif clock() - self._heavy.get(application, NEVER) < LATELY:
             yield
@@ -91,7 +91,7 @@ class Precedence:
                 self._end()
 
     def hurry(self, application: str, kind: str) -> None:
-        """Let these calls begin now: something urgent waits for the end of one."""
+        """Start these waiting calls now, because an urgent call depends on one of them."""
         line = (application, kind)
         for call in tuple(self._lines.get(line, ())):
             self._begin(line, call)
@@ -105,7 +105,7 @@ class Precedence:
             latest.cancel()
 
     def _begin(self, line: tuple[str, str], call: _Waiting) -> None:
-        """Take a call out of its line, unless it has begun."""
+        """Start a call and remove it from its wait list, unless it has already started."""
         if call.go.is_set():
             return
         call.go.set()
@@ -120,7 +120,7 @@ class Precedence:
         self._admit()
 
     def _admit(self) -> None:
-        """Let those begin whose time has come, and look again when the next one's does."""
+        """Start the calls that are due, and set a timer for the next one."""
         loop = asyncio.get_running_loop()
         if self._timer is not None:
             self._timer.cancel()
@@ -128,13 +128,13 @@ class Precedence:
             line, calls = next(iter(self._lines.items()))
             now, due = loop.time(), self._due(calls[0])
             if due > now:
-                self._timer = loop.call_later(max(due - now, 0.001), self._admit)  # a loop counts whole milliseconds
+                self._timer = loop.call_later(max(due - now, 0.001), self._admit)  # timers have millisecond resolution
                 return
             self._bulk_began = now
             self._begin(line, calls[0])
 
     def _due(self, call: _Waiting) -> float:
-        """When the next call begins, as things stand."""
-        nobody_light = next(reversed(self._light.values()), NEVER) + LATELY
-        latest = min(nobody_light, max(call.since, self._bulk_began) + min(call.tasks, COUNTED) * PATIENCE)
+        """Return when the next call is due, given the current state."""
+        light_until = next(reversed(self._light.values()), NEVER) + LATELY
+        latest = min(light_until, max(call.since, self._bulk_began) + min(call.tasks, COUNTED) * PATIENCE)
         return latest if self._under_way else min(latest, self._light_ended + NEXT_STEP)

@@ -1,8 +1,8 @@
-"""Deleting an environment, of which several servers may know, and in which somebody may be submitting at this moment.
+"""Delete an environment safely while other servers may have cached it and clients may be submitting.
 
-Whoever still believes in a queue's name may be publishing. So the queues are deleted first, and closed in the store;
-what has come in until then takes the deletion back. With the environment go its tokens, push targets and schedules.
-Records of ended tasks stay in the store until their retention is over, as those of a deleted queue do.
+A server with a cached queue name may still be enqueueing. The queues are therefore deleted and closed in the store
+first, and the deletion is undone if a task arrived before that. The environment's tokens, push targets and schedules
+are deleted with it. As for a deleted queue, records of finished tasks stay until their retention ends.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from taskmq.transport.server_store import ServingStore
 
 
 class NotEmpty(Conflict):
-    """Something is in it; nothing was deleted."""
+    """The environment has unfinished tasks; nothing was deleted."""
 
 
 def delete(database: Database, stores: Stores, environment_id: str, note: Callable[[Connection], None]) -> bool:
-    """Delete an environment; False: there is none. Raises NotEmpty. ``note`` writes the line of the audit."""
+    """Delete an environment and return whether it existed, or raise NotEmpty. ``note`` writes the audit entry."""
     store = stores.of(environment_id)
     closed: list[QueueRecord] = []
     while True:
@@ -50,7 +50,7 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
         for queue in living:
             store.close_queue(queue.queue_id)
         closed += living
-    with suppress(ConfigError):  # an older database has no table for them
+    with suppress(ConfigError):  # an older database has no schedules table
         for name in scheduling(store).schedule_names():
             _scheduler.delete(store, name)
     return True

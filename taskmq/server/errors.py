@@ -1,4 +1,4 @@
-"""Errors of the API, and how those of the store become one."""
+"""API errors, and the conversion of store errors to them."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from taskmq.transport.server_store import QuotaReached
 
 
 class Conflict(TaskMQError):
-    """Somebody else wrote the same name or id at the same time; nothing was stored."""
+    """A concurrent transaction wrote the same name or id; nothing was stored."""
 
 
 class ApiError(Exception):
-    """What a request is refused with: a code of ``_protocol/codes.py``, words, and where the fault is."""
+    """A rejected request: a code from ``_protocol/codes.py``, a message, and the offending field."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class ApiError(Exception):
         retry_after: float | None = None,
         headers: dict[str, str] | None = None,
     ) -> None:
-        """``retry_after``: seconds."""
+        """Create the error. ``retry_after`` is in seconds."""
         super().__init__(message)
         self.code = code
         self.message = message
@@ -53,13 +53,13 @@ class ApiError(Exception):
             self.details["retry_after_ms"] = max(0, math.ceil(seconds * 1000))
 
     def at(self, prefix: str) -> ApiError:
-        """The same error of an item of a list."""
+        """Prefix the error's field with the path of the enclosing item, and return the error."""
         if self.field is not None and not self.field.startswith(("header.", "query.")):
             self.field = f"{prefix}.{self.field}"
         return self
 
     def body(self, request_id: str | None = None) -> dict[str, Any]:
-        """The inside of the envelope."""
+        """Return the ``error`` object of the response."""
         content: dict[str, Any] = {"code": self.code, "message": self.message}
         if self.field is not None:
             content["field"] = self.field
@@ -72,29 +72,29 @@ class ApiError(Exception):
 
 
 def invalid(message: str, field: str | None = None) -> ApiError:
-    """400."""
+    """Return a 400 error."""
     return ApiError("INVALID_ARGUMENT", message, field=field)
 
 
 def not_found(what: str = "there is no such resource") -> ApiError:
-    """404."""
+    """Return a 404 error."""
     return ApiError("NOT_FOUND", what)
 
 
 def denied(message: str) -> ApiError:
-    """403."""
+    """Return a 403 error."""
     return ApiError("PERMISSION_DENIED", message)
 
 
 def too_large(what: str, most: int, field: str | None = None) -> ApiError:
-    """413."""
+    """Return a 413 error."""
     return ApiError(
         "PAYLOAD_TOO_LARGE", f"{what} is larger than {most}", field=field, details={"limit": what, "max": most}
     )
 
 
 def as_api_error(error: BaseException) -> ApiError:
-    """An error of the store, or any other, as the API says it. What is unexpected is INTERNAL, without its words."""
+    """Convert any exception to an ApiError. An unexpected one becomes INTERNAL, without its message."""
     if isinstance(error, ApiError):
         return error
     if isinstance(error, NotStrict):
@@ -107,7 +107,7 @@ def as_api_error(error: BaseException) -> ApiError:
         return invalid(str(error))
     if isinstance(error, QuotaReached):
         return _of_quota(error)
-    if isinstance(error, QueueFull) and not error.max_queued:  # it was deleted while its name was still believed
+    if isinstance(error, QueueFull) and not error.max_queued:  # the queue was deleted while its name was cached
         return not_found("there is no such queue")
     if isinstance(error, QueueFull):
         details = {"limit": "queue.max_queued", "max": error.max_queued, "current": error.queued}
@@ -116,35 +116,40 @@ def as_api_error(error: BaseException) -> ApiError:
 
 
 def _of_quota(error: QuotaReached) -> ApiError:
-    """429, for a time; or 413, for a batch that is larger than the quota itself."""
+    """Return a 429 error, or a 413 error for a batch that is larger than the quota itself."""
     details: dict[str, Any] = {"limit": f"application.{error.limit}", "max": error.most}
     if error.never:
-        return ApiError("PAYLOAD_TOO_LARGE", f"{error}: these never fit, send fewer at once", details=details)
+        return ApiError(
+            "PAYLOAD_TOO_LARGE", f"{error}: the batch can never fit; send fewer tasks at once", details=details
+        )
     if error.wait is None:
         return ApiError("QUOTA_EXCEEDED", str(error), details={**details, "current": error.queued})
     return ApiError("RATE_LIMITED", str(error), details=details, retry_after=error.wait / 1e6)
 
 
 _FIELDS = {"arguments": "payload", "version": "handler_version", "limit": "resource_key", "delay": "available_at"}
-"""What the library calls otherwise than the API."""
+"""The API's names for fields that the library names differently."""
 
 
 def _conflict(error: IdempotencyConflict) -> ApiError:
     differs = [_FIELDS.get(name, name) for name in error.differs]
-    told = ", ".join(differs) or "what differs is not known, for that task cannot be read any more"
-    message = f"the key belongs to a task with other content: {told}"
+    differences = ", ".join(differs) or "the differences are unknown because that task can no longer be read"
+    message = f"the key belongs to a task with other content: {differences}"
     return ApiError("IDEMPOTENCY_CONFLICT", message, details={"task_id": error.task_id, "differs": differs})
 
 
 def _of_store(error: BaseException) -> ApiError:
-    if isinstance(error, (TransportUnavailable, StoreFull, ConfigError)):  # refused: a password was changed, say
-        return ApiError("UNAVAILABLE", "the store is away: nothing happened", details={"outcome": "not_applied"})
+    # ConfigError: for example, the database password was changed
+    if isinstance(error, (TransportUnavailable, StoreFull, ConfigError)):
+        return ApiError(
+            "UNAVAILABLE", "the store is unavailable; the request was not applied", details={"outcome": "not_applied"}
+        )
     if isinstance(error, OutcomeUnknown):
-        return ApiError("UNAVAILABLE", "the store's answer was lost", details={"outcome": "unknown"})
+        return ApiError("UNAVAILABLE", "the store's response was lost", details={"outcome": "unknown"})
     if isinstance(error, TransportError):
         return ApiError("UNAVAILABLE", "the store failed", details={"outcome": "unknown"})
     if isinstance(error, TaskMQError):
         return ApiError("FAILED_PRECONDITION", str(error))
     if isinstance(error, TimeoutError):
         return ApiError("TIMEOUT", "the store did not answer in time; the outcome is unknown")
-    return ApiError("INTERNAL", "a bug in the server; the outcome is unknown")
+    return ApiError("INTERNAL", "internal server error; the outcome is unknown")

@@ -1,4 +1,4 @@
-"""One server process: its resources, who may use them, its claims, and the sweeping of every environment."""
+"""One server process: its resources, authentication, claims, and the periodic maintenance of every environment."""
 
 from __future__ import annotations
 
@@ -31,22 +31,22 @@ from taskmq.transport.server_store import ServingStore
 log = logging.getLogger("taskmq.server")
 
 SWEEP = 0.5
-"""Seconds between two rounds over the environments: ended leases are taken back at most a second late."""
+"""Seconds between maintenance rounds, so that expired leases are reclaimed at most a second late."""
 IN_TURN = 50
-"""Environments that are swept in a round although one look at all of them has found nothing due there."""
+"""Number of environments that each round sweeps in rotation, even if nothing is due in them."""
 ENVIRONMENTS_REMEMBERED = 5.0
 SESSIONS_KEPT = 8
-"""Days: longer than a task's history names them by default."""
+"""Days for which session records are kept: longer than task histories refer to them by default."""
 DAY = 86_400_000_000
 FORGET_EVERY, FORGET_BATCH = 3600.0, 1000
-"""Seconds between two looks for rows that have been kept long enough, and how many of a kind go at once."""
+"""Seconds between deletions of expired rows, and the number of rows of each kind per batch."""
 
 
 class Node(Resources):
-    """What a server's routes and connections share. ``documents``: the descriptions of its API, by path."""
+    """The state that a server's routes and connections share. ``documents`` has its API descriptions by path."""
 
     cursor_key: bytes
-    """Signs the cursors of lists; the same on all servers of one database."""
+    """The key that signs cursors, shared by all servers of a database."""
 
     def __init__(self, settings: Settings, documents: Mapping[str, bytes]) -> None:
         super().__init__(settings)
@@ -62,15 +62,15 @@ class Node(Resources):
         self._sweeping: asyncio.Task[None] | None = None
         self._turn = 0
         self._tidying: dict[str, asyncio.Task[None]] = {}
-        """Environments that are being swept: a slow one delays no other."""
+        """The running sweep of each environment, so that a slow one delays no other."""
         self._concluding: dict[str, asyncio.Task[None]] = {}
         self._ended_steps: set[str] = set()
-        """Environments in which steps have ended since somebody looked for roots."""
+        """Environments in which steps have finished since the last check for workflow roots."""
 
-    # ── life ──
+    # ── lifecycle ──
 
     async def start(self) -> None:
-        """Prepare what needs the database, and begin sweeping."""
+        """Load the state that is kept in the database, and start sweeping."""
         self.claims.start()
         self.cursor_key = await self.on("http", tenants.shared_secret, self.database, "cursors")
         self.tokens.session_key = await self.on("http", tenants.shared_secret, self.database, "sessions")
@@ -78,7 +78,7 @@ class Node(Resources):
         self._sweeping = asyncio.create_task(self._sweep())
 
     async def stop(self) -> None:
-        """Everything that is open is closed; requests under way were awaited by the server before."""
+        """Close all resources. The HTTP server has already waited for requests in progress."""
         self.closing = True
         if self._sweeping is not None:
             self._sweeping.cancel()
@@ -101,11 +101,11 @@ class Node(Resources):
     def _identify(self, token_id: str, secret: str | None) -> Identity | None:
         found = tenants.identify(self.database, token_id, secret)
         if found is not None:
-            self.stores.of(found.environment_id)  # opened here, or the loop would have to wait for it
+            self.stores.of(found.environment_id)  # open it on this thread, so that the event loop does not block on it
         return found
 
     def _finish_changes(self) -> None:
-        """Changes of a server that ended between its two transactions; and quotas, before anybody comes."""
+        """Load the quotas, and complete queue changes of a server that stopped between their two transactions."""
         with self.database.read() as connection:
             self._refresh(connection)
             waiting = queue_rows.unapplied(connection)
@@ -115,7 +115,7 @@ class Node(Resources):
     # ── sweeping ──
 
     async def _sweep(self) -> None:
-        """Ended leases, due tasks, old records, in every environment, also those that nobody asks for."""
+        """Periodically handle expired leases, due tasks and old records in every environment, including idle ones."""
         known: list[str] = []
         deleted: set[str] = set()
         looked = forgot = float("-inf")
@@ -125,7 +125,8 @@ class Node(Resources):
                     before = self.stores.opened()
                     known, looked = await self.on("sweep", self._environments), time.monotonic()
                     deleted = set(before).difference(known)
-                opened = {*known, *self.stores.opened()} - deleted  # these are new, or about to be known
+                # includes environments created since the list was read
+                opened = {*known, *self.stores.opened()} - deleted
                 for environment_id in await self._in_turn(opened):
                     if environment_id not in self._tidying:
                         self._tidying[environment_id] = asyncio.create_task(self._tidy(environment_id))
@@ -136,7 +137,7 @@ class Node(Resources):
             await asyncio.sleep(SWEEP)
 
     async def _in_turn(self, environment_ids: set[str]) -> set[str]:
-        """Those to sweep now: all, or, of very many, some in turn and those in which something is due."""
+        """Return the environments to sweep: all, or if there are many, a rotating subset and those with due work."""
         if len(environment_ids) <= IN_TURN:
             return environment_ids
         order = sorted(environment_ids)
@@ -161,7 +162,7 @@ class Node(Resources):
             del self._tidying[environment_id]
 
     def conclude(self, environment_id: str) -> None:
-        """Steps of workflows have ended here: soon, end those workflows that have nothing left to run."""
+        """Schedule the completion of workflows that have nothing left to run, after steps have finished."""
         self._ended_steps.add(environment_id)
         if environment_id not in self._concluding and not self.closing:
             self._concluding[environment_id] = asyncio.create_task(self._conclude(environment_id))
@@ -174,7 +175,7 @@ class Node(Resources):
                     await self.on_behalf(environment_id, "steps", self.workflows.conclude, environment_id)
                 )
         except (TaskMQError, TimeoutError, RuntimeError) as error:
-            log.warning("workflows of %s: %s; it is tried again soon", environment_id, error)
+            log.warning("workflows of %s: %s; retrying soon", environment_id, error)
         finally:
             del self._concluding[environment_id]
 
@@ -195,7 +196,7 @@ class Node(Resources):
         return bool(done.promoted or done.reaped)
 
     def _forget(self) -> bool:
-        """Delete what has been kept long enough, a batch of each kind; whether there may be more."""
+        """Delete one batch each of expired sessions and audit entries. Return whether there may be more."""
         now = time.time_ns() // 1000
         with self.database.write() as connection:
             more = session_rows.forget_old(connection, now - SESSIONS_KEPT * DAY, FORGET_BATCH)
@@ -204,7 +205,7 @@ class Node(Resources):
     # ── health ──
 
     def store_of(self, identity: Identity) -> ServingStore:
-        """The store of a caller's environment."""
+        """Return the store of a caller's environment."""
         return self.stores.of(identity.environment_id)
 
     def access(self, identity: Identity) -> Authorizer:
@@ -212,7 +213,7 @@ class Node(Resources):
         return Authorizer(identity, self.store_of(identity))
 
     async def checks(self) -> dict[str, bool]:
-        """What must hold to be ready."""
+        """Return the result of each readiness check."""
         checks = {"store": False, "migrations": False, "pool": not self.closing and not self.claims.pool.closing}
         with contextlib.suppress(TaskMQError, TimeoutError):
             status = await self.on("http", migrations.status, self.database.url)

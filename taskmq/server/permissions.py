@@ -1,7 +1,11 @@
-"""Who may do what: scopes, and a row for each route. A route without a row does not start (``http/endpoint.py``).
+"""Scopes, and the scopes that each route requires. A route without a row fails at startup (``http/endpoint.py``).
 
-``+`` allowed · ``q`` allowed for the scope's queues, others are refused · absent: refused. ``+*``: only a scope that
-covers every queue · ``&``: needed together, each for the queue.
+Each row maps scopes to one of these markers. A scope that is not in the row gives no access.
+
+* ``+``: allowed.
+* ``q``: allowed for the scope's queues only.
+* ``+*``: allowed only if the scope covers every queue.
+* ``&``: all scopes of the row are required, each for the queue.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ SCOPES = (
 BOOTSTRAP = ("queues:manage", "tasks:submit", "tasks:read", "tasks:manage", "schedules:manage")
 WORKER = ("workers:connect", "workers:consume")
 ADMIN = ("limits:manage", "tokens:manage", "environments:manage")
-"""Granted by ``taskmq admin`` alone: who has them cannot pass them on."""
+"""Scopes that only ``taskmq admin`` grants. A token cannot pass them on."""
 
 Access = Literal["+", "q", "+*", "&"]
 _S, _R, _M, _Q = "tasks:submit", "tasks:read", "tasks:manage", "queues:manage"
@@ -35,14 +39,14 @@ _C, _CONNECT, _CONSUME = "schedules:manage", "workers:connect", "workers:consume
 _ANY_QUEUE_SCOPE: Mapping[str, Access] = dict.fromkeys((_S, _R, _M, _Q, _C, _CONNECT, _CONSUME), "q")
 
 PUBLIC: Mapping[str, Access] = {}
-"""Nobody needs a token."""
+"""The row of a route that needs no token."""
 _QUEUE: Mapping[str, Access] = {_Q: "q"}
 _SCHEDULE: Mapping[str, Access] = {_C: "q"}
 _PUBLISHING_SCHEDULE: Mapping[str, Access] = {_C: "&", _S: "&"}
 _READING: Mapping[str, Access] = {_R: "q"}
 _WORKING: Mapping[str, Access] = {_CONNECT: "&", _CONSUME: "&"}
 _LIBRARY_WORKING: Mapping[str, Access] = {**_WORKING, _R: "&"}
-"""The library's workers look at tasks, too."""
+"""The library's workers also read tasks."""
 _TOKENS: Mapping[str, Access] = {"tokens:manage": "+*"}
 _ENVIRONMENTS: Mapping[str, Access] = {"environments:manage": "+*"}
 
@@ -133,12 +137,12 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
 
 
 def needed(row: Mapping[str, Access]) -> str:
-    """The scopes that open a route, in words."""
+    """Describe the scopes that a route requires."""
     return (" and " if "&" in row.values() else " or ").join(row)
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """One scope of a token: for all queues (``"*"``) or for those of these ids."""
+    """One scope of a token, for all queues (``"*"``) or for a list of queue ids."""
 
     scope: str
     queues: str | list[str] = "*"
@@ -168,7 +172,7 @@ def beyond(wanted: Iterable[Grant], held: Collection[Grant]) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a token stands for."""
+    """A token's application, environment and grants."""
 
     token_id: str
     application: str
@@ -185,7 +189,7 @@ class Identity:
         self.by_scope.update(_queues_by_scope(self.grants))
 
     def may_call(self, row: Mapping[str, Access]) -> bool:
-        """Whether any of its scopes opens the route at all, or all that are needed together."""
+        """Return whether the token has the scopes that a route requires, for any queue."""
         if "&" in row.values():
             return all(scope in self.by_scope for scope in row)
         return any(
@@ -212,7 +216,7 @@ class Identity:
 
 
 def parse_scope(text: str) -> tuple[str, list[str] | None]:
-    """``S[:Q,…]`` of the command line: a scope, and the names of its queues (None: all); raises ValueError."""
+    """Parse ``SCOPE[:QUEUE,…]`` into a scope and queue names (None for all). Raise ValueError if it is invalid."""
     for scope in SCOPES:
         if text == scope:
             return scope, None
@@ -220,4 +224,4 @@ def parse_scope(text: str) -> tuple[str, list[str] | None]:
             names = [name for name in text[len(scope) + 1 :].split(",") if name]
             if names:
                 return scope, names
-    raise ValueError(f"{text!r} is no scope; there are: {', '.join(SCOPES)}")
+    raise ValueError(f"{text!r} is not a scope; choose from: {', '.join(SCOPES)}")

@@ -1,8 +1,9 @@
-"""What the parts of a server share: settings, database, stores, counters, threads, and what was read a moment ago.
+"""Resources that the parts of a server share: settings, database, stores, metrics, thread pools and caches.
 
-The loop's thread never touches the database. Pools of threads do, so that one kind of work cannot hold up another:
-requests, claims and steps of deliveries, renewals of leases, sweeping, and decoding large input. A slow database may
-fill the first two; a heartbeat finds the third free. Each environment gets only a share of a pool (``threads.py``).
+The event loop's thread never accesses the database. Separate thread pools handle requests, claims and delivery steps,
+lease renewals, sweeping, and the decoding of large input, so that one kind of work cannot block another. A slow
+database may fill the first two pools while heartbeats still find the third free. Each environment gets only a share of
+a pool (``threads.py``).
 """
 
 from __future__ import annotations
@@ -32,27 +33,27 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 POOLS = (("http", 16, 8), ("steps", 8, 2), ("vital", 4, 2), ("sweep", 2, 1), ("codec", 4, 2))
-"""Name, threads, and how many of them may be at work for one environment."""
+"""Each pool's name, number of threads, and maximum number of threads per environment."""
 LARGE = 32 * 1024
 """Bytes of JSON above which decoding and encoding run on a thread instead of the event loop."""
 SEPARATOR = "/"
-"""Between a token's id and what a worker of the library calls itself; other workers are known by their sessions."""
+"""Separates the token id from the name in a library worker's id. Other workers are identified by session."""
 QUEUE_REMEMBERED = 1.0
-"""Seconds for which a queue's settings are believed; changes on this node show at once."""
+"""Seconds for which a queue's settings are cached. Changes on this node are visible immediately."""
 
 
 class Lookup(msgspec.Struct):
-    """What a task's row does not say: names of queues and workers, and when running ones were asked to stop."""
+    """Data that task rows lack: the names of queues and workers, and cancellation requests."""
 
     queues: Mapping[str, QueueRecord]
     workers: Mapping[str, str]
     cancels: Mapping[str, tuple[int, str | None]]
-    """When and why."""
+    """The time and reason of each request, by task id."""
     environment: str = ""
 
 
 class Resources:
-    """What claims, steps and routes are handed. Coroutines belong to the loop; any thread may call the rest."""
+    """The resources of claims, steps and routes. Coroutines run on the event loop; other methods are thread-safe."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -68,7 +69,7 @@ class Resources:
         self._reading: dict[tuple[str, str | None, str | None], asyncio.Future[QueueRecord | None]] = {}
 
     async def close(self) -> None:
-        """Take no more work, and close the stores and the database."""
+        """Stop accepting work, and close the stores and the database."""
         for pool in self._pools.values():
             pool.close()
         await asyncio.to_thread(self._close)
@@ -80,13 +81,13 @@ class Resources:
     # ── threads ──
 
     async def on(self, pool: str, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run blocking work on a pool's thread; raises TimeoutError when the store does not answer in time."""
+        """Run blocking work in a thread pool. Raise TimeoutError after ``store_timeout``."""
         return await self.on_behalf(None, pool, work, *args, **kwargs)
 
     async def on_behalf(
         self, environment_id: str | None, pool: str, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """The same, with no more threads than one environment may have."""
+        """Run blocking work like ``on``, within an environment's share of the pool."""
         job = partial(work, *args, **kwargs)
         return await self._pools[pool].run(environment_id, job, self.settings.store_timeout)
 
@@ -101,13 +102,13 @@ class Resources:
     # ── queues ──
 
     async def queue(self, environment_id: str, *, queue_id: str | None = None, name: str | None = None) -> QueueRecord:
-        """A living queue by id or name; raises NOT_FOUND."""
+        """Return a queue by id or name. Raise NOT_FOUND if it does not exist or is deleted."""
         known = self._queues.get((environment_id, queue_id or f"={name}"))
         if known is not None and time.monotonic() - known[0] < QUEUE_REMEMBERED:
             return known[1]
         asked = (environment_id, queue_id, name)
         reading = self._reading.get(asked)
-        if reading is None:  # a hundred workers of a queue claim at once
+        if reading is None:  # share one read among workers that claim at the same time
             reading = asyncio.ensure_future(self.on_behalf(environment_id, "http", self.read_queue, *asked))
             self._reading[asked] = reading
             reading.add_done_callback(lambda _: self._reading.pop(asked))
@@ -118,7 +119,7 @@ class Resources:
         return record
 
     async def queues(self, environment_id: str) -> list[QueueRecord]:
-        """An environment's living queues."""
+        """Return an environment's queues, except deleted ones."""
         known = self._lists.get(environment_id)
         if known is None or time.monotonic() - known[0] >= QUEUE_REMEMBERED:
             records = await self.on_behalf(environment_id, "http", self.read_queues, environment_id)
@@ -131,14 +132,14 @@ class Resources:
             return queue_rows.of_environment(connection, environment_id)
 
     def read_queue(self, environment_id: str, queue_id: str | None, name: str | None) -> QueueRecord | None:
-        """A queue as the database has it."""
+        """Read a queue from the database. Blocking."""
         with self.database.read() as connection:
             if queue_id is not None:
                 return queue_rows.by_id(connection, environment_id, queue_id)
             return queue_rows.by_name(connection, environment_id, name or "")
 
     def remember(self, record: QueueRecord) -> None:
-        """A queue as it is now; of two answers that cross, the newer one."""
+        """Cache a queue, unless a newer revision is already cached."""
         known = self.remembered(record.environment_id, record.queue_id)
         if known is not None and known.revision > record.revision:
             return
@@ -147,24 +148,24 @@ class Resources:
         self._queues[record.environment_id, f"={record.name}"] = (now, record)
 
     def remembered(self, environment_id: str, queue_id: str) -> QueueRecord | None:
-        """A queue as it was last seen here, however long ago."""
+        """Return a cached queue, regardless of its age."""
         known = self._queues.get((environment_id, queue_id))
         return None if known is None else known[1]
 
     def forget(self, record: QueueRecord) -> None:
-        """A queue that is deleted."""
+        """Remove a deleted queue from the cache."""
         for key in (record.queue_id, f"={record.name}"):
             self._queues.pop((record.environment_id, key), None)
 
     def apply(self, record: QueueRecord) -> QueueRecord:
-        """Bring the store's queue to this revision at least."""
+        """Update the store's queue to at least this revision."""
         apply(self.database, self.stores, record)
         return record
 
-    # ── looking up what a task's row does not say ──
+    # ── data that task rows lack ──
 
     def lookup(self, environment_id: str, infos: list[TaskInfo]) -> Lookup:
-        """Names of queues and workers of these tasks, and when they were asked to stop. Blocking."""
+        """Return the queue names, worker names and cancellation requests of these tasks. Blocking."""
         now = time.monotonic()
         found: dict[str, QueueRecord] = {}
         missing = set()
@@ -193,7 +194,7 @@ class Resources:
         return Lookup(found, self._names_of(sessions), cancels, environment_id)
 
     def worker_names(self, sessions: list[str]) -> dict[str, str]:
-        """How these sessions' workers call themselves. Blocking."""
+        """Return the worker name of each session. Blocking."""
         unknown = self._unknown(sessions)
         if unknown:
             with self.database.read() as connection:
@@ -208,7 +209,7 @@ class Resources:
         return own | {session: self._workers[session] for session in sessions if session in self._workers}
 
     def know_workers(self, records: list[session_rows.SessionRecord]) -> None:
-        """How these sessions' workers call themselves."""
+        """Cache the worker names of these sessions."""
         if len(self._workers) > 10_000:
             self._workers.clear()
         self._workers.update({record.session_id: record.worker_id for record in records})

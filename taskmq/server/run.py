@@ -1,10 +1,15 @@
-"""Running a node until it is told to stop. Essay: why it stops in this order.
+"""Run a node and shut it down gracefully.
 
-uvicorn, told to stop, closes every WebSocket at once. A worker would learn of it by a dead socket, its claim would be
-lost in the pool, its reservations would wait for their end. So the first signal does not reach uvicorn. It drains: no
-new requests and claims; ``drain`` to every worker; what was claimed and not sent, or sent and not started, goes back;
-what was started may finish, for as long as the grace lasts. Only then are the sockets closed, with 1012, which tells
-workers to come back elsewhere with what they still run, and uvicorn is let go. A second signal skips the grace.
+When uvicorn stops, it closes every WebSocket immediately. Workers would see only a dead socket, their claims would be
+lost, and their reservations would have to expire. The first signal is therefore not passed to uvicorn, but starts a
+drain:
+
+1. New requests and claims are rejected, and every worker is sent ``drain``.
+2. Tasks that are claimed but not sent, or sent but not started, are released.
+3. Started tasks may finish during the grace period.
+4. The sockets are closed with 1012, which tells workers to resume their running tasks elsewhere, and uvicorn stops.
+
+A second signal skips the grace period.
 """
 
 from __future__ import annotations
@@ -30,11 +35,11 @@ log = logging.getLogger("taskmq.server")
 
 PING = 20.0
 KEEP_ALIVE = 75
-"""Seconds for which an idle connection is kept: longer than the 60 for which load balancers use one again."""
+"""Seconds for which an idle connection is kept: longer than the 60 seconds for which load balancers reuse one."""
 
 
 class Server(uvicorn.Server):
-    """uvicorn with our way to stop."""
+    """A uvicorn server that drains before it stops."""
 
     def __init__(self, config: uvicorn.Config, application: Application) -> None:
         super().__init__(config)
@@ -44,7 +49,7 @@ class Server(uvicorn.Server):
         self._meant = meant_for_us((signal.SIGTERM, signal.SIGINT))
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Start, and say where."""
+        """Start the server and print its address."""
         self._loop = asyncio.get_running_loop()
         await super().startup(sockets)
         if self.started and sockets:
@@ -53,7 +58,7 @@ class Server(uvicorn.Server):
             click.echo(f"listening={scheme}://{f'[{host}]' if ':' in host else host}:{port}")
 
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:
-        """First signal: drain, then end. Second: end now. A Ctrl-C is not for a script's job in the background."""
+        """Drain on the first signal, and exit on the second. Ignore Ctrl-C in a script's background job."""
         if sig == signal.SIGINT and sig not in self._meant:
             return
         assert self._loop is not None
@@ -74,10 +79,10 @@ class Server(uvicorn.Server):
 
 
 def bind(settings: Settings) -> socket.socket:
-    """The listening socket; raises OSError."""
+    """Return a listening socket, or raise OSError."""
     host, port = settings.address
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    # With the protocol named, or asyncio leaves Nagle's algorithm on, and every answer waits 40 ms for an ACK.
+    # Without IPPROTO_TCP, asyncio leaves Nagle's algorithm on, and every response waits 40 ms for an ACK.
     listening = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -91,7 +96,7 @@ def bind(settings: Settings) -> socket.socket:
 
 
 def configured(application: Application, settings: Settings) -> uvicorn.Config:
-    """Uvicorn's settings for this application."""
+    """Return the uvicorn configuration for an application."""
     return uvicorn.Config(
         application,
         log_config=None,
@@ -117,10 +122,10 @@ def configured(application: Application, settings: Settings) -> uvicorn.Config:
 
 
 def serve(settings: Settings, listening: socket.socket) -> None:
-    """Serve on this socket until a signal; raises what keeps it from starting."""
+    """Serve on a socket until a signal arrives. Startup errors are raised."""
     application = Application(settings)
     server = Server(configured(application, settings), application)
-    gc.freeze()  # or each full collection looks through all that was imported, and every request waits 40 ms
+    gc.freeze()  # otherwise each full collection scans all imported objects and delays requests by 40 ms
     server.run(sockets=[listening])
 
 

@@ -1,6 +1,6 @@
-"""Schedules behind a server: how they are called, and this node's part in deciding their ticks.
+"""Schedules on a server: their ids, and this node's share in firing their ticks.
 
-A schedule's name is all that stores know of it, so its id is made of the name and its environment.
+Stores identify a schedule only by name, so its id is derived from the name and the environment.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from taskmq.worker.scheduler import LOOK, MIGRATED, Looks
 
 
 def schedule_id(environment_id: str, name: str) -> str:
-    """The id of a schedule."""
+    """Return the id of a schedule."""
     return uuid5(UUID(environment_id), name).hex
 
 
 class Schedules:
-    """The schedules of all environments. Its methods block; threads may share it, but one looks at an environment."""
+    """The schedules of all environments. Methods block. Only one thread at a time may poll an environment."""
 
     def __init__(self, stores: Stores, node: str) -> None:
         self._stores = stores
@@ -32,7 +32,7 @@ class Schedules:
         self._names: dict[str, dict[str, str]] = {}
 
     def name(self, environment_id: str, wanted: str) -> str | None:
-        """The name of the schedule that has this id; None if there is none."""
+        """Return the name of the schedule with this id, or None."""
         known = self._names.get(environment_id, {})
         if wanted not in known:
             ids = {name: one for one, name in known.items()}
@@ -42,21 +42,21 @@ class Schedules:
         return known.get(wanted)
 
     def look(self, environment_id: str) -> Looked:
-        """Decide what is due, one batch, if this node is to look now."""
+        """Process one batch of due ticks, if it is time for this node to poll."""
         place = self._places.get(environment_id)
         if place is None:
             place = self._places[environment_id] = _Place(self._stores.of(environment_id), f"server {self._node}")
         return place.look()
 
     def close(self) -> None:
-        """Let others go on at once."""
+        """Release the scheduler leases, so that other nodes can take over immediately."""
         for place in self._places.values():
             if place.right.mine:
                 place.right.give_up()
 
 
 class _Place:
-    """An environment, and when this node looks at it."""
+    """The scheduler state of one environment."""
 
     def __init__(self, store: Store, owner: str) -> None:
         self.right = Right(store, owner)
@@ -64,7 +64,7 @@ class _Place:
         self._next = 0.0
 
     def _mine(self) -> bool:
-        """While there are no schedules, the right is not worth a write."""
+        """Return whether this node may fire ticks. Without schedules, skip the write that acquires the lease."""
         return not self._looks.some or self.right.ask()
 
     def look(self) -> Looked:
@@ -72,7 +72,7 @@ class _Place:
             return Looked(more=False, fired=0, pause=None)
         try:
             looked = self._looks.look()
-        except ConfigError:  # there is no table for them yet
+        except ConfigError:  # the schedules table does not exist yet
             self._next = monotonic() + MIGRATED
             return Looked(more=False, fired=0, pause=None)
         pause = LOOK if looked.pause is None else min(LOOK, looked.pause / 1e6)

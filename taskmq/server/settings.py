@@ -1,4 +1,4 @@
-"""How one server is run. Everything that the protocol calls configurable is here, with its default."""
+"""A server's settings and their defaults, including everything that the protocol describes as configurable."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from taskmq.errors import ConfigError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """Durations are seconds unless the name says ``_ms``; sizes are bytes.
+    """A server's settings. Durations are in seconds unless the name ends in ``_ms``; sizes are in bytes.
 
-    ``http_addr``       ``host:port``; port 0 takes a free one
-    ``trusted_proxies`` networks whose ``X-Forwarded-For`` is believed
-    ``push_hosts``      to which tasks may be delivered (``push/allowlist.py``)
-    ``push_requests``   at once, for all queues of one application
-    ``metrics_token``   opens ``/metrics`` from elsewhere than this machine
-    ``connections_per_application``  of workers, of the ``max_connections`` that the server takes; None: as many as
-                        leave room for others (``workers/connection_limits.py``)
-    ``audit_days``      for which the audit is kept
-    ``store_timeout``   without an answer of the store in time, the request is answered with TIMEOUT
+    * ``http_addr``: ``host:port``. Port 0 selects a free port.
+    * ``trusted_proxies``: the networks whose ``X-Forwarded-For`` header is trusted.
+    * ``push_hosts``: the hosts to which tasks may be pushed (``push/allowlist.py``).
+    * ``push_requests``: the maximum number of concurrent push requests per application.
+    * ``metrics_token``: the token that allows remote access to ``/metrics``.
+    * ``connections_per_application``: how many of the ``max_connections`` worker connections one application may use.
+      None means as many as leave room for others (``workers/connection_limits.py``).
+    * ``audit_days``: how long audit entries are kept.
+    * ``store_timeout``: how long a request waits for the store before it fails with TIMEOUT.
 
-    Of the claim pool (``claims/scheduler.py``):
+    The claim pool (``claims/scheduler.py``) has these settings:
 
-    ``claim_slots``             claims that ask the database at once; ``claims_per_application`` of them for one
-    ``max_claims``              that wait or ask, of all workers
-    ``empty_claims``            of one connection in a cycle of ``claim_cycle_ms``
-    ``limit_every_claim``       1: ``empty_claims`` bounds those that bring tasks, too
-    ``empty_answers``           that are remembered for a cycle
+    * ``claim_slots``: the number of concurrent claim queries, at most ``claims_per_application`` per application.
+    * ``max_claims``: the maximum number of waiting or running claims of all workers.
+    * ``empty_claims``: the maximum number of empty claims per connection in a cycle of ``claim_cycle_ms``.
+    * ``limit_every_claim``: if 1, ``empty_claims`` also counts claims that return tasks.
+    * ``empty_answers``: the number of empty results that are cached for a cycle.
     """
 
     database_url: str = field(repr=False)
@@ -72,7 +72,7 @@ class Settings:
 
     def __post_init__(self) -> None:
         if (self.tls_cert is None) is not (self.tls_key is None):
-            raise ConfigError("--tls-cert and --tls-key belong together")
+            raise ConfigError("--tls-cert and --tls-key must be given together")
         for path in (self.tls_cert, self.tls_key):
             if path is not None and not Path(path).is_file():
                 raise ConfigError(f"there is no file {path}")
@@ -84,7 +84,7 @@ class Settings:
 
     @property
     def address(self) -> tuple[str, int]:
-        """Host and port; raises ConfigError."""
+        """The host and port. An invalid address raises ConfigError."""
         return address_of(self.http_addr)
 
     @property

@@ -1,4 +1,4 @@
-"""A store object for each environment, made when it is first asked for, over one database and its connections."""
+"""One store object per environment, created on first use. All share one database and its connections."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from taskmq.transport.server_store import ServingStore
 
 
 def apply(database: Database, stores: Stores, record: QueueRecord) -> None:
-    """Bring the store's queue to this revision at least, and say so.
+    """Update the store's queue to at least this revision, and record that it is applied.
 
-    Several servers may do so at once. Each reads the settings while it has the lock of the store's queue, so whoever
-    is last writes the newest, whatever it was called with.
+    Several servers may do this concurrently. Each reads the settings while it holds the lock of the store's queue, so
+    the last one writes the newest settings, whichever revision it was called with.
     """
     newest = record
 
@@ -35,9 +35,9 @@ def apply(database: Database, stores: Stores, record: QueueRecord) -> None:
 
 
 class Stores:
-    """Environment → its store. Safe to use from several threads.
+    """A thread-safe mapping from environments to their stores.
 
-    ``on_open``: which quotas a store is to heed that is about to be used.
+    ``on_open`` returns the quotas that a newly opened store must enforce.
     """
 
     def __init__(self, url: str) -> None:
@@ -45,11 +45,11 @@ class Stores:
         self.on_open: Callable[[str], Collection[str]] = lambda _: ()
         self._open: dict[str, ServingStore] = {}
         self._first: ServingStore | None = None
-        """Whose connections all of them use."""
+        """The store whose connections all stores share."""
         self._lock = threading.Lock()
 
     def of(self, environment_id: str) -> ServingStore:
-        """The environment's store."""
+        """Return an environment's store, opening it if necessary."""
         store = self._open.get(environment_id)
         if store is None:
             with self._lock:
@@ -70,11 +70,11 @@ class Stores:
         return cast(ServingStore, opened)
 
     def opened(self) -> list[str]:
-        """The environments that were asked for."""
+        """Return the ids of the environments whose stores are open."""
         return list(self._open)
 
     def close(self) -> None:
-        """Close them all."""
+        """Close all stores."""
         with self._lock:
             while self._open:
                 self._open.popitem()[1].close()

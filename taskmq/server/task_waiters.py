@@ -1,4 +1,4 @@
-"""Who waits for a task's end on this node, and how they hear of it."""
+"""Notify the requests on this node that wait for a task to finish."""
 
 from __future__ import annotations
 
@@ -7,33 +7,33 @@ import time
 from collections.abc import Callable, Iterable
 
 FIRST_LOOK, LAST_LOOK = 0.1, 1.0
-"""Seconds between two looks at the store for what happened on other nodes: at first, and at most."""
+"""Initial and maximum seconds between polls of the store for changes made on other nodes."""
 
 
 class Changes:
-    """Wakes those who wait for a task. All methods are called on the loop's thread."""
+    """A registry of requests that wait for tasks. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, set[asyncio.Event]] = {}
 
     def tell(self, task_ids: Iterable[str]) -> None:
-        """These tasks have changed."""
+        """Wake the waiters of tasks that have changed."""
         for task_id in task_ids:
             for event in self._waiting.get(task_id, ()):
                 event.set()
 
     def tell_all(self) -> None:
-        """Everybody looks again: the node stops."""
+        """Wake all waiters, because the node is stopping."""
         self.tell(list(self._waiting))
 
     def listen(self, task_id: str) -> asyncio.Event:
-        """An event that is set at the task's next change; give it back with ``forget``."""
+        """Return an event that is set when the task changes. Release it with ``forget``."""
         event = asyncio.Event()
         self._waiting.setdefault(task_id, set()).add(event)
         return event
 
     def forget(self, task_id: str, event: asyncio.Event) -> None:
-        """Nobody waits with this event any more."""
+        """Unregister an event."""
         events = self._waiting.get(task_id)
         if events is not None:
             events.discard(event)
@@ -42,7 +42,7 @@ class Changes:
 
 
 async def wait_for(event: asyncio.Event, seconds: float) -> bool:
-    """Whether it was set in time; ready for the next wait."""
+    """Wait for an event and clear it. Return whether it was set in time."""
     try:
         await asyncio.wait_for(event.wait(), seconds)
     except TimeoutError:
@@ -52,7 +52,7 @@ async def wait_for(event: asyncio.Event, seconds: float) -> bool:
 
 
 async def until(holds: Callable[[], bool], seconds: float, pace: float) -> None:
-    """Look every ``pace`` seconds until it holds, at most so long: for what many things change and none announces."""
+    """Poll a condition every ``pace`` seconds, for at most ``seconds``. Use it for changes that have no event."""
     end = time.monotonic() + seconds
     while not holds() and time.monotonic() < end:  # noqa: ASYNC110
         await asyncio.sleep(pace)

@@ -1,12 +1,11 @@
-"""Blocking work on threads, awaited on the loop. Essay: who may hang.
+"""A thread pool for blocking work that is awaited on the event loop.
 
-What ``concurrent.futures`` and ``asyncio.wrap_future`` do for this takes two futures, a condition and three callbacks a
-call. A node makes a few thousand calls a second, each of which does little more than a statement, so this is one queue
-and one callback, which takes a third to a half off the price of a call.
+``concurrent.futures`` with ``asyncio.wrap_future`` needs two futures, a condition and three callbacks per call. A node
+makes a few thousand calls per second, each little more than one statement, so this pool uses one queue and one
+callback. That saves a third to a half of a call's cost.
 
-Work of one environment may hang, in a lock that somebody holds on its rows, and a call that has timed out still has its
-thread. So nobody gets all of them: at most ``share`` threads are at work for one environment; its other calls wait,
-time out in line, and cost nobody a thread.
+An environment's work may hang on a row lock, and a call that has timed out still occupies its thread. One environment
+may therefore use at most ``share`` threads. Its other calls wait, and can time out, without using a thread.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ class _Job(NamedTuple):
 
 
 class Threads:
-    """Up to ``size`` daemon threads, started as they are needed; ``share`` of them for one owner."""
+    """Up to ``size`` daemon threads, started on demand. One owner may use at most ``share`` of them."""
 
     def __init__(self, size: int, share: int, name: str) -> None:
         self._size = size
@@ -43,9 +42,9 @@ class Threads:
         self._closed = False
 
     def run(self, owner: str | None, work: Callable[[], T], seconds: float) -> asyncio.Future[T]:
-        """A future of the running loop for what ``work`` returns or raises; TimeoutError after so many seconds.
+        """Return a future for the result of ``work``, which fails with TimeoutError after ``seconds``.
 
-        Work that has begun goes on when its time is over or the future is cancelled. Raises RuntimeError when closed.
+        Work that has started continues after a timeout or cancellation. Raise RuntimeError if the pool is closed.
         """
         if self._closed:
             raise RuntimeError("the node has stopped")
@@ -59,7 +58,7 @@ class Threads:
         return future
 
     def close(self) -> None:
-        """Take no more work; threads end with what they do."""
+        """Stop accepting work. The threads exit when their work is done."""
         self._closed = True
         for _ in range(self._started):
             self._jobs.put(None)
@@ -85,7 +84,7 @@ class Threads:
                     error = raised
             try:
                 job.future.get_loop().call_soon_threadsafe(self._settle, job, result, error)
-            except RuntimeError:  # the loop has ended
+            except RuntimeError:  # the loop is closed
                 return
             del job, result, error
             self._idle.release()
@@ -102,7 +101,7 @@ class Threads:
             job.future.set_exception(error)
 
     def _next(self, owner: str) -> None:
-        """One of the owner's calls has ended; another one may begin."""
+        """Record that one of an owner's calls has ended, and start its next waiting call."""
         self._at_work[owner] -= 1
         if not self._at_work[owner]:
             del self._at_work[owner]

@@ -1,11 +1,11 @@
-"""The dashboard at ``/ui``, for whoever has a token. Essay: how its permissions hold.
+"""The dashboard at ``/ui``, with sign-in by token.
 
-A page asks for nothing that the token's owner could not ask for: the dashboard works on the library's store over this
-server's own API (``client/store.py``), whose requests come here without a socket. So scopes, audit and quotas hold, and
-queues outside of the token's grants are not there.
+A page can read nothing that the token could not read: the dashboard uses the library's server store
+(``client/store.py``), whose requests go to this server's own API in-process. Scopes, audit and quotas therefore apply,
+and queues outside the token's grants are invisible.
 
-The cookie has no secret of the token, but its id, signed (``auth.Tokens.session``). It is looked up like a token, so a
-revoked one ends its sessions within the same seconds.
+The cookie holds the token's signed id, not its secret (``auth.Tokens.session``). It is looked up like a token, so
+revoking a token ends its sessions just as quickly.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ from taskmq.web.signin import keep, kept
 ROOT = "/ui"
 COOKIE = "taskmq-session"
 DASHBOARDS = 64
-"""So many people's are kept; each has looked at a store of its own."""
+"""Number of dashboards that are cached. Each session has its own, with its own view of the store."""
 ACTING = {"tasks:manage", "queues:manage", "schedules:manage"}
 INSIDE = "http://localhost"
 _NO_TOKEN = Credentials(token=f"tmq_{'0' * 16}_{'0' * 43}")
-"""The session takes its place in each request."""
+"""A placeholder that each request replaces with the session."""
 
 
 class Inside(httpx2.BaseTransport):
-    """Requests to this process's own application, from its other threads."""
+    """An httpx2 transport that calls this process's ASGI application from other threads."""
 
     def __init__(self, application: ASGIApp, loop: asyncio.AbstractEventLoop, session: str) -> None:
         self._application = application
@@ -56,7 +56,7 @@ class Inside(httpx2.BaseTransport):
         self._session = session
 
     def handle_request(self, request: httpx2.Request) -> httpx2.Response:
-        """Ask it, and wait."""
+        """Run a request on the event loop and wait for its response."""
         return asyncio.run_coroutine_threadsafe(self._ask(request, request.read()), self._loop).result()
 
     async def _ask(self, request: httpx2.Request, body: bytes) -> httpx2.Response:
@@ -92,7 +92,7 @@ class Inside(httpx2.BaseTransport):
 
 
 class Ui:
-    """Signs people in by their tokens, and has a dashboard for each."""
+    """The ASGI application that signs users in by token and keeps a dashboard for each session."""
 
     def __init__(self, node: Node, application: ASGIApp) -> None:
         self._node = node
@@ -103,18 +103,18 @@ class Ui:
         self._lock = threading.Lock()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """A request below ``/ui``."""
+        """Handle a request under ``/ui``."""
         self._loop = asyncio.get_running_loop()
         await self._face({**scope, "root_path": ROOT}, receive, send)
 
     def close(self) -> None:
-        """Forget all dashboards."""
+        """Close all dashboards."""
         with self._lock:
             _close(self._dashboards.values())
             self._dashboards.clear()
 
     def answer(self, request: Request) -> Response:
-        """The page, or the question for a token; in a thread."""
+        """Return the requested page or the sign-in form. This runs on a thread."""
         if (file := static(request.path)) is not None:
             return file
         try:
@@ -131,7 +131,7 @@ class Ui:
         check_origin(request)
         token = request.form.get("token", "").strip()
         try:
-            # Tokens alone: a session could get itself another one for ever.
+            # Accept only tokens. Otherwise a session could renew itself indefinitely.
             identity = self._identify(token if TOKEN.match(token) else "")
         except ApiError:
             return self._question(request, "The token is unknown, revoked or has expired")
@@ -143,7 +143,7 @@ class Ui:
         return Response(status=403 if error else 401, body=body)
 
     def _identify(self, token: str) -> Identity:
-        """Who it is; raises ApiError."""
+        """Return the identity of a token or session, or raise ApiError."""
         return asyncio.run_coroutine_threadsafe(self._node.tokens.identify(token), self._loop).result()
 
     def _dashboard(self, session: str, identity: Identity) -> Dashboard:

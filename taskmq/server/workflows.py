@@ -1,8 +1,8 @@
-"""Workflows behind a server: workers of other languages know nothing of them.
+"""Run workflows on the server, so that workers in other languages need no workflow support.
 
-So results enter the payload of a step before it is sent, and what needs no handler ends here: roots, and tasks whose
-handler has returned steps to a worker of the library. All of it is done by sessions of the node, and may be broken off
-anywhere: another claim finds the same task again.
+The server inserts results into a step's payload before dispatching it. It also finishes the tasks that need no handler:
+workflow roots, and tasks whose handler returned steps to a library worker. All of this happens under the node's own
+leases and may be interrupted anywhere, because another claim finds the same task again.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ log = logging.getLogger("taskmq.server")
 
 LEASE = 30 * SECOND
 MOST = 100
-"""Roots that are claimed at once."""
+"""Number of roots per claim."""
 MOST_ARGUMENTS = 900 * 1024
-"""Bytes of a payload with all results in it: it must fit into a message."""
+"""Maximum bytes of a payload including all results, which must fit in one message."""
 PAUSE = 5.0
-"""Seconds between two looks for roots that nobody has told of: behind a lost lease, or a server that has died."""
+"""Seconds between polls for roots that no notification announced, as after a lost lease or a server crash."""
 _RETURNED = b'"returned":'
 
 
 def completed(store: ServingStore, deliveries: Sequence[Delivery]) -> list[Delivery]:
-    """What of a claim is for its worker, with the results of other steps in its payload."""
+    """Return the deliveries that need a worker, with other steps' results inserted. Settle the others."""
     ready, ended = [], []
     for delivery in deliveries:
         if is_step(delivery.id) or _RETURNED in delivery.body:
@@ -71,14 +71,14 @@ def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     except InvalidArgument as error:
         return Dead("arguments", describe(error))
     except TransportError as error:
-        log.warning("task %s waits 1 s: what its steps have made cannot be read: %s", delivery.id, error)
+        log.warning("task %s is deferred by 1 s: cannot read the results of its steps: %s", delivery.id, error)
         return Defer(SECOND)
     body = codec.encode(msgspec.structs.replace(envelope, args=found.args, kwargs=found.kwargs, places=[], optional=()))
     return msgspec.structs.replace(delivery, body=body)
 
 
 class Workflows:
-    """The workflows of all environments. Its methods block; threads may share it."""
+    """The workflows of all environments. Methods block and are thread-safe."""
 
     def __init__(self, stores: Stores, node: str) -> None:
         self._stores = stores
@@ -88,13 +88,13 @@ class Workflows:
         self._concluded: dict[str, float] = {}
 
     def conclude(self, environment_id: str) -> list[str]:
-        """End the roots whose turn has come; their ids."""
+        """Finish the roots that are ready, and return their ids."""
         store = self._stores.of(environment_id)
         self._concluded[environment_id] = monotonic()
         ended: list[str] = []
         while queues := store.queues_with(ROOT):
-            wish = Reserve(queues=queues, limit=MOST, worker=self._owner, lease=LEASE, handlers=((ROOT, ""),))
-            found = store.reserve(wish)
+            claim = Reserve(queues=queues, limit=MOST, worker=self._owner, lease=LEASE, handlers=((ROOT, ""),))
+            found = store.reserve(claim)
             completed(store, found.deliveries)
             ended += [delivery.id for delivery in found.deliveries]
             if not found.deliveries and not found.more:
@@ -102,7 +102,7 @@ class Workflows:
         return ended
 
     def tidy(self, environment_id: str) -> list[str]:
-        """What nobody has told of: roots whose turn has come, and what somebody has left."""
+        """Periodically repair interrupted workflows, and finish ready roots that no notification announced."""
         now = monotonic()
         if now - self._looked.setdefault(environment_id, now) > LOOK:
             self._looked[environment_id] = now

@@ -1,1 +1,1 @@
-"""HTTP: requests in, answers out."""
+"""The HTTP API: request parsing, routes and responses."""

@@ -1,4 +1,4 @@
-"""What "the same content" means for an idempotency key: the digest of the accepted fields, defaults left out."""
+"""Content digests for idempotency keys. A digest covers the submitted fields, except those with default values."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import msgspec
 from taskmq._protocol.times import format_time, parse_time
 
 NOT_CONTENT = frozenset({"queue_id", "queue", "idempotency_key", "key_until", "traceparent"})
-"""Which task it is, for how long, and who asked for it: not what it is."""
+"""Fields that identify or trace a task, or set its key's lifetime, and are not part of its content."""
 
 DEFAULTS: Mapping[str, Any] = {
     "handler_version": "v1",
@@ -34,13 +34,13 @@ _MAY_BE_A_FLOAT = re.compile(rb"[0-9][.eE]")
 
 
 def _encode(value: Any) -> bytes:
-    """Sorted JSON with floats as Python writes them: by msgspec, which differs in these alone, where there are none."""
+    """Encode JSON with sorted keys and Python's float format. The faster msgspec is used if there are no floats."""
     data = _quickly(value)
     return _slowly(value).encode() if _MAY_BE_A_FLOAT.search(data) else data
 
 
 def canonical(fields: Mapping[str, Any]) -> bytes:
-    """The canonical text of a submission's decoded body: same text, same content."""
+    """Return the canonical JSON of a decoded submission. Equal content gives equal bytes."""
     kept = {}
     for name, value in fields.items():
         if name in NOT_CONTENT:
@@ -58,18 +58,18 @@ def canonical(fields: Mapping[str, Any]) -> bytes:
 
 
 def digest(fields: Mapping[str, Any]) -> str:
-    """``v1:`` and the SHA-256 of the canonical text."""
+    """Return ``v1:`` followed by the SHA-256 of the canonical JSON."""
     return f"v1:{hashlib.sha256(canonical(fields)).hexdigest()}"
 
 
 def digest_for(fields: Mapping[str, Any], timeout: int | None) -> str:
-    """The digest that a submission would have with this timeout, in milliseconds: it does not count for a key."""
+    """Return the digest that a submission would have with this timeout in milliseconds, which keys ignore."""
     others = {name: value for name, value in fields.items() if name != "timeout_ms"}
     return digest(others if timeout is None else {**others, "timeout_ms": timeout})
 
 
 def settle_digest(outcome: str, fields: Mapping[str, Any]) -> str:
-    """What "the same outcome" means for a repeated finish."""
+    """Return the digest that identifies a repeated finish with the same outcome."""
     kept = {
         name: value for name, value in fields.items() if value is not None and (value is not False or name == "result")
     }

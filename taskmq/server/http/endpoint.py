@@ -1,8 +1,8 @@
-"""Typed routes over ASGI: one place where the order of checks is kept, so that no handler can get it wrong.
+"""Typed routes on ASGI. The order of checks is defined here once, so that no handler can get it wrong.
 
-404 and 405 → 401 → 403 without the scope → 429 → 415 and 413 → 400 → the handler, which goes on with 404 of a
-resource, 403 of its queue, 412, 409 and quotas. A handler gets a ``Call`` whose body and query are of the declared
-types, and returns a ``Reply``; whatever it raises becomes the envelope of an error.
+The order is 404 and 405, 401, 403 for a missing scope, 429, 415 and 413, then 400. The handler continues with 404 for a
+resource, 403 for its queue, 412, 409 and quotas. A handler receives a ``Call`` whose body and query have the declared
+types, and returns a ``Reply``. Any exception becomes an error response.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ T = TypeVar("T")
 log = logging.getLogger("taskmq.server")
 
 DROPPING, MOST_DROPPED = 2.0, 4 * MAX_BATCH_BODY
-"""Seconds and bytes of a body that is too large, after its answer."""
+"""Maximum seconds and bytes for discarding the rest of an oversized body after the response."""
 SLOWEST_BODY = 500
-"""Bytes a second that a body must bring, after a start as long as it may stand still."""
+"""Minimum upload rate of a body in bytes per second, after an initial allowance of ``body_idle``."""
 SLOW_REQUEST = 0.5
 """Seconds of waiting after which a request's token is checked again."""
 MAX_LARGE_BODIES = 2
@@ -56,7 +56,7 @@ _CONTENT_TYPE = re.compile(r'application/json\s*(;\s*charset\s*=\s*"?utf-8"?\s*)
 
 
 class Workers(Protocol):
-    """The connected workers, for requests that concern one."""
+    """The interface through which routes notify connected workers."""
 
     def cancel(self, session_id: str | None, task_id: str, epoch: int, reason: str) -> None: ...
 
@@ -72,10 +72,10 @@ class Call:
     query: dict[str, Any]
     body: Any
     fields: dict[str, Any]
-    """The body as it was sent, decoded: for the digest."""
+    """The decoded body as it was sent, for the digest."""
     headers: Mapping[bytes, bytes]
     receive: Receive
-    """What follows the body: that the caller has gone."""
+    """Receives the events after the body, which report that the client has disconnected."""
     request_id: str
     token: str = ""
     scopes: Mapping[str, Access] = field(default_factory=dict)
@@ -108,12 +108,12 @@ class Call:
         return await self.node.on_behalf(self.identity.environment_id, "http", work, *args, **kwargs)
 
     async def submit(self, tasks: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """The same for work that stores so many tasks, in its turn."""
+        """Run blocking work that stores ``tasks`` tasks, subject to the bulk throttle."""
         async with self.node.precedence.turn(self.identity.application_id, "submits", tasks):
             return await self.on_thread(work, *args, **kwargs)
 
     async def make(self, work: Callable[[], T]) -> T:
-        """The same for what somebody else may be making at this moment: then it is there, and found."""
+        """Run blocking work that creates something. After a concurrent creation, retry once to find the result."""
         try:
             return await self.on_thread(work)
         except Conflict:
@@ -127,12 +127,12 @@ class Call:
         detail: Mapping[str, Any],
         environment_id: str | None = None,
     ) -> None:
-        """A line in the audit of what this transaction does: in the caller's environment, or in this one."""
+        """Write an audit entry in this transaction, in ``environment_id`` or else the caller's environment."""
         where = environment_id or self.identity.environment_id
         tenants.note(connection, where, self.identity.token_id, action, subject, detail)
 
     async def note_done(self, action: str, subject: str, detail: Mapping[str, Any]) -> None:
-        """A line in the audit of what the store has just done: that stands, whatever becomes of the line."""
+        """Write an audit entry for a completed store operation. A failure is logged and does not undo the operation."""
 
         def work() -> None:
             with self.node.database.write() as connection:
@@ -141,20 +141,22 @@ class Call:
         try:
             await self.on_thread(work)
         except (TaskMQError, TimeoutError, RuntimeError) as error:
-            log.warning("the audit lacks %s of %s by %s: %s", action, subject, self.identity.token_id, error)
+            log.warning(
+                "cannot write the audit entry for %s of %s by %s: %s", action, subject, self.identity.token_id, error
+            )
 
     def header(self, name: bytes) -> str | None:
-        """A header's value."""
+        """Return a header's value, or None."""
         value = self.headers.get(name)
         return None if value is None else value.decode("latin-1")
 
     def after(self, filters: Mapping[str, Any]) -> str | None:
-        """The item after which the wanted page of a list begins; raises ApiError for a cursor of another list."""
+        """Return the position in the request's cursor, if any. Raise ApiError for a cursor of another list."""
         cursor, cursors = self.query["cursor"], Cursors(self.node.cursor_key)
         return None if cursor is None else cursors.read(cursor, self.identity.environment_id, filters, time.time())
 
     def page(self, items: list[dict[str, Any]], last: str | None, filters: Mapping[str, Any]) -> Reply:
-        """A page of a list. ``last``: its last item, if more follow."""
+        """Return a page of a list. ``last`` is the position of its last item if more items follow."""
         shown: dict[str, Any] = {"items": items}
         if last is not None:
             cursors = Cursors(self.node.cursor_key)
@@ -164,7 +166,7 @@ class Call:
 
 @dataclass(slots=True)
 class Reply:
-    """What a handler answers: ``data`` in its envelope, or ``raw`` text of another type."""
+    """A handler's response: ``data`` for the JSON envelope, or an encoded ``raw`` body."""
 
     data: dict[str, Any] | None = None
     status: int = 200
@@ -182,13 +184,16 @@ Handler = Callable[[Call], Awaitable[Reply]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
-    """One method of one path. For the OpenAPI document alone:
+    """One method of one path.
 
-    ``answers``    status → type of the data
-    ``errors``     statuses of refusals, beside those that follow from the rest
-    ``conflicts``  codes of refusals with 409
+    These fields are used only for the OpenAPI document:
 
-    ``library``    for programs of the library: it is not in there, and its body is read as its type says
+    * ``answers``: the type of the data for each status.
+    * ``errors``: error statuses in addition to those implied by the other fields.
+    * ``conflicts``: the error codes with status 409.
+
+    A ``library`` route is internal to the Python library. It is omitted from the document, and its body is decoded
+    directly into its type.
     """
 
     operation_id: str
@@ -209,7 +214,7 @@ class Route:
 
     @property
     def name(self) -> str:
-        """As the permission matrix names it."""
+        """The route's key in the permission matrix."""
         return f"{self.method} {self.path}"
 
 
@@ -227,16 +232,18 @@ class Endpoint:
         self._large_bodies: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Handle one request."""
         started = time.perf_counter()
         headers = read_headers(scope)
         request_id = request_id_of(headers)
         route = self._routes.get(scope["method"])
         try:
             if route is None:
-                raise ApiError("METHOD_NOT_ALLOWED", "not for this path", headers={"Allow": self._allow})
+                raise ApiError(
+                    "METHOD_NOT_ALLOWED", "the method is not allowed for this path", headers={"Allow": self._allow}
+                )
             reply = await self._answer(route, scope, headers, request_id, receive)
-        except Exception as error:  # every error leaves as an envelope
+        except Exception as error:  # every error becomes an error response
             reply = error_reply(error, request_id)
         rest = receive if reply.status == 413 else None
         await respond(send, reply, request_id, head=scope["method"] == "HEAD", rest=rest)
@@ -299,7 +306,9 @@ class Endpoint:
                 message = await asyncio.wait_for(receive(), min(settings.body_idle, max(0.01, left)))
             except TimeoutError:
                 close = {"Connection": "close"}
-                raise ApiError("INVALID_ARGUMENT", "the rest of the body did not come", headers=close) from None
+                raise ApiError(
+                    "INVALID_ARGUMENT", "timed out waiting for the rest of the body", headers=close
+                ) from None
             if message["type"] == "http.disconnect":
                 raise invalid("the body was cut off")
             chunk = message.get("body", b"")
@@ -316,7 +325,7 @@ ANONYMOUS = Identity("", "", "", "", "", "", ())
 
 def _permitted(identity: Identity, row: Mapping[str, Access]) -> Identity:
     if not identity.may_call(row):
-        raise denied(f"the token has no scope for this: it takes {needed(row)}")
+        raise denied(f"the token has no scope for this: it needs {needed(row)}")
     return identity
 
 
@@ -343,7 +352,7 @@ def _check_content(headers: Mapping[bytes, bytes]) -> None:
 
 
 def read_headers(scope: Scope) -> dict[bytes, bytes]:
-    """The headers of a request. Lines of one name are one list, as HTTP has it, and no token is found in it."""
+    """Return a request's headers. Repeated headers are joined with commas, so two tokens form no valid token."""
     headers: dict[bytes, bytes] = {}
     for name, value in scope["headers"]:
         headers[name] = headers[name] + b", " + value if name in headers else value
@@ -351,7 +360,7 @@ def read_headers(scope: Scope) -> dict[bytes, bytes]:
 
 
 def _check_once(scope: Scope) -> None:
-    """Raise for a header that would be a value of its own if its lines were taken for a list."""
+    """Reject a repeated header whose joined lines would form a different, valid value."""
     names = [name for name, _ in scope["headers"]]
     for name in ("Idempotency-Key", "If-Match"):
         if names.count(name.lower().encode()) > 1:
@@ -359,13 +368,13 @@ def _check_once(scope: Scope) -> None:
 
 
 def request_id_of(headers: Mapping[bytes, bytes]) -> str:
-    """The caller's request id, if it is one, else a new one."""
+    """Return the caller's request id if it is valid, otherwise a new one."""
     given = headers.get(b"request-id")
     return given.decode() if given is not None and _REQUEST_ID.match(given) else secrets.token_hex(16)
 
 
 def error_reply(error: BaseException, request_id: str) -> Reply:
-    """An error in its envelope; a bug is logged with its traceback and told without."""
+    """Return the response for an error. An internal error is logged with a traceback that the client does not see."""
     known = as_api_error(error)
     if known.code == "INTERNAL":
         log.error("request %s failed", request_id, exc_info=error)
@@ -375,10 +384,10 @@ def error_reply(error: BaseException, request_id: str) -> Reply:
 async def respond(
     send: Send, reply: Reply, request_id: str, *, head: bool = False, rest: Receive | None = None
 ) -> None:
-    """Send a reply with the headers that every answer has.
+    """Send a reply with the standard headers.
 
-    ``rest``: where the unread body comes from. Closing on a caller that still sends makes its system throw away what
-    it has been answered; so, after the answer, the rest is let run into the void for a while.
+    ``rest`` is the source of an unread body. Closing the connection while the client is still sending makes its
+    operating system discard the response, so the rest of the body is read and discarded for a while.
     """
     body = reply.raw if reply.raw is not None else strict_json.pack({"data": reply.data or {}})
     headers = {
@@ -412,6 +421,6 @@ async def _drop(receive: Receive) -> None:
 
 
 async def no_such_path(scope: Scope, receive: Receive, send: Send) -> None:
-    """404 for what no route matches."""
+    """Respond with 404 to a request that matches no route."""
     request_id = request_id_of(read_headers(scope))
     await respond(send, error_reply(not_found("there is no such path"), request_id), request_id)

@@ -1,7 +1,7 @@
-"""Why a task does not start now, as rules that programs can read. An empty list: it is eligible.
+"""Explain why a task cannot start, as machine-readable rules. An empty list means that the task is eligible.
 
-The rules are those of ``taskmq.why``. Here they have words without names, since a queue's name in the store is its id,
-and the server knows its workers itself.
+The rules are those of ``taskmq.why``. Their texts here contain no names, because the store knows a queue only by its
+id. The rules about workers use the server's own sessions.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ WORDS = {
     "application_max_running": ("application_max_running", "its application runs {}, as many as it may"),
     "application_start_rate": ("application_start_rate", "its application has no start left by its rate"),
 }
-"""Of each rule its name here and what is said of it, in the order of the answer."""
+"""The API name and text of each rule, in response order."""
 
 
 def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
-    """Every rule that holds it back. Blocking."""
+    """Return every rule that blocks a task. Blocking."""
     store = resources.stores.of(identity.environment_id)
     if info.state is TaskState.RUNNING:
         return [_hold("reserved", "a worker has it and has not started it", info.lease_until)] if reserved(info) else []
@@ -51,16 +51,16 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
         readable = Authorizer(identity, store).may_read_workflow(info)
         return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
     found = {reason.rule: reason for reason in reasons(store, info)}
-    told = [
+    blocking = [
         _hold(name, words.format(counted(found[rule].running, "task")), found[rule].until)
         for rule, (name, words) in WORDS.items()
         if rule in found
     ]
-    return told + _of_workers(resources, store, identity, info)
+    return blocking + _of_workers(resources, store, identity, info)
 
 
 def _of_workers(resources: Resources, store: ServingStore, identity: Identity, info: TaskInfo) -> Holds:
-    """Whether a worker that is there knows the handler: one with a session, the library's, or a push target."""
+    """Return a rule if no live worker has the handler. Protocol workers, library workers and push targets count."""
     others = [
         worker
         for worker in store.workers()

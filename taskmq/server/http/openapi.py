@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, generated from the table of routes and its types."""
+"""The OpenAPI 3.1 document, generated from the route table and its types."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ _REF = "#/components/schemas/{name}"
 _ID = {"type": "string", "pattern": "^[0-9a-f]{32}$"}
 _TEXT = {"type": "string"}
 _PATH = {"version": {"type": "integer", "minimum": 1}, "token_id": {"type": "string", "pattern": "^[0-9a-f]{16}$"}}
-"""Parts of paths that are no ids of 32 digits."""
+"""The schemas of path parameters that are not 32-digit ids."""
 _QUEUE = ("queue", "queue_id")
-"""A body that needs neither of these by itself has exactly one."""
+"""A body in which both of these fields are optional must have exactly one of them."""
 _ALWAYS = ("Request-Id", "Taskmq-Version")
 _HEADERS = {
-    "ETag": "The revision, in quotes: for If-Match.",
-    "Idempotency-Replayed": "`true` if this was done before: the answer shows the task as it is now.",
-    "Location": "The path of what was made.",
-    "Request-Id": "The request's own header, if it had a good one; an error names it, too.",
+    "ETag": "The revision in quotes, for use in If-Match.",
+    "Idempotency-Replayed": "`true` if the request is a repeat. The response shows the task's current state.",
+    "Location": "The path of the created resource.",
+    "Request-Id": "The request's own id if it was valid, otherwise a new one. Errors also include it.",
     "Retry-After": "Whole seconds, at least 1, after which the same request may succeed.",
-    "Taskmq-Version": "Of the server.",
+    "Taskmq-Version": "The server's version.",
     "WWW-Authenticate": "`Bearer`",
 }
 
@@ -38,7 +38,7 @@ _ABOUT = "Tasks, queues and workers over HTTP. Routes below /v1/store/ are the P
 
 
 def document(routes: Sequence[Route]) -> dict[str, Any]:
-    """The whole document."""
+    """Return the OpenAPI document for these routes."""
     routes = [route for route in routes if not route.library]
     kinds: set[type[Any]] = {ErrorEnvelope, BatchItem}
     for route in routes:
@@ -53,7 +53,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
         "paths": paths,
         "components": {
             "schemas": components,
-            "headers": {name: {"description": told, "schema": _TEXT} for name, told in _HEADERS.items()},
+            "headers": {name: {"description": text, "schema": _TEXT} for name, text in _HEADERS.items()},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "bearerFormat": "tmq_<id>_<secret>"}},
         },
     }
@@ -68,7 +68,7 @@ def _schemas(kinds: list[type[Any]]) -> tuple[dict[type[Any], Any], dict[str, An
 
 
 def plain(value: Any) -> Any:
-    """Patterns as ECMAScript reads them: there ``$`` is the end and nothing else."""
+    """Convert patterns to ECMAScript syntax, in which ``$`` matches only at the very end."""
     if isinstance(value, dict):
         return {k: v.replace(r"$(?!\n)", "$") if k == "pattern" else plain(v) for k, v in value.items()}
     return [plain(inner) for inner in value] if isinstance(value, (list, tuple)) else value
@@ -84,8 +84,8 @@ def _operation(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
         schema = {"type": "string", "minLength": 1, "maxLength": 512, "pattern": "^[!-~]([ -~]*[!-~])?$"}
         parameters.append({"name": "Idempotency-Key", "in": "header", "required": True, "schema": schema})
     if 412 in route.errors:
-        told = "The ETag that was seen: 412 if somebody has changed it since."
-        parameters.append({"name": "If-Match", "in": "header", "description": told, "schema": _TEXT})
+        text = "The expected ETag. The response is 412 if the resource has changed."
+        parameters.append({"name": "If-Match", "in": "header", "description": text, "schema": _TEXT})
     operation: dict[str, Any] = {
         "operationId": route.operation_id,
         "summary": route.summary,
@@ -117,7 +117,7 @@ def _responses(route: Route, schemas: dict[type[Any], Any]) -> dict[str, Any]:
 
 
 def _implied(route: Route) -> Iterator[int]:
-    """Refusals that a route has because of what it is."""
+    """Yield the error statuses that follow from a route's definition."""
     if not route.public:
         yield from (400, 401, 403, 429, 500, 503, 504)
     if route.body is not None:
@@ -127,7 +127,7 @@ def _implied(route: Route) -> Iterator[int]:
 
 
 def _headers(route: Route, status: int, kind: type[Any]) -> list[str]:
-    """Which headers an answer has beside those of every answer."""
+    """Return a response's headers, other than the standard ones."""
     revised = "revision" in kind.__struct_fields__ or (412 in route.errors and kind is VersionObject) or kind is Limits
     repeatable = status == 200 and (route.needs_key or route.body is Replay)
     wanted = {"Location": status == 201, "ETag": revised, "Idempotency-Replayed": repeatable}

@@ -1,7 +1,7 @@
-"""Cursors: encrypted, signed, bound to a caller's environment and filters, good for a day.
+"""Pagination cursors. They are encrypted, signed, bound to an environment and filters, and valid for a day.
 
-A page that was cut short continues behind the last task that was examined, which may be in another queue or
-environment. That is why the position is encrypted.
+A short page continues after the last task that was examined, which may be in another queue or environment. The position
+is therefore encrypted.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import msgspec
 from taskmq.server.errors import invalid
 
 GOOD_FOR = 24 * 3600
-"""Seconds."""
+"""Lifetime of a cursor in seconds."""
 DEFAULT_LIMIT, MAX_LIMIT = 100, 1000
 _SIGNATURE = 16
 
@@ -30,19 +30,19 @@ class _Content(msgspec.Struct, array_like=True):
 
 
 class Cursors:
-    """Makes and reads cursors. ``key`` is shared by the servers of one database."""
+    """An encoder and decoder of cursors. The servers of one database share ``key``."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
 
     def make(self, after: str, environment: str, filters: Mapping[str, Any], now: float) -> str:
-        """A cursor that goes on behind ``after``."""
+        """Return a cursor that continues after the position ``after``."""
         content = msgspec.msgpack.encode(_Content(_bound(environment, filters), after, int(now)))
         signature = self._sign(content)
         return base64.urlsafe_b64encode(signature + self._masked(signature, content)).rstrip(b"=").decode()
 
     def read(self, cursor: str, environment: str, filters: Mapping[str, Any], now: float) -> str:
-        """Behind what it goes on; raises ApiError for all but a cursor of this environment and these filters."""
+        """Return a cursor's position. Raise ApiError unless it is valid for this environment and these filters."""
         try:
             data = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
             signature, content = data[:_SIGNATURE], data[_SIGNATURE:]
@@ -52,7 +52,7 @@ class Cursors:
                 raise ValueError
             decoded = msgspec.msgpack.decode(content, type=_Content)
         except (ValueError, binascii.Error, msgspec.DecodeError):
-            raise invalid("the cursor is not one of this server's", "query.cursor") from None
+            raise invalid("the cursor was not issued by this server", "query.cursor") from None
         if decoded.bound != _bound(environment, filters):
             raise invalid("the cursor belongs to a list with other filters", "query.cursor")
         if now - decoded.issued > GOOD_FOR:

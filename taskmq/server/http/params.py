@@ -1,4 +1,4 @@
-"""Query parameters: each has a reader and a schema, and whatever is not named is refused."""
+"""Query parameters. Each has a parser and a schema, and unknown parameters are rejected."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Param:
 
 
 def read_query(raw: bytes, params: Mapping[str, Param]) -> dict[str, Any]:
-    """The values of a query string, defaults filled in; raises ApiError."""
+    """Parse a query string and fill in defaults. Raise ApiError if it is invalid."""
     values = {param.name: param.default for param in params.values()}
     if not raw:
         return values
@@ -44,7 +44,7 @@ def read_query(raw: bytes, params: Mapping[str, Param]) -> dict[str, Any]:
     for name, text in pairs:
         shown = f"query.{name[:40]}"
         if name not in params:
-            raise invalid("there is no such query parameter here", shown)
+            raise invalid("unknown query parameter", shown)
         if name in seen:
             raise invalid("the query parameter is given twice", shown)
         seen.add(name)
@@ -56,12 +56,12 @@ def read_query(raw: bytes, params: Mapping[str, Param]) -> dict[str, Any]:
 
 
 def table(*params: Param) -> dict[str, Param]:
-    """Parameters by name."""
+    """Index parameters by name."""
     return {param.name: param for param in params}
 
 
 def integer(name: str, low: int, high: int, default: int | None = None) -> Param:
-    """An integer within a range."""
+    """Define an integer parameter with a range."""
 
     def read(text: str) -> int:
         if not _INTEGER.match(text) or not low <= int(text) <= high:
@@ -72,7 +72,7 @@ def integer(name: str, low: int, high: int, default: int | None = None) -> Param
 
 
 def matching(name: str, pattern: re.Pattern[str], what: str) -> Param:
-    """Text of one form."""
+    """Define a string parameter that must match a pattern."""
 
     def read(text: str) -> str:
         if not pattern.match(text):
@@ -83,23 +83,23 @@ def matching(name: str, pattern: re.Pattern[str], what: str) -> Param:
 
 
 def text(name: str, most: int) -> Param:
-    """Any text up to so many bytes, without control characters: no key has one, and not every store takes them."""
+    """Define a string parameter of at most ``most`` bytes. Control characters are invalid in keys and some stores."""
 
     def read(value: str) -> str:
         if not 1 <= len(value.encode()) <= most or _CONTROL.search(value):
-            raise ValueError(f"not text of 1 to {most} bytes without control characters")
+            raise ValueError(f"not a string of 1 to {most} bytes without control characters")
         return value
 
     return Param(name, read, {"type": "string", "minLength": 1, "maxLength": most})
 
 
 def time(name: str) -> Param:
-    """A time, as microseconds."""
+    """Define a time parameter, parsed to microseconds."""
     return Param(name, parse_time, {"type": "string", "format": "date-time"})
 
 
 def choice(name: str, *known: str, default: str | None = None) -> Param:
-    """One of a few words."""
+    """Define a parameter with a fixed set of values."""
 
     def read(value: str) -> str:
         if value not in known:
@@ -110,13 +110,13 @@ def choice(name: str, *known: str, default: str | None = None) -> Param:
 
 
 def choices(name: str, known: type[StrEnum]) -> Param:
-    """A comma list of an enumeration's words."""
+    """Define a parameter that is a comma-separated list of an enumeration's values."""
 
     def read(value: str) -> list[Any]:
         try:
             return [known(part) for part in value.split(",")]
         except ValueError:
-            raise ValueError(f"not a comma list of {', '.join(known)}") from None
+            raise ValueError(f"not a comma-separated list of {', '.join(known)}") from None
 
     word = "|".join(known)
     return Param(name, read, {"type": "string", "pattern": f"^({word})(,({word}))*$"})

@@ -1,8 +1,7 @@
-"""uvicorn's two protocols with the limits of the contract that a framework cannot keep.
+"""uvicorn's HTTP and WebSocket protocols, with the limits that an ASGI application cannot enforce.
 
-A request's head is bounded in lines, bytes and time before there is anything to route. A socket's pings are answered
-below the application, so a flood of them is seen here only; and a peer that never reads must not keep its buffers for
-ever after its connection was closed.
+A request's head is limited in lines, bytes and time before routing. WebSocket pings are answered below the application,
+so a ping flood is visible only here. A peer that never reads must not keep its buffers after its connection has closed.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from websockets.exceptions import InvalidState
 
 MAX_HEADERS = 100
 MAX_HEADER = 8192
-"""Bytes of a header line."""
+"""Maximum bytes of a header line."""
 HEADER_SECONDS = 10.0
-"""For the head of a request."""
+"""Timeout for receiving the head of a request."""
 STALL_SECONDS = 30.0
-"""For which a peer may read nothing of an answer."""
+"""How long a peer may read nothing of a response."""
 GOODBYE_SECONDS = 0.5
-"""For the peer of an idle connection to close its side of TLS when the server stops."""
+"""How long the peer of an idle connection has to complete the TLS shutdown when the server stops."""
 PINGS_A_SECOND = 10
 
 _TOO_LARGE = (
@@ -35,7 +34,7 @@ _TOO_LARGE = (
 
 
 class HttpProtocol(HttpToolsProtocol):
-    """HTTP with a bounded head: the parser's own answers, 400 and 431, have no envelope."""
+    """HTTP with limits on the request head. The parser's own 400 and 431 responses have no JSON envelope."""
 
     _deadline: asyncio.TimerHandle | None = None
     _stall: asyncio.TimerHandle | None = None
@@ -43,24 +42,24 @@ class HttpProtocol(HttpToolsProtocol):
     """Bytes since the last complete head; -1 while a body is read."""
 
     def connection_made(self, transport: Transport) -> None:  # type: ignore[override]
-        """A peer connected: its first head is awaited."""
+        """Start the timeout for the first request head."""
         super().connection_made(transport)
         self._await_head()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is gone."""
+        """Cancel the connection's timers."""
         self._head_is_there()
         self._flows()
         super().connection_lost(exc)
 
     def shutdown(self) -> None:
-        """The server stops. A connection in a client's pool is not read, so the end of its TLS is never answered."""
+        """Close the connection. A client's pooled connection is not read, so it never completes the TLS shutdown."""
         super().shutdown()
         if self.scheme == "https" and self.transport.is_closing() and self._stall is None:
             self._stall = self.loop.call_later(GOODBYE_SECONDS, self.transport.abort)
 
     def data_received(self, data: bytes) -> None:
-        """Some bytes of it."""
+        """Parse data, and reject a head that is too large."""
         if self._head >= 0:
             self._head += len(data)
         super().data_received(data)
@@ -68,42 +67,42 @@ class HttpProtocol(HttpToolsProtocol):
             self._refuse()
 
     def on_message_begin(self) -> None:
-        """The first byte of a request, also of one that follows another."""
+        """Start the head timeout at the first byte of each request."""
         if self._deadline is None:
             self._await_head()
         super().on_message_begin()
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """One line of a head."""
+        """Reject too many or too long header lines."""
         if len(self.headers) >= MAX_HEADERS or len(name) + len(value) > MAX_HEADER:
             self._refuse()
             raise ValueError("too many or too long header lines")
         super().on_header(name, value)
 
     def on_headers_complete(self) -> None:
-        """A head is there; the body has its own patience."""
+        """Cancel the head timeout. The body has its own timeout."""
         self._head = -1
         self._head_is_there()
         super().on_headers_complete()
 
     def on_message_complete(self) -> None:
-        """A request is there; another head may follow."""
+        """Start counting the bytes of the next head."""
         self._head = 0
         super().on_message_complete()
 
     def pause_writing(self) -> None:
-        """The peer does not read as fast as it is written to."""
+        """Start the stall timeout, because the peer is not reading fast enough."""
         super().pause_writing()
         self._flows()
         self._stall = self.loop.call_later(STALL_SECONDS, self.transport.abort)
 
     def resume_writing(self) -> None:
-        """It reads again."""
+        """Cancel the stall timeout."""
         self._flows()
         super().resume_writing()
 
     def send_400_response(self, msg: str) -> None:
-        """The parser's own answer, if there was none yet."""
+        """Send the parser's 400 response, unless the request was already rejected."""
         if not self.transport.is_closing():
             super().send_400_response(msg)
 
@@ -131,11 +130,11 @@ class HttpProtocol(HttpToolsProtocol):
 
 
 class SocketProtocol(WebSocketsSansIOProtocol):
-    """WebSocket that ends with a flood of pings, and lets a peer go that does not read."""
+    """A WebSocket protocol that disconnects peers that flood it with pings or do not read."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.conn.debug = False  # or a log at level DEBUG has every worker's token, and tasks' payloads
+        self.conn.debug = False  # otherwise debug logs would contain workers' tokens and task payloads
         self._pings: deque[float] = deque(maxlen=PINGS_A_SECOND + 1)
 
     def handle_ping(self) -> None:
@@ -149,14 +148,14 @@ class SocketProtocol(WebSocketsSansIOProtocol):
             super().handle_ping()
 
     def shutdown(self) -> None:
-        """The node stops, whether or not the peer is about to leave, too."""
+        """Close the connection, even if the peer is already closing it."""
         try:
             super().shutdown()
-        except InvalidState:  # the peer's close is being answered
+        except InvalidState:  # the closing handshake is already in progress
             self.transport.close()
 
     async def run_asgi(self) -> None:
-        """Serve the connection; what its peer has not read by the end is dropped."""
+        """Serve the connection, and discard any data that the peer has not read by the end."""
         await super().run_asgi()
         if not self.writable.is_set():
             self.transport.abort()

@@ -1,4 +1,4 @@
-"""Request bodies as types; the OpenAPI document is made from them. ``submissions.py`` checks what a type cannot say."""
+"""The types of request bodies, which also define the OpenAPI schemas. ``submissions.py`` has further checks."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FORMS = {
     _TRACE: "a traceparent as W3C defines it",
     _SCOPE: f"one of {', '.join(SCOPES)}",
 }
-"""Patterns of text, in words."""
+"""A description of each pattern, for error messages."""
 
 Id = Annotated[str, Meta(pattern=_ID)]
 Name = Annotated[str, Meta(pattern=_PATTERN % 128)]
@@ -51,7 +51,7 @@ Keep = Annotated[int, Meta(ge=0, le=31_536_000_000)]
 
 
 class Nothing(msgspec.Struct, forbid_unknown_fields=True):
-    """A body without fields; it may be left out."""
+    """An empty body, which may be omitted."""
 
 
 class RetryPolicy(msgspec.Struct, forbid_unknown_fields=True):
@@ -64,7 +64,7 @@ class RetryPolicy(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """What a task is, whoever makes it and whenever."""
+    """The fields that submitted tasks, scheduled tasks and workflow steps share."""
 
     queue_id: Id | UnsetType = UNSET
     queue: Name | UnsetType = UNSET
@@ -88,7 +88,7 @@ class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Submit(TaskFields, forbid_unknown_fields=True, kw_only=True):
-    """A task to be accepted."""
+    """A task to submit."""
 
     available_at: Time | UnsetType = UNSET
     delay_ms: Later | UnsetType = UNSET
@@ -99,32 +99,32 @@ class Submit(TaskFields, forbid_unknown_fields=True, kw_only=True):
 
 
 class BatchItem(Submit, forbid_unknown_fields=True, kw_only=True):
-    """An item of a batch brings its own key."""
+    """A task in a batch, with its own idempotency key."""
 
     idempotency_key: Text512
 
 
 class Batch(msgspec.Struct, forbid_unknown_fields=True):
-    """Items to be accepted together; each has its own answer."""
+    """Tasks to submit together. Each gets its own result."""
 
     items: Annotated[list[Any], Meta(min_length=1, extra_json_schema=_ITEMS)]
 
 
 class Cancel(msgspec.Struct, forbid_unknown_fields=True):
-    """Why, in at most 256 bytes."""
+    """A cancellation, with a reason of at most 256 bytes."""
 
     reason: Annotated[str, Meta(max_length=256)] = ""
 
 
 class Replay(msgspec.Struct, forbid_unknown_fields=True):
-    """``expected_replay_count``: do it only once, however often it is asked for."""
+    """A replay. With ``expected_replay_count``, repeating the request replays the task only once."""
 
     expected_replay_count: Annotated[int, Meta(ge=0, le=2**31 - 1)] | UnsetType = UNSET
     available_at: Time | UnsetType = UNSET
 
 
 class ReplayMany(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Failed tasks of one queue."""
+    """A replay of one queue's failed tasks."""
 
     queue_id: Id | UnsetType = UNSET
     queue: Name | UnsetType = UNSET
@@ -133,13 +133,13 @@ class ReplayMany(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NewQueue(QueueSettings, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A queue to be made."""
+    """A queue to create."""
 
     name: Name
 
 
 class ChangeRate(msgspec.Struct, forbid_unknown_fields=True):
-    """A merge patch inside of one; the rate that comes of it must be whole."""
+    """A merge patch of a rate. The resulting rate must be complete."""
 
     count: Count | UnsetType | None = UNSET
     period_ms: Annotated[int, Meta(ge=1000, le=86_400_000)] | UnsetType | None = UNSET
@@ -148,7 +148,7 @@ class ChangeRate(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ChangeQueue(msgspec.Struct, forbid_unknown_fields=True):
-    """A merge patch: what is named is changed, null brings the default back."""
+    """A merge patch of a queue's settings. Null restores the default."""
 
     order: Literal["aging", "strict"] | UnsetType | None = UNSET
     aging_step_ms: Annotated[int, Meta(ge=1000, le=3_600_000)] | UnsetType | None = UNSET
@@ -168,7 +168,7 @@ class Purge(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PartitionAction(msgspec.Struct, forbid_unknown_fields=True):
-    """What to do with a partition."""
+    """An action on a partition."""
 
     partition: Text255
     action: Literal["pause", "resume", "release", "skip_head", "purge"]
@@ -178,25 +178,25 @@ class PartitionAction(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ScheduledTask(TaskFields, forbid_unknown_fields=True, kw_only=True):
-    """The task of each tick. ``expires_ms`` and ``deadline_ms`` count from the moment it may start."""
+    """The task for each tick. ``expires_ms`` and ``deadline_ms`` count from the time at which it may start."""
 
 
 class CronTrigger(msgspec.Struct, forbid_unknown_fields=True, tag="cron"):
-    """Five fields, in a zone of the IANA."""
+    """A five-field cron expression in an IANA time zone."""
 
     expression: Annotated[str, Meta(min_length=1, max_length=256)]
     timezone: Annotated[str, Meta(min_length=1, max_length=64)] = "UTC"
 
 
 class IntervalTrigger(msgspec.Struct, forbid_unknown_fields=True, tag="interval"):
-    """Every so often, counted from the epoch or from ``anchor_at``."""
+    """A fixed interval, counted from ``anchor_at`` or the epoch."""
 
     every_ms: Annotated[int, Meta(ge=1000, le=31_536_000_000)]
     anchor_at: Time | UnsetType = UNSET
 
 
 class OnceTrigger(msgspec.Struct, forbid_unknown_fields=True, tag="once"):
-    """One moment."""
+    """A single point in time."""
 
     at: Time
 
@@ -205,7 +205,7 @@ Trigger = CronTrigger | IntervalTrigger | OnceTrigger
 
 
 class MisfireRule(msgspec.Struct, forbid_unknown_fields=True):
-    """What is made up of ticks that nobody decided in time; ``max`` is for ``all``, ``grace_ms`` for ``skip``."""
+    """How missed ticks are handled. ``max`` applies to the policy ``all``, and ``grace_ms`` to ``skip``."""
 
     policy: Misfire = "once"
     max: Annotated[int, Meta(ge=1, le=MOST)] = MOST
@@ -213,7 +213,7 @@ class MisfireRule(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ScheduleDefinition(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """What a version of a schedule says."""
+    """The definition of a schedule version."""
 
     task: ScheduledTask
     trigger: Trigger
@@ -225,7 +225,7 @@ class ScheduleDefinition(msgspec.Struct, forbid_unknown_fields=True, kw_only=Tru
 
 
 class NewSchedule(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """A schedule to be made."""
+    """A schedule to create."""
 
     name: Name
     paused: bool = False
@@ -233,13 +233,13 @@ class NewSchedule(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NewVersion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Another version of a schedule."""
+    """A new version of a schedule."""
 
     definition: ScheduleDefinition
 
 
 class Preview(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """When would this fire?"""
+    """A request for the times at which a trigger would fire."""
 
     trigger: Trigger
     count: Annotated[int, Meta(ge=1, le=100)] = 10
@@ -247,7 +247,7 @@ class Preview(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class RunSchedule(msgspec.Struct, forbid_unknown_fields=True):
-    """``at``: make up this past tick, once."""
+    """A manual run. With ``at``, it runs that past tick, at most once."""
 
     at: Time | UnsetType = UNSET
 
@@ -256,9 +256,10 @@ class RunSchedule(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class StepFields(TaskFields, forbid_unknown_fields=True, kw_only=True):
-    """A step's task. An object ``{"$result": "name"}`` in its payload stands for what that earlier step returns.
+    """A step's task. An object ``{"$result": "name"}`` in its payload is replaced by that earlier step's result.
 
-    ``{"$optional_result": "name"}`` is the same, but null if that step does not succeed. Its times count from its turn.
+    ``{"$optional_result": "name"}`` works the same way, but becomes null if that step does not succeed. The task's
+    durations count from when its dependencies are met.
     """
 
     delay_ms: Later | UnsetType = UNSET
@@ -268,7 +269,7 @@ Names = Annotated[list[Name], Meta(max_length=MAX_BATCH)]
 
 
 class After(msgspec.Struct, forbid_unknown_fields=True):
-    """Earlier steps that it waits for beside those whose results it takes."""
+    """The earlier steps that a step waits for, in addition to those whose results it uses."""
 
     succeeded: Names = []
     ended: Names = []
@@ -276,7 +277,7 @@ class After(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class WorkflowStep(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """A task that runs when those that it waits for have ended."""
+    """A task that runs when its dependencies have finished."""
 
     name: Name
     task: StepFields
@@ -284,7 +285,7 @@ class WorkflowStep(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NewWorkflow(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Steps in an order in which each comes after those that it waits for; ``value``: whose result is the whole's."""
+    """A workflow. Each step must follow its dependencies. ``value`` names the step that provides the result."""
 
     steps: Annotated[list[WorkflowStep], Meta(min_length=1, max_length=MAX_BATCH)]
     value: Name
@@ -296,7 +297,7 @@ ScopeName = Annotated[str, Meta(pattern=_SCOPE)]
 
 
 class TokenScope(msgspec.Struct, forbid_unknown_fields=True):
-    """What a token may do: in all queues, or in those of these ids."""
+    """A permission for all queues or for a list of queue ids."""
 
     scope: ScopeName
     queues: Literal["*"] | Annotated[list[Id], Meta(min_length=1, max_length=1000)] = "*"
@@ -306,7 +307,7 @@ TokenScopes = Annotated[list[TokenScope], Meta(min_length=1, max_length=100)]
 
 
 class NewToken(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """A token with no more rights than the caller's, which ends no later."""
+    """A token to create. It has at most the caller's permissions and expires no later than the caller's token."""
 
     name: Name
     scopes: TokenScopes
@@ -315,13 +316,13 @@ class NewToken(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NarrowToken(msgspec.Struct, forbid_unknown_fields=True):
-    """What is left of its rights."""
+    """The scopes that the token keeps."""
 
     scopes: TokenScopes
 
 
 class RotateToken(msgspec.Struct, forbid_unknown_fields=True):
-    """``overlap_ms``: how long the old one still opens."""
+    """A rotation. ``overlap_ms`` is how long the old token stays valid."""
 
     overlap_ms: Later = 0
     expires_at: Time | UnsetType = UNSET
@@ -334,13 +335,13 @@ class NewNamespace(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class NewEnvironment(msgspec.Struct, forbid_unknown_fields=True):
-    """An environment of the caller's application; its namespace is made with it where it is missing."""
+    """An environment of the caller's application. Its namespace is created if it does not exist."""
 
     namespace: Name
     environment: Name
 
 
-# ── reading them ──
+# ── decoding ──
 
 _AT = " - at `$"
 _UNKNOWN = re.compile(r"Object (?:contains unknown|missing required) field `(.*)`\Z", re.DOTALL)
@@ -372,7 +373,7 @@ def check_batch_length(data: bytes, kind: Any) -> None:
 
 
 def decode_body(data: bytes | None, kind: type[Any] | None) -> tuple[dict[str, Any], Any]:
-    """The fields as they were sent, and the body of its type; raises ApiError."""
+    """Return a body's fields as they were sent, and the body converted to its type. May raise ApiError."""
     if kind is None:
         return {}, None
     value = {} if data is None else strict_json.loads(data)
@@ -380,7 +381,7 @@ def decode_body(data: bytes | None, kind: type[Any] | None) -> tuple[dict[str, A
 
 
 def decode_typed(data: bytes | None, kind: Any) -> Any:
-    """A body that a program of ours has made from this type; raises ApiError."""
+    """Decode a body that the library encoded from this type. Raise ApiError if it is invalid."""
     try:
         return _decoder(kind).decode(data or b"")
     except msgspec.ValidationError as error:
@@ -395,7 +396,7 @@ def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
 
 
 def convert(value: Any, kind: type[Any]) -> Any:
-    """A decoded value as a type; raises ApiError that names the place."""
+    """Convert a decoded value to a type. Raise an ApiError that names the invalid field."""
     try:
         return msgspec.convert(value, kind, strict=True)
     except msgspec.ValidationError as error:

@@ -1,4 +1,4 @@
-"""What routes answer, as types: for the OpenAPI document. Clients ignore fields that they do not know."""
+"""The types of responses, for the OpenAPI document. Clients ignore unknown fields."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Rule = Literal[
 
 
 class ErrorContent(msgspec.Struct, kw_only=True):
-    """Why something was refused. ``retryable``: the same may succeed later."""
+    """An error. ``retryable`` is true if the same request may succeed later."""
 
     code: Code
     message: str
@@ -34,19 +34,19 @@ class ErrorContent(msgspec.Struct, kw_only=True):
 
 
 class RequestError(ErrorContent, kw_only=True):
-    """Why a request was refused."""
+    """An error with the id of its request."""
 
     request_id: str
 
 
 class ErrorEnvelope(msgspec.Struct):
-    """Every answer that is no success."""
+    """The body of every error response."""
 
     error: RequestError
 
 
 class TaskError(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """What a handler reported."""
+    """An error that a handler reported."""
 
     type: str
     message: str
@@ -113,7 +113,7 @@ class TaskObject(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class TaskPage(msgspec.Struct, omit_defaults=True):
-    """Some tasks; without ``next_cursor`` the last ones."""
+    """A page of tasks. The last page has no ``next_cursor``."""
 
     items: list[TaskObject]
     next_cursor: str | None = None
@@ -126,14 +126,14 @@ class StepObject(TaskObject, kw_only=True, omit_defaults=True):
 
 
 class StepPage(msgspec.Struct, omit_defaults=True):
-    """Some steps, in their order."""
+    """A page of steps, in workflow order."""
 
     items: list[StepObject]
     next_cursor: str | None = None
 
 
 class BatchAnswerItem(msgspec.Struct, omit_defaults=True):
-    """What became of one item."""
+    """The result of one batch item."""
 
     status: int
     data: TaskObject | None = None
@@ -141,13 +141,13 @@ class BatchAnswerItem(msgspec.Struct, omit_defaults=True):
 
 
 class BatchAnswer(msgspec.Struct):
-    """In the order of the items."""
+    """The results of a batch, in the order of its items."""
 
     items: list[BatchAnswerItem]
 
 
 class Hold(msgspec.Struct, omit_defaults=True):
-    """One rule that holds a task back."""
+    """A reason why a task cannot start."""
 
     rule: Rule
     text: str
@@ -155,21 +155,21 @@ class Hold(msgspec.Struct, omit_defaults=True):
 
 
 class Why(msgspec.Struct):
-    """No holds: the task is eligible."""
+    """The reasons why a task cannot start. If ``holds`` is empty, the task is eligible."""
 
     state: TaskState
     holds: list[Hold]
 
 
 class Replayed(msgspec.Struct):
-    """How many were queued again, and how many are left."""
+    """The numbers of replayed tasks and of remaining failed tasks."""
 
     replayed: int
     remaining: int
 
 
 class Counts(msgspec.Struct):
-    """Unfinished tasks."""
+    """The numbers of unfinished tasks by state."""
 
     scheduled: int
     queued: int
@@ -199,27 +199,27 @@ class QueueObject(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class QueuePage(msgspec.Struct, omit_defaults=True):
-    """Some queues."""
+    """A page of queues."""
 
     items: list[QueueObject]
     next_cursor: str | None = None
 
 
 class Deleted(msgspec.Struct):
-    """It is gone."""
+    """A deleted queue."""
 
     queue_id: Id
     deleted: bool
 
 
 class Purged(msgspec.Struct):
-    """How many were cancelled."""
+    """The number of cancelled tasks."""
 
     cancelled: int
 
 
 class PartitionObject(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """A partition with something in line, running or blocked."""
+    """A partition that has waiting or running tasks, or is blocked."""
 
     partition: str
     ordered: bool
@@ -232,7 +232,7 @@ class PartitionObject(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class PartitionPage(msgspec.Struct, omit_defaults=True):
-    """Some partitions."""
+    """A page of partitions."""
 
     items: list[PartitionObject]
     next_cursor: str | None = None
@@ -254,14 +254,14 @@ class ScheduleObject(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class SchedulePage(msgspec.Struct, omit_defaults=True):
-    """Some schedules."""
+    """A page of schedules."""
 
     items: list[ScheduleObject]
     next_cursor: str | None = None
 
 
 class VersionObject(msgspec.Struct, kw_only=True):
-    """A version of a schedule, which never changes."""
+    """An immutable version of a schedule."""
 
     schedule_id: Id
     version: int
@@ -270,27 +270,27 @@ class VersionObject(msgspec.Struct, kw_only=True):
 
 
 class VersionList(msgspec.Struct):
-    """The versions that are kept."""
+    """The retained versions of a schedule."""
 
     items: list[VersionObject]
 
 
 class ScheduleDeleted(msgspec.Struct):
-    """It is gone."""
+    """A deleted schedule."""
 
     schedule_id: Id
     deleted: bool
 
 
 class Times(msgspec.Struct, omit_defaults=True):
-    """When tasks may start."""
+    """The times at which tasks may start."""
 
     times: list[Time]
     paused: bool | None = None
 
 
 class Firing(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """What became of a tick, or of all up to ``last_nominal_at``."""
+    """The outcome of one tick, or of all ticks up to ``last_nominal_at``."""
 
     nominal_at: Time
     fired_at: Time
@@ -303,7 +303,7 @@ class Firing(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class FiringList(msgspec.Struct):
-    """What became of the last ticks."""
+    """The outcomes of recent ticks."""
 
     items: list[Firing]
 
@@ -324,20 +324,20 @@ class TokenObject(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class MadeToken(TokenObject, kw_only=True, omit_defaults=True):
-    """``token`` is shown this once."""
+    """A new token. Its secret, ``token``, is shown only once."""
 
     token: str
 
 
 class TokenPage(msgspec.Struct, omit_defaults=True):
-    """Some tokens."""
+    """A page of tokens."""
 
     items: list[TokenObject]
     next_cursor: str | None = None
 
 
 class TokenSelf(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """Who the caller is."""
+    """The caller's identity and scopes."""
 
     token_id: TokenId
     application: str
@@ -349,7 +349,7 @@ class TokenSelf(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class TokenRevoked(msgspec.Struct):
-    """It opens nothing any more."""
+    """A revoked token."""
 
     token_id: TokenId
     revoked: bool
@@ -365,14 +365,14 @@ class EnvironmentObject(msgspec.Struct, kw_only=True):
 
 
 class EnvironmentPage(msgspec.Struct, omit_defaults=True):
-    """Some environments."""
+    """A page of environments."""
 
     items: list[EnvironmentObject]
     next_cursor: str | None = None
 
 
 class EnvironmentDeleted(msgspec.Struct):
-    """It is gone."""
+    """A deleted environment."""
 
     environment_id: Id
     deleted: bool
@@ -387,34 +387,34 @@ class NamespaceObject(msgspec.Struct, kw_only=True):
 
 
 class NamespacePage(msgspec.Struct, omit_defaults=True):
-    """Some namespaces."""
+    """A page of namespaces."""
 
     items: list[NamespaceObject]
     next_cursor: str | None = None
 
 
 class NamespaceDeleted(msgspec.Struct):
-    """It is gone."""
+    """A deleted namespace."""
 
     namespace_id: Id
     deleted: bool
 
 
 class ApplicationLimits(Quotas, frozen=True, kw_only=True):
-    """The application's quotas; revision 0: it never had any."""
+    """The application's quotas. The revision is 0 if none were ever set."""
 
     revision: int
 
 
 class Limits(msgspec.Struct, kw_only=True):
-    """What the caller's application may have and do, and what it has, in all its environments."""
+    """The quotas and usage of the caller's application, across all its environments."""
 
     application: ApplicationLimits
     usage: Usage
 
 
 class AuditLine(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """Who has changed what. ``actor``: the id of a token, or ``cli``."""
+    """An audit entry. ``actor`` is a token id or ``cli``."""
 
     audit_id: Id
     at: Time
@@ -425,26 +425,26 @@ class AuditLine(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class AuditPage(msgspec.Struct, omit_defaults=True):
-    """Some changes, newest first."""
+    """A page of audit entries, newest first."""
 
     items: list[AuditLine]
     next_cursor: str | None = None
 
 
 class Health(msgspec.Struct):
-    """It answers."""
+    """The result of a liveness check."""
 
     status: str
 
 
 class Ready(msgspec.Struct):
-    """Check → whether it passes."""
+    """The result of each readiness check."""
 
     checks: dict[str, bool]
 
 
 class PartitionDone(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """What was done."""
+    """The result of a partition action."""
 
     partition: str
     action: str

@@ -1,4 +1,4 @@
-"""Definitions of schedules: from the body of a request to what stores keep, and back."""
+"""Convert schedule definitions between the API's format and the stored format."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _OUTCOMES = {"fired": "fired", "overlap": "skipped_overlap", "missed": "skipped_
 
 
 def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: int, max_payload: int) -> Definition:
-    """What stores keep; raises ApiError. ``now``: the store's clock."""
+    """Convert a request's definition to the stored format, or raise ApiError. ``now`` is the store's time."""
     task = body.task
     if body.overlap == "queue" and task.partition is not UNSET:
         raise invalid("a schedule's task takes no partition: overlap queue gives it one", "task.partition")
@@ -52,7 +52,7 @@ def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: 
 
 
 def read_trigger(body: requests.Trigger, now: int) -> Cron | Interval | Once:
-    """What makes it fire; raises ApiError."""
+    """Convert a request's trigger, or raise ApiError."""
     if isinstance(body, requests.CronTrigger):
         return Cron(
             _checked("trigger.expression", check_cron, body.expression),
@@ -64,7 +64,7 @@ def read_trigger(body: requests.Trigger, now: int) -> Cron | Interval | Once:
 
 
 def read_time(field: str, value: str | UnsetType, now: int) -> int | None:
-    """A time, at most ten years ahead; raises ApiError."""
+    """Parse a time that is at most ten years ahead, or raise ApiError."""
     return None if value is UNSET else _checked(field, partial(_soon, now), value)
 
 
@@ -86,11 +86,11 @@ def _later(duration: int | UnsetType) -> Moment | None:
     return None if duration is UNSET else Moment(duration * 1000, relative=True)
 
 
-# ── as the API shows them ──
+# ── serialization ──
 
 
 def schedule_object(info: ScheduleInfo, schedule_id: str, queues: Mapping[str, str]) -> dict[str, Any]:
-    """A schedule. ``queues``: names by id."""
+    """Serialize a schedule. ``queues`` maps queue ids to names."""
     shown: dict[str, Any] = {
         "schedule_id": schedule_id,
         "name": info.name,
@@ -106,7 +106,7 @@ def schedule_object(info: ScheduleInfo, schedule_id: str, queues: Mapping[str, s
 
 
 def version_object(version: Version, schedule_id: str, queues: Mapping[str, str]) -> dict[str, Any]:
-    """A version of a schedule."""
+    """Serialize a version of a schedule."""
     return {
         "schedule_id": schedule_id,
         "version": version.number,
@@ -116,7 +116,7 @@ def version_object(version: Version, schedule_id: str, queues: Mapping[str, str]
 
 
 def firing_object(decision: Decision) -> dict[str, Any]:
-    """What became of a tick, or of all from ``nominal_at`` to ``last_nominal_at``."""
+    """Serialize the outcome of one tick, or of all ticks from ``nominal_at`` to ``last_nominal_at``."""
     shown = {
         "nominal_at": format_time(decision.tick),
         "fired_at": format_time(decision.decided_at),
@@ -130,13 +130,13 @@ def firing_object(decision: Decision) -> dict[str, Any]:
 
 
 def refusal_object(tick: int, refused_at: int, version: int) -> dict[str, Any]:
-    """A tick that is tried each second since then."""
+    """Serialize a tick whose task was rejected, and which has been retried every second since."""
     shown = firing_object(Decision("fired", tick, refused_at, version))
     return {**shown, "outcome": "refused", "error": "its queue is full, or deleted"}
 
 
 def definition_object(definition: Definition, queues: Mapping[str, str]) -> dict[str, Any]:
-    """A definition as it may be sent again."""
+    """Serialize a definition in a form that can be sent back."""
     shown: dict[str, Any] = {
         "task": _task_object(definition.task, queues),
         "trigger": trigger_object(definition.trigger),
@@ -149,7 +149,7 @@ def definition_object(definition: Definition, queues: Mapping[str, str]) -> dict
 
 
 def trigger_object(trigger: Cron | Interval | Once) -> dict[str, Any]:
-    """A trigger."""
+    """Serialize a trigger."""
     if isinstance(trigger, Cron):
         return {"type": "cron", "expression": trigger.expression, "timezone": trigger.zone}
     if isinstance(trigger, Once):
@@ -159,7 +159,7 @@ def trigger_object(trigger: Cron | Interval | Once) -> dict[str, Any]:
 
 
 def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
-    """What is not at its default. A library's task may say more: those arguments and options are its own."""
+    """Serialize a task's non-default fields. Further arguments and options of a library task are omitted."""
     envelope = codec.decode(task.body)
     extras = read_extras(envelope.headers, None)
     args = strict_json.loads(bytes(envelope.args))

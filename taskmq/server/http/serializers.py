@@ -1,4 +1,4 @@
-"""Tasks and queues as the API shows them. A field at its default is left out, except the first ones of a task."""
+"""Serialize tasks and queues for the API. Fields with default values are omitted, except a task's core fields."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from taskmq.state import UNKNOWN, Attempt, TaskInfo, TaskState
 from taskmq.transport.base import PartitionInfo, QueueStats
 
 MAX_ATTEMPTS = 32
-"""Of a task's history."""
+"""Maximum number of attempts shown in a task's history."""
 MAX_TYPE, MAX_MESSAGE, MAX_TRACEBACK = 128, 2048, 8192
 _ORDERED_EXTRAS = ("step", "expires_at", "deadline", "timeout_ms", "retry")
 _MORE_EXTRAS = ("partition_weight", "resource_max_running", "resource_rate", "retention_ms", "traceparent")
@@ -26,7 +26,7 @@ _MAX_BLAMED = 10
 
 
 def read_extras(headers: Mapping[str, str], tick: Tick | None) -> dict[str, Any]:
-    """What the API keeps of a task in its envelope. ``tick``: the one that it stands for, whose time counts."""
+    """Return the API fields in a task's envelope. For a scheduled task, durations count from its ``tick``."""
     try:
         extras: dict[str, Any] = msgspec.json.decode(headers.get(EXTRAS, "{}"))
     except msgspec.DecodeError:
@@ -40,36 +40,36 @@ def read_extras(headers: Mapping[str, str], tick: Tick | None) -> dict[str, Any]
 
 
 def extras_of(info: TaskInfo) -> dict[str, Any]:
-    """The same of a task as it was looked up."""
+    """Return the API fields in a stored task's envelope."""
     return read_extras(info.headers, info.tick)
 
 
 def reserved(info: TaskInfo) -> bool:
-    """Whether a worker has it that has not started it."""
+    """Return whether a worker has claimed the task but not started it."""
     return info.state is TaskState.RUNNING and not info.started
 
 
 def deferred(info: TaskInfo) -> bool:
-    """Whether its handler asked for the delay that it waits for; the store calls that RETRYING, too."""
+    """Return whether the task's handler deferred it. The store records this state as RETRYING."""
     last = info.attempts[-1] if info.attempts else None
     return info.state is TaskState.RETRYING and last is not None and (last.epoch, last.outcome) == (info.epoch, "defer")
 
 
 def state_of(info: TaskInfo) -> str:
-    """Its state as the API names it: what is reserved is still QUEUED, what was deferred SCHEDULED."""
+    """Return a task's API state, in which a reserved task is QUEUED and a deferred task is SCHEDULED."""
     if reserved(info):
         return TaskState.QUEUED.value
     return TaskState.SCHEDULED.value if deferred(info) else info.state.value
 
 
 def stored_states(wanted: Collection[TaskState]) -> list[TaskState]:
-    """As what the store may have tasks of these states; ``state_of`` tells which of those it finds are meant."""
+    """Return the stored states that can correspond to these API states. Filter the results with ``state_of``."""
     more = {TaskState.QUEUED: TaskState.RUNNING, TaskState.SCHEDULED: TaskState.RETRYING}
     return list(dict.fromkeys([*wanted, *(more[state] for state in wanted if state in more)]))
 
 
 def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[str, Any]:
-    """A task; not ``full``: without payload, result, traceback and history."""
+    """Serialize a task. Unless ``full``, omit its payload, result, traceback and history."""
     extras = extras_of(info)
     queue = lookup.queues.get(info.queue)
     shown: dict[str, Any] = {
@@ -110,7 +110,7 @@ def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[st
 
 
 def _progress_of(info: TaskInfo, lookup: Lookup) -> dict[str, Any]:
-    """Who has it, and how it ended."""
+    """Return the fields that describe a task's worker and outcome."""
     shown: dict[str, Any] = {}
     worker = None if info.worker is None else lookup.workers.get(info.worker, info.worker)
     if reserved(info):
@@ -134,7 +134,7 @@ def _progress_of(info: TaskInfo, lookup: Lookup) -> dict[str, Any]:
 
 
 def tick_fields(tick: Tick, environment: str) -> dict[str, Any]:
-    """Which schedule has made a task, and for when."""
+    """Return the fields that identify the schedule and tick that created a task."""
     return {
         "schedule_id": schedule_id(environment, tick.schedule),
         "schedule_version": tick.version,
@@ -158,7 +158,7 @@ def _has_error(info: TaskInfo) -> bool:
 
 
 def reason_of(info: TaskInfo) -> str:
-    """Why it failed, in the words of the protocol."""
+    """Return a task's failure reason as the protocol names it."""
     expired = [attempt for attempt in info.attempts if attempt.outcome == "lease expired"]
     if info.reason == "max_attempts" and info.attempts and info.attempts[-1].outcome == "lease expired":
         return "lease_expired"
@@ -179,11 +179,11 @@ def _attempt(attempt: Attempt, lookup: Lookup) -> dict[str, Any]:
 
 
 KEPT_COLON = ":\u00a0"
-"""How a colon and a space inside of an error's type are stored: the first ones end it."""
+"""The stored form of a colon and space inside an error's type, since the first plain one ends the type."""
 
 
 def error_object(text: str, traceback: str | None) -> dict[str, Any]:
-    """A stored error, ``type: message``, as it was reported."""
+    """Convert a stored ``type: message`` error back to the object that was reported."""
     kind, colon, message = text.partition(": ")
     kind = kind.replace(KEPT_COLON, ": ")
     shown: dict[str, Any] = {"type": kind, "message": message} if colon else {"type": "Error", "message": text}
@@ -198,18 +198,18 @@ CUT = "…"
 
 
 def cut(text: str, most: int) -> str:
-    """Text of at most so many bytes, cut between characters and marked."""
+    """Truncate text to ``most`` bytes at a character boundary, and mark the cut."""
     data = text.encode("utf-8", "replace")
     return text if len(data) <= most else data[: most - len(CUT.encode())].decode("utf-8", "ignore") + CUT
 
 
 def _is_cut(text: str, most: int) -> bool:
-    """Whether ``cut`` has made it: a character of up to four bytes may have been in the way."""
+    """Return whether ``cut`` truncated this text. It may have dropped a partial character of up to four bytes."""
     return text.endswith(CUT) and len(text.encode()) > most - 4
 
 
 def cut_front(text: str, most: int) -> str:
-    """The same, but the end stays: of a traceback it says most."""
+    """Truncate text like ``cut`` but keep the end, which is the most useful part of a traceback."""
     data = text.encode("utf-8", "replace")
     return text if len(data) <= most else CUT + data[-(most - len(CUT.encode())) :].decode("utf-8", "ignore")
 
@@ -219,7 +219,7 @@ def _times(shown: dict[str, Any], **times: int | None) -> None:
 
 
 def queue_object(record: QueueRecord, stats: QueueStats | None = None) -> dict[str, Any]:
-    """A queue, with its counts if they were looked up."""
+    """Serialize a queue, with its counts if ``stats`` is given."""
     settings: dict[str, Any] = msgspec.to_builtins(record.settings)
     shown = {"queue_id": record.queue_id, "name": record.name, **settings}
     shown |= {"created_at": format_time(record.created_at), "revision": record.revision}
@@ -233,7 +233,7 @@ def queue_object(record: QueueRecord, stats: QueueStats | None = None) -> dict[s
 
 
 def partition_object(info: PartitionInfo, workers: Mapping[str, str]) -> dict[str, Any]:
-    """A partition."""
+    """Serialize a partition."""
     return {
         "partition": info.code,
         "ordered": info.ordered,

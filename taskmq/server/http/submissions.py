@@ -1,4 +1,4 @@
-"""From the body of a submission to a message for the store: what a type cannot say, and what the store must know."""
+"""Validate a submission beyond what its type expresses, and convert it to a message for the store."""
 
 from __future__ import annotations
 
@@ -25,28 +25,28 @@ from taskmq.server.http.requests import TEN_YEARS_MS, RetryPolicy, Submit, TaskF
 from taskmq.state import TaskInfo, TaskState
 
 EXTRAS = "http"
-"""Header of the envelope with what the API shows of a task and the store does not keep, as JSON."""
+"""The envelope header that holds, as JSON, the API fields for which the store has no column."""
 UNBOUNDED = 1_000_000
-"""Of a resource key that a task gives no bound for: the largest there is."""
+"""The concurrency limit for a resource key without one: the largest allowed value."""
 _TWINS = (("available_at", "delay_ms"), ("expires_at", "expires_ms"), ("deadline", "deadline_ms"))
 
 
 @dataclass(slots=True)
 class Prepared:
-    """A submission that may be published. ``too_late``: it may not, unless its key is known already."""
+    """A validated submission. If ``too_late`` is set, it is rejected unless its key already exists."""
 
     message: Message
     fields: Mapping[str, Any]
     """The body as it was sent."""
     headers: dict[str, str]
-    """Those of its envelope."""
+    """The headers of its envelope."""
     too_late: ApiError | None = None
 
 
 def prepare(
     body: Submit, fields: Mapping[str, Any], queue: QueueRecord, key: str, now: int, max_payload: int
 ) -> Prepared:
-    """The message of a submission; raises ApiError. ``now``: the store's clock."""
+    """Convert a submission to a message, or raise ApiError. ``now`` is the store's time."""
     available_at, expires, deadline = (_moment(body, time, duration, now) for time, duration in _TWINS)
     if available_at is not None and available_at - now > TEN_YEARS_MS * 1000:
         raise invalid("more than ten years from now", "available_at")
@@ -72,7 +72,7 @@ def prepare(
 def make_message(
     body: TaskFields, queue: QueueRecord, max_payload: int, headers: dict[str, str], **more: Any
 ) -> Message:
-    """A message with what a task is, and ``more`` about when it runs; raises ApiError."""
+    """Build a message from a task's fields and the timing fields in ``more``. May raise ApiError."""
     payload = strict_json.pack(body.payload)
     if len(payload) > max_payload:
         raise too_large("payload", max_payload, "payload")
@@ -93,7 +93,7 @@ def make_message(
 
 
 def accepted(prepared: Prepared, created_at: int, aging_us: int) -> TaskInfo:
-    """A task as it was stored at ``created_at``, without a look at the store; without its payload."""
+    """Return a task as it was stored at ``created_at``, without its payload and without reading the store."""
     message = prepared.message
     available_at = max(created_at, message.run_after.us) if message.run_after is not None else created_at
     return TaskInfo(
@@ -117,15 +117,15 @@ def accepted(prepared: Prepared, created_at: int, aging_us: int) -> TaskInfo:
 
 
 def check_twins(body: Submit) -> None:
-    """Both forms of one time, and what ``check_fields`` refuses."""
+    """Reject a time that is given in both absolute and relative form, then apply ``check_fields``."""
     for time, duration in _TWINS:
         if getattr(body, time) is not UNSET and getattr(body, duration) is not UNSET:
-            raise invalid(f"{time} and {duration} say the same: give one of them", duration)
+            raise invalid(f"{time} and {duration} are mutually exclusive: give one of them", duration)
     check_fields(body)
 
 
 def check_fields(body: TaskFields) -> None:
-    """Both or no names of the queue, what belongs together."""
+    """Require exactly one of ``queue`` and ``queue_id``, and validate the partition and resource fields."""
     if (body.queue_id is UNSET) is (body.queue is UNSET):
         raise invalid("give exactly one of queue_id and queue", "queue_id")
     for name in ("resource_max_running", "resource_rate"):
@@ -144,16 +144,16 @@ def check_fields(body: TaskFields) -> None:
 
 
 def check_header_key(key: str | None) -> str:
-    """The Idempotency-Key of a request, taken literally; raises ApiError."""
+    """Validate a request's Idempotency-Key and return it unchanged. May raise ApiError."""
     if key is None:
         raise invalid("an Idempotency-Key is needed", "header.Idempotency-Key")
     if not 1 <= len(key) <= 512 or key != key.strip(" ") or any(not " " <= c <= "~" for c in key):
-        raise invalid("not 1 to 512 printable ASCII characters without space around", "header.Idempotency-Key")
+        raise invalid("not 1 to 512 printable ASCII characters without surrounding spaces", "header.Idempotency-Key")
     return key
 
 
 def check_batch_key(key: str) -> str:
-    """The key of a batch's item; raises ApiError."""
+    """Validate and return the key of a batch item. May raise ApiError."""
     _check(check_key, "idempotency_key", key, field="idempotency_key")
     return key
 
@@ -166,7 +166,7 @@ def _check(check: Any, *args: Any, field: str) -> None:
 
 
 def _moment(body: Submit, time: str, duration: str, now: int) -> int | None:
-    """One of the twins in microseconds since the epoch."""
+    """Return a time, given in absolute or relative form, in microseconds since the epoch."""
     later = getattr(body, duration)
     if later is not UNSET:
         return now + int(later) * 1000
@@ -182,7 +182,7 @@ def _moment(body: Submit, time: str, duration: str, now: int) -> int | None:
 def _too_late(available_at: int, expires: int | None, deadline: int | None, now: int) -> ApiError | None:
     for name, moment in (("expires_at", expires), ("deadline", deadline)):
         if moment is not None and moment <= now:
-            return invalid(f"{name} is past", name)
+            return invalid(f"{name} is in the past", name)
         if moment is not None and moment <= available_at:
             return invalid(f"{name} is before available_at", name)
     return None
@@ -208,7 +208,7 @@ def _text(moment: int | None) -> str | None:
 
 
 def extra_headers(body: TaskFields, **times: Any) -> dict[str, str]:
-    """What the API shows of the task and the store does not keep; nothing for a task with nothing of its own."""
+    """Return the envelope header for the API fields that the store lacks, or no header if all have their defaults."""
     extras = {name: value for name, value in times.items() if value is not None and value is not UNSET}
     if body.payload_version != "v1":
         extras["payload_version"] = body.payload_version
@@ -228,7 +228,7 @@ def extra_headers(body: TaskFields, **times: Any) -> dict[str, str]:
 
 
 def _envelope(body: TaskFields, payload: bytes, headers: dict[str, str]) -> bytes:
-    """The payload is the handler's one argument, so that a library's worker can run it, too."""
+    """Encode the envelope. The payload is the handler's only argument, so that library workers can run the task."""
     retry, wire = body.retry, None
     if retry != _DEFAULT_RETRY:
         wire = envelope.RetryWire(retry.backoff, retry.base_ms / 1000, retry.cap_ms / 1000, retry.jitter)

@@ -1,4 +1,4 @@
-"""The routes of the API, but for those of workers that poll (``workers/polling.py``)."""
+"""The API's route table. Polling workers, push targets and the library's store define their routes separately."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ _LIST_TASKS = p.table(
 ROUTES = (
     Route(
         operation_id="submit.submit",
-        method="POST", path="/v1/tasks", handler=submit.submit, summary="Accept a task", body=b.Submit, needs_key=True,
+        method="POST", path="/v1/tasks", handler=submit.submit, summary="Submit a task", body=b.Submit, needs_key=True,
         answers={201: a.TaskObject, 200: a.TaskObject}, errors=(404,), conflicts=_KEY,
     ),
     Route(
         operation_id="submit_batch.submit_batch",
-        method="POST", path="/v1/tasks:batch", handler=submit_batch.submit_batch, summary="Accept up to 1,000 tasks",
+        method="POST", path="/v1/tasks:batch", handler=submit_batch.submit_batch, summary="Submit up to 1,000 tasks",
         body=b.Batch, batch=True, answers={200: a.BatchAnswer},
     ),
     Route(
@@ -56,12 +56,12 @@ ROUTES = (
     ),
     Route(
         operation_id="tasks.get",
-        method="GET", path="/v1/tasks/{task_id}", handler=tasks.get, summary="A task, now or when it has ended",
+        method="GET", path="/v1/tasks/{task_id}", handler=tasks.get, summary="Get a task, or wait until it finishes",
         query=p.table(p.integer("wait_ms", 0, 30_000, 0)), answers={200: a.TaskObject}, errors=(404,),
     ),
     Route(
         operation_id="tasks.why",
-        method="GET", path="/v1/tasks/{task_id}/why", handler=tasks.why, summary="What holds a task back",
+        method="GET", path="/v1/tasks/{task_id}/why", handler=tasks.why, summary="Explain why a task is waiting",
         answers={200: a.Why}, errors=(404,),
     ),
     Route(
@@ -71,17 +71,17 @@ ROUTES = (
     ),
     Route(
         operation_id="tasks.replay",
-        method="POST", path="/v1/tasks/{task_id}/replay", handler=tasks.replay, summary="Queue an ended task again",
+        method="POST", path="/v1/tasks/{task_id}/replay", handler=tasks.replay, summary="Replay a finished task",
         body=b.Replay, body_optional=True, answers={200: a.TaskObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="tasks.replay_many",
-        method="POST", path="/v1/tasks:replay", handler=tasks.replay_many, summary="Queue failed tasks again",
+        method="POST", path="/v1/tasks:replay", handler=tasks.replay_many, summary="Replay failed tasks",
         body=b.ReplayMany, answers={200: a.Replayed}, errors=(404,),
     ),
     Route(
         operation_id="queues.create",
-        method="POST", path="/v1/queues", handler=queues.create, summary="Make a queue", body=b.NewQueue,
+        method="POST", path="/v1/queues", handler=queues.create, summary="Create a queue", body=b.NewQueue,
         answers={201: a.QueueObject, 200: a.QueueObject}, conflicts=_NAME,
     ),
     Route(
@@ -91,7 +91,7 @@ ROUTES = (
     ),
     Route(
         operation_id="queues.get",
-        method="GET", path="/v1/queues/{queue_id}", handler=queues.get, summary="A queue with its counts",
+        method="GET", path="/v1/queues/{queue_id}", handler=queues.get, summary="Get a queue with its counts",
         answers={200: a.QueueObject}, errors=(404,),
     ),
     Route(
@@ -106,17 +106,17 @@ ROUTES = (
     ),
     Route(
         operation_id="queues.pause",
-        method="POST", path="/v1/queues/{queue_id}/pause", handler=queues.pause, summary="Stop claims from a queue",
+        method="POST", path="/v1/queues/{queue_id}/pause", handler=queues.pause, summary="Pause a queue",
         body=b.Nothing, body_optional=True, answers={200: a.QueueObject}, errors=(404, 412),
     ),
     Route(
         operation_id="queues.resume",
-        method="POST", path="/v1/queues/{queue_id}/resume", handler=queues.resume, summary="Let claims go on",
+        method="POST", path="/v1/queues/{queue_id}/resume", handler=queues.resume, summary="Resume a queue",
         body=b.Nothing, body_optional=True, answers={200: a.QueueObject}, errors=(404, 412),
     ),
     Route(
         operation_id="queues.purge",
-        method="POST", path="/v1/queues/{queue_id}/purge", handler=queues.purge, summary="Cancel what waits",
+        method="POST", path="/v1/queues/{queue_id}/purge", handler=queues.purge, summary="Cancel waiting tasks",
         body=b.Purge, answers={200: a.Purged}, errors=(404,),
     ),
     Route(
@@ -132,7 +132,7 @@ ROUTES = (
     ),
     Route(
         operation_id="schedules.create",
-        method="POST", path="/v1/schedules", handler=schedules.create, summary="Make a schedule", body=b.NewSchedule,
+        method="POST", path="/v1/schedules", handler=schedules.create, summary="Create a schedule", body=b.NewSchedule,
         answers={201: a.ScheduleObject, 200: a.ScheduleObject}, errors=(404,), conflicts=_NAME,
     ),
     Route(
@@ -142,12 +142,12 @@ ROUTES = (
     ),
     Route(
         operation_id="schedules.preview",
-        method="POST", path="/v1/schedules:preview", handler=schedules.preview, summary="When would this fire",
+        method="POST", path="/v1/schedules:preview", handler=schedules.preview, summary="Preview a trigger",
         body=b.Preview, answers={200: a.Times},
     ),
     Route(
         operation_id="schedules.get",
-        method="GET", path="/v1/schedules/{schedule_id}", handler=schedules.get, summary="A schedule",
+        method="GET", path="/v1/schedules/{schedule_id}", handler=schedules.get, summary="Get a schedule",
         answers={200: a.ScheduleObject}, errors=(404,),
     ),
     Route(
@@ -158,18 +158,18 @@ ROUTES = (
     Route(
         operation_id="schedules.add_version",
         method="POST", path="/v1/schedules/{schedule_id}/versions", handler=schedules.add_version,
-        summary="Change what a schedule does", body=b.NewVersion, answers={201: a.VersionObject, 200: a.VersionObject},
+        summary="Add a schedule version", body=b.NewVersion, answers={201: a.VersionObject, 200: a.VersionObject},
         errors=(404, 412), conflicts=_STATE,
     ),
     Route(
         operation_id="schedules.versions",
         method="GET", path="/v1/schedules/{schedule_id}/versions", handler=schedules.versions,
-        summary="The versions that are kept", answers={200: a.VersionList}, errors=(404,),
+        summary="List a schedule's versions", answers={200: a.VersionList}, errors=(404,),
     ),
     Route(
         operation_id="schedules.version",
         method="GET", path="/v1/schedules/{schedule_id}/versions/{version}", handler=schedules.version,
-        summary="One version", answers={200: a.VersionObject}, errors=(404,),
+        summary="Get a schedule version", answers={200: a.VersionObject}, errors=(404,),
     ),
     Route(
         operation_id="schedules.pause",
@@ -179,25 +179,25 @@ ROUTES = (
     Route(
         operation_id="schedules.resume",
         method="POST", path="/v1/schedules/{schedule_id}/resume", handler=schedules.resume,
-        summary="Let a schedule go on from now", body=b.Nothing, body_optional=True, answers={200: a.ScheduleObject},
+        summary="Resume a schedule", body=b.Nothing, body_optional=True, answers={200: a.ScheduleObject},
         errors=(404, 412),
     ),
     Route(
         operation_id="schedules.run",
-        method="POST", path="/v1/schedules/{schedule_id}/run", handler=schedules.run, summary="Run its task now",
+        method="POST", path="/v1/schedules/{schedule_id}/run", handler=schedules.run, summary="Run a schedule now",
         body=b.RunSchedule, body_optional=True, needs_key=True, answers={201: a.TaskObject, 200: a.TaskObject},
         errors=(404,), conflicts=_KEY,
     ),
     Route(
         operation_id="schedules.next_times",
         method="GET", path="/v1/schedules/{schedule_id}/next", handler=schedules.next_times,
-        summary="When its next tasks may start", query=p.table(p.integer("count", 1, 100, 10)), answers={200: a.Times},
+        summary="List the next start times", query=p.table(p.integer("count", 1, 100, 10)), answers={200: a.Times},
         errors=(404,),
     ),
     Route(
         operation_id="schedules.firings",
         method="GET", path="/v1/schedules/{schedule_id}/firings", handler=schedules.firings,
-        summary="What became of its last ticks", answers={200: a.FiringList}, errors=(404,),
+        summary="List the outcomes of recent ticks", answers={200: a.FiringList}, errors=(404,),
     ),
     Route(
         operation_id="workflows.start",
@@ -207,17 +207,17 @@ ROUTES = (
     ),
     Route(
         operation_id="workflows.steps",
-        method="GET", path="/v1/workflows/{task_id}/steps", handler=workflows.steps, summary="The steps of a workflow",
+        method="GET", path="/v1/workflows/{task_id}/steps", handler=workflows.steps, summary="List a workflow's steps",
         query=p.table(p.LIMIT, p.CURSOR), answers={200: a.StepPage}, errors=(404,),
     ),
     Route(
         operation_id="tokens.whoami",
-        method="GET", path="/v1/tokens/self", handler=tokens.whoami, summary="Who the caller is",
+        method="GET", path="/v1/tokens/self", handler=tokens.whoami, summary="Get the caller's identity",
         answers={200: a.TokenSelf},
     ),
     Route(
         operation_id="tokens.create",
-        method="POST", path="/v1/tokens", handler=tokens.create, summary="Make a token", body=b.NewToken,
+        method="POST", path="/v1/tokens", handler=tokens.create, summary="Create a token", body=b.NewToken,
         answers={201: a.MadeToken}, errors=(404,),
     ),
     Route(
@@ -227,32 +227,32 @@ ROUTES = (
     ),
     Route(
         operation_id="tokens.get",
-        method="GET", path="/v1/tokens/{token_id}", handler=tokens.get, summary="A token without its secret",
+        method="GET", path="/v1/tokens/{token_id}", handler=tokens.get, summary="Get a token without its secret",
         answers={200: a.TokenObject}, errors=(404,),
     ),
     Route(
         operation_id="tokens.narrow",
-        method="PATCH", path="/v1/tokens/{token_id}", handler=tokens.narrow, summary="Take rights from a token",
+        method="PATCH", path="/v1/tokens/{token_id}", handler=tokens.narrow, summary="Narrow a token's scopes",
         body=b.NarrowToken, answers={200: a.TokenObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="tokens.revoke",
-        method="DELETE", path="/v1/tokens/{token_id}", handler=tokens.revoke, summary="End a token",
+        method="DELETE", path="/v1/tokens/{token_id}", handler=tokens.revoke, summary="Revoke a token",
         answers={200: a.TokenRevoked}, errors=(404,),
     ),
     Route(
         operation_id="tokens.rotate",
-        method="POST", path="/v1/tokens/{token_id}/rotate", handler=tokens.rotate, summary="Replace a token",
+        method="POST", path="/v1/tokens/{token_id}/rotate", handler=tokens.rotate, summary="Rotate a token",
         body=b.RotateToken, body_optional=True, answers={201: a.MadeToken}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="audit.list_notes",
-        method="GET", path="/v1/audit", handler=audit.list_notes, summary="Who has changed what",
+        method="GET", path="/v1/audit", handler=audit.list_notes, summary="List audit entries",
         query=p.table(p.ENVIRONMENT_ID, p.LIMIT, p.CURSOR), answers={200: a.AuditPage}, errors=(404,),
     ),
     Route(
         operation_id="environments.create",
-        method="POST", path="/v1/environments", handler=environments.create, summary="Make an environment",
+        method="POST", path="/v1/environments", handler=environments.create, summary="Create an environment",
         body=b.NewEnvironment, answers={201: a.EnvironmentObject, 200: a.EnvironmentObject}, conflicts=_NAME,
     ),
     Route(
@@ -263,7 +263,7 @@ ROUTES = (
     ),
     Route(
         operation_id="environments.get",
-        method="GET", path="/v1/environments/{environment_id}", handler=environments.get, summary="An environment",
+        method="GET", path="/v1/environments/{environment_id}", handler=environments.get, summary="Get an environment",
         answers={200: a.EnvironmentObject}, errors=(404,),
     ),
     Route(
@@ -273,7 +273,7 @@ ROUTES = (
     ),
     Route(
         operation_id="environments.create_namespace",
-        method="POST", path="/v1/namespaces", handler=environments.create_namespace, summary="Make a namespace",
+        method="POST", path="/v1/namespaces", handler=environments.create_namespace, summary="Create a namespace",
         body=b.NewNamespace, answers={201: a.NamespaceObject, 200: a.NamespaceObject}, conflicts=_NAME,
     ),
     Route(
@@ -283,8 +283,8 @@ ROUTES = (
     ),
     Route(
         operation_id="environments.get_namespace",
-        method="GET", path="/v1/namespaces/{namespace_id}", handler=environments.get_namespace, summary="A namespace",
-        answers={200: a.NamespaceObject}, errors=(404,),
+        method="GET", path="/v1/namespaces/{namespace_id}", handler=environments.get_namespace,
+        summary="Get a namespace", answers={200: a.NamespaceObject}, errors=(404,),
     ),
     Route(
         operation_id="environments.delete_namespace",
@@ -294,7 +294,7 @@ ROUTES = (
     ),
     Route(
         operation_id="limits.get",
-        method="GET", path="/v1/limits", handler=limits.get, summary="The application's quotas, and what is used",
+        method="GET", path="/v1/limits", handler=limits.get, summary="Get the application's quotas and usage",
         answers={200: a.Limits}, conflicts=_STATE,
     ),
     Route(
@@ -304,29 +304,29 @@ ROUTES = (
     ),
     Route(
         operation_id="meta.connect",
-        method="GET", path="/v1/workers/connect", handler=meta.connect, summary="A worker's WebSocket",
+        method="GET", path="/v1/workers/connect", handler=meta.connect, summary="Open a worker's WebSocket",
     ),
     Route(
         operation_id="meta.healthz",
-        method="GET", path="/healthz", handler=meta.healthz, summary="It answers", public=True,
+        method="GET", path="/healthz", handler=meta.healthz, summary="Check liveness", public=True,
         answers={200: a.Health},
     ),
     Route(
         operation_id="meta.readyz",
-        method="GET", path="/readyz", handler=meta.readyz, summary="It can work", public=True,
+        method="GET", path="/readyz", handler=meta.readyz, summary="Check readiness", public=True,
         answers={200: a.Ready, 503: a.Ready},
     ),
     Route(
         operation_id="meta.metrics",
-        method="GET", path="/metrics", handler=meta.metrics, summary="For Prometheus", public=True, errors=(401,),
+        method="GET", path="/metrics", handler=meta.metrics, summary="Get metrics", public=True, errors=(401,),
     ),
     Route(
         operation_id="meta.openapi",
-        method="GET", path="/openapi.json", handler=meta.openapi, summary="This document", public=True,
+        method="GET", path="/openapi.json", handler=meta.openapi, summary="Get this document", public=True,
     ),
     Route(
         operation_id="meta.worker_schema",
-        method="GET", path="/v1/schemas/worker.json", handler=meta.worker_schema, summary="Messages of workers",
+        method="GET", path="/v1/schemas/worker.json", handler=meta.worker_schema, summary="Get the worker schema",
         public=True,
     ),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Workflows as they are sent: from the body of a request to the same plan that the library makes of calls."""
+"""Convert a workflow request to the same plan that the library builds from calls."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from taskmq.server.http.requests import NewWorkflow, StepFields
 from taskmq.server.http.submissions import extra_headers, make_message
 
 RESULT = "$result"
-"""The one key of an object that stands for what another step returns."""
+"""The only key of an object that refers to another step's result."""
 OPTIONAL_RESULT = "$optional_result"
-"""The same for a step that need not succeed: the object is replaced by null then."""
+"""Like ``RESULT``, but the object becomes null if that step does not succeed."""
 MAX_DEPENDENCIES = 50_000
-"""Of one workflow: the names in ``after`` and the results in payloads, over all steps."""
+"""Maximum number of names in ``after`` plus results in payloads, over all steps of a workflow."""
 _OF_MESSAGE = [name for name in Message.__struct_fields__ if name not in ("id", "handler", "body")]
 
 Steps = dict[str, Step]
@@ -132,12 +132,12 @@ def _named(name: Any, steps: Mapping[str, Step], path: Path) -> Step:
 
 
 def _after(after: Any, steps: Steps) -> list[Any]:
-    """What it waits for without a result."""
-    wishes: list[Any] = []
+    """Return the dependencies of a step that pass no result."""
+    dependencies: list[Any] = []
     for kind, names in () if after is UNSET else msgspec.structs.asdict(after).items():
         found = [_named(name, steps, ["after", kind, index]) for index, name in enumerate(names)]
         if kind == "succeeded":
-            wishes += found
+            dependencies += found
         else:
-            wishes += [ended(step) if kind == "ended" else failed(step) for step in found]
-    return wishes
+            dependencies += [ended(step) if kind == "ended" else failed(step) for step in found]
+    return dependencies

@@ -1,1 +1,1 @@
-"""The routes of the API, a module for each resource."""
+"""The API's route handlers, with one module per resource."""

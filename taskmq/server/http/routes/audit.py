@@ -1,4 +1,4 @@
-"""The audit: who has changed what in an environment."""
+"""The route for an environment's audit log."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq.server.http.routes.environments import gone, reaches
 
 
 async def list_notes(call: Call) -> Reply:
-    """A page of changes, newest first."""
+    """Return a page of audit entries, newest first."""
     limit, environment = call.query["limit"], call.query["environment_id"] or call.identity.environment_id
     filters = {"list": "audit", "environment": environment}
     after = call.after(filters)

@@ -1,4 +1,4 @@
-"""Namespaces and environments of the caller's application. What another application has is not there."""
+"""Routes for the namespaces and environments of the caller's application. Those of others are answered with 404."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MANAGE = (Grant("environments:manage"),)
 
 
 def reaches(connection: Connection, call: Call, grants: Collection[Grant], environment_id: str) -> bool:
-    """Whether it is the caller's environment or, with these rights of his, one that he manages."""
+    """Return whether an environment is the caller's own, or one that these grants allow the caller to manage."""
     if environment_id == call.identity.environment_id:
         return True
     application = call.identity.application_id
@@ -30,7 +30,7 @@ def reaches(connection: Connection, call: Call, grants: Collection[Grant], envir
 
 
 def gone() -> ApiError:
-    """404."""
+    """Return the 404 error for an environment."""
     return not_found("there is no such environment")
 
 
@@ -43,7 +43,7 @@ def _not_empty(error: NotEmpty) -> ApiError:
 
 
 def _page(call: Call, rows: list[dict[str, Any]], key: str, after: str | None, filters: dict[str, str]) -> Reply:
-    """A page of rows that are oldest first, turned."""
+    """Return a page, newest first, of rows that are given oldest first."""
     limit = call.query["limit"]
     rows = [row for row in reversed(rows) if after is None or row[key] < after]
     last = rows[limit - 1][key] if len(rows) > limit else None
@@ -54,7 +54,7 @@ def _page(call: Call, rows: list[dict[str, Any]], key: str, after: str | None, f
 
 
 async def create(call: Call) -> Reply:
-    """Make an environment, or find it."""
+    """Create an environment, or return the existing one."""
     body: NewEnvironment = call.body
     names = (call.identity.application, body.namespace, body.environment)
 
@@ -80,7 +80,7 @@ def _made(row: dict[str, Any], new: bool, kind: str) -> Reply:
 
 
 async def list_environments(call: Call) -> Reply:
-    """A page of environments, newest first."""
+    """Return a page of environments, newest first."""
     filters = {"list": "environments"}
     after = call.after(filters)
 
@@ -92,7 +92,7 @@ async def list_environments(call: Call) -> Reply:
 
 
 async def get(call: Call) -> Reply:
-    """One environment."""
+    """Return one environment."""
     return Reply(_shown(await _find(call)))
 
 
@@ -112,12 +112,12 @@ async def _find(call: Call) -> dict[str, Any]:
 
 
 async def delete(call: Call) -> Reply:
-    """Delete an environment in which nothing is unfinished, and all that belongs to it."""
+    """Delete an environment that has no unfinished tasks, with everything that belongs to it."""
     row = await _find(call)
     environment_id = row["environment_id"]
     if environment_id == call.identity.environment_id:
-        told = "your token belongs to this environment: delete it with one of another environment"
-        raise ApiError("FAILED_PRECONDITION", told, details={"state": "own"})
+        message = "your token belongs to this environment: delete it with a token of another environment"
+        raise ApiError("FAILED_PRECONDITION", message, details={"state": "own"})
     detail = {name: row[name] for name in ("namespace", "environment")}
 
     def note(connection: Connection) -> None:
@@ -138,7 +138,7 @@ async def delete(call: Call) -> Reply:
 
 
 async def create_namespace(call: Call) -> Reply:
-    """Make a namespace, or find it."""
+    """Create a namespace, or return the existing one."""
     body: NewNamespace = call.body
     application_id = call.identity.application_id
 
@@ -157,7 +157,7 @@ async def create_namespace(call: Call) -> Reply:
 
 
 async def list_namespaces(call: Call) -> Reply:
-    """A page of namespaces, newest first."""
+    """Return a page of namespaces, newest first."""
     filters = {"list": "namespaces"}
     after = call.after(filters)
 
@@ -169,7 +169,7 @@ async def list_namespaces(call: Call) -> Reply:
 
 
 async def get_namespace(call: Call) -> Reply:
-    """One namespace."""
+    """Return one namespace."""
 
     def work() -> dict[str, Any]:
         with call.node.database.read() as connection:
@@ -187,7 +187,7 @@ def _namespace(connection: Connection, call: Call) -> dict[str, Any]:
 
 
 async def delete_namespace(call: Call) -> Reply:
-    """Delete a namespace without environments: another application may have the name then."""
+    """Delete a namespace that has no environments. Another application may then use its name."""
 
     def work() -> str:
         with call.node.database.write() as connection:

@@ -1,4 +1,4 @@
-"""Quotas of the caller's application: what it may have and do, and what it has."""
+"""Routes for the quotas and usage of the caller's application."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from taskmq.server.http.routes.queues import check_revision
 
 
 async def get(call: Call) -> Reply:
-    """The quotas, and what of them is used."""
+    """Return the quotas and current usage."""
     try:
         return await call.on_thread(_reply, call)
     except ConfigError as error:
@@ -35,7 +35,7 @@ def _reply(call: Call) -> Reply:
 
 
 async def change(call: Call) -> Reply:
-    """Set all quotas; what is left out is none."""
+    """Replace all quotas. Omitted quotas are removed."""
     wanted: Quotas = call.body.normal()
     application_id = call.identity.application_id
 

@@ -1,4 +1,4 @@
-"""What says how the server is: health, readiness, metrics, and its own description."""
+"""Routes for health, readiness, metrics and the API descriptions."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from taskmq.server.metrics import CONTENT_TYPE
 
 
 async def healthz(call: Call) -> Reply:
-    """It answers."""
+    """Report that the server is alive."""
     return Reply({"status": "ok"})
 
 
 async def readyz(call: Call) -> Reply:
-    """Whether it can do its work."""
+    """Report whether the server is ready for work."""
     checks = await call.node.checks()
     return Reply({"checks": checks}, 200 if all(checks.values()) else 503)
 
 
 async def metrics(call: Call) -> Reply:
-    """For Prometheus on this machine, or with the operator's token."""
+    """Return the metrics to a local client or one with the metrics token."""
     client = call.query.get("client")
     host = None if client is None else client[0]
     if not may_scrape(host, lambda name: call.header(name.encode()), call.node.settings.metrics_token):
@@ -30,15 +30,15 @@ async def metrics(call: Call) -> Reply:
 
 
 async def openapi(call: Call) -> Reply:
-    """The OpenAPI document."""
+    """Return the OpenAPI document."""
     return Reply(raw=call.node.documents["/openapi.json"])
 
 
 async def worker_schema(call: Call) -> Reply:
-    """The messages of the worker protocol."""
+    """Return the JSON Schema of the worker protocol."""
     return Reply(raw=call.node.documents["/v1/schemas/worker.json"])
 
 
 async def connect(call: Call) -> Reply:
-    """A worker's socket needs an upgrade."""
+    """Reject a request to the workers' WebSocket path that is not an upgrade."""
     raise invalid("this path is a WebSocket: upgrade, with the subprotocol taskmq.worker.v1", "header.Upgrade")

@@ -1,4 +1,4 @@
-"""Queues and their partitions."""
+"""Routes for queues and their partitions."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _etag(record: QueueRecord) -> dict[str, str]:
 
 
 async def find(call: Call, scopes: Scopes) -> QueueRecord:
-    """The queue of the path, if the caller may; raises NOT_FOUND, PERMISSION_DENIED."""
+    """Return the queue in the path and check the scopes. Raise NOT_FOUND or PERMISSION_DENIED."""
     queue_id = call.path["queue_id"]
     if not ID.match(queue_id):
         raise not_found("there is no such queue")
@@ -53,7 +53,7 @@ async def find(call: Call, scopes: Scopes) -> QueueRecord:
 
 
 def check_revision(call: Call, revision: int) -> None:
-    """Raise PRECONDITION_FAILED if the caller has seen another revision."""
+    """Raise PRECONDITION_FAILED if the If-Match header names another revision."""
     given = call.header(b"if-match")
     if given is None or given.strip() == "*":
         return
@@ -61,11 +61,13 @@ def check_revision(call: Call, revision: int) -> None:
     if match is None:
         raise invalid('not a revision like "3"', "header.If-Match")
     if int(match[1]) != revision:
-        raise ApiError("PRECONDITION_FAILED", "somebody has changed it since", details={"revision": revision})
+        raise ApiError(
+            "PRECONDITION_FAILED", "the resource has changed since that revision", details={"revision": revision}
+        )
 
 
 async def create(call: Call) -> Reply:
-    """Make a queue, or find the same one."""
+    """Create a queue, or return an existing one with the same name and settings."""
     body: NewQueue = call.body
     wanted = QueueSettings(**{name: getattr(body, name) for name in QueueSettings.__struct_fields__}).normal()
 
@@ -73,7 +75,7 @@ async def create(call: Call) -> Reply:
         environment = call.identity.environment_id
         with call.node.database.write() as connection:
             if not tenants.hold_environment(connection, environment):
-                raise unauthenticated()  # it was deleted a moment ago, and the token with it
+                raise unauthenticated()  # the environment was just deleted, together with the token
             known = queue_rows.by_name(connection, environment, body.name)
             record = known or queue_rows.create(connection, environment, body.name, wanted)
             if known is None:
@@ -91,7 +93,7 @@ async def create(call: Call) -> Reply:
 
 
 async def list_queues(call: Call) -> Reply:
-    """A page of queues, newest first."""
+    """Return a page of queues, newest first by default."""
     node, query, environment = call.node, call.query, call.identity.environment_id
     filters = {"list": "queues", "name": query["name"], "order": query["order"]}
     after = call.after(filters)
@@ -115,24 +117,24 @@ async def list_queues(call: Call) -> Reply:
 
 
 async def get(call: Call) -> Reply:
-    """A queue with its counts."""
+    """Return a queue with its counts."""
     record = await find(call, ANY)
     stats = await call.on_thread(call.node.store_of(call.identity).stats, [record.queue_id])
     return Reply(queue_object(record, stats[0] if stats else None), headers=_etag(record))
 
 
 async def change(call: Call) -> Reply:
-    """A merge patch."""
+    """Apply a merge patch to a queue's settings."""
     return await _change(call, lambda old: _patched(old, call.body), "queue.change")
 
 
 async def pause(call: Call) -> Reply:
-    """No claim that begins after the answer takes from it."""
+    """Pause a queue. Claims that begin after the response skip it."""
     return await _change(call, lambda old: msgspec.structs.replace(old, paused=True), "queue.pause")
 
 
 async def resume(call: Call) -> Reply:
-    """The other way round."""
+    """Resume a paused queue."""
     return await _change(call, lambda old: msgspec.structs.replace(old, paused=False), "queue.resume")
 
 
@@ -151,7 +153,7 @@ def _patched_rate(old: QueueRate | None, patch: ChangeRate) -> QueueRate:
     if patch.burst is not UNSET:
         fields.pop("window", None)
     elif fields.get("window") is True or patch.window is True:
-        fields.pop("burst", None)  # it follows the count
+        fields.pop("burst", None)  # a window's burst follows its count
     fields |= {name: value for name, value in msgspec.structs.asdict(patch).items() if value is not UNSET}
     try:
         rate: QueueRate = convert(
@@ -176,7 +178,7 @@ async def _change(call: Call, new: Callable[[QueueSettings], QueueSettings], act
             reordered = (settings.order, settings.aging_step_ms) != (old.order, old.aging_step_ms)
             if reordered and _unfinished(store, current):
                 raise ApiError(
-                    "FAILED_PRECONDITION", "the order changes only while nothing unfinished is in the queue",
+                    "FAILED_PRECONDITION", "the order can change only while the queue has no unfinished tasks",
                     details={"state": "not_empty"},
                 )  # fmt: skip
             changed = queue_rows.change(connection, current, settings)
@@ -192,7 +194,7 @@ async def _change(call: Call, new: Callable[[QueueSettings], QueueSettings], act
 
 
 def _locked(connection: Connection, call: Call, record: QueueRecord) -> QueueRecord:
-    """The queue as it is now, until the transaction ends; raises NOT_FOUND, PRECONDITION_FAILED."""
+    """Lock a queue for the transaction and return its current record. Raise NOT_FOUND or PRECONDITION_FAILED."""
     current = queue_rows.by_id(connection, record.environment_id, record.queue_id, lock=True)
     if current is None or current.deleted_at is not None:
         raise not_found("there is no such queue")
@@ -205,10 +207,10 @@ def _unfinished(store: Any, record: QueueRecord) -> int:
 
 
 async def delete(call: Call) -> Reply:
-    """Free the name of a queue that has nothing unfinished; records of ended tasks stay.
+    """Delete a queue that has no unfinished tasks, and free its name. Records of finished tasks are kept.
 
-    Whoever still believes in the name may be publishing at this moment. So the store's queue is closed, too, and looked
-    at again: what came in between takes the deletion back.
+    A server that has cached the name may be enqueueing concurrently. The store's queue is therefore also closed and
+    checked again, and the deletion is undone if a task arrived in between.
     """
     record, store = await find(call, MANAGE), call.node.store_of(call.identity)
     details = {"state": "not_empty"}
@@ -237,7 +239,7 @@ async def delete(call: Call) -> Reply:
 
 
 async def purge(call: Call) -> Reply:
-    """Cancel what waits."""
+    """Cancel a queue's waiting tasks."""
     record = await find(call, MANAGE)
     states = [TaskState(state) for state in call.body.states]
     store = call.node.store_of(call.identity)
@@ -247,8 +249,8 @@ async def purge(call: Call) -> Reply:
         while True:
             wanted = Search(queues=[record.queue_id], states=stored_states(states), after=after, limit=_PAGE)
             found = store.search(wanted)
-            meant = [info.id for info in found.tasks if state_of(info) in states]
-            cancelled += store.withdraw(meant).count(TaskState.CANCELLED)
+            selected = [info.id for info in found.tasks if state_of(info) in states]
+            cancelled += store.withdraw(selected).count(TaskState.CANCELLED)
             if found.cursor is None:
                 return cancelled
             after = found.cursor
@@ -272,7 +274,7 @@ def _purge(call: Call, selects: purging.Selector, cancel_selected: Callable[[], 
 
 
 async def partitions(call: Call) -> Reply:
-    """A page of live partitions."""
+    """Return a page of live partitions."""
     record = await find(call, READ)
     node, query = call.node, call.query
     filters = {"list": f"partitions:{record.queue_id}", "partition": query["partition"]}
@@ -294,7 +296,7 @@ async def partitions(call: Call) -> Reply:
 
 
 def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[PartitionInfo]:
-    """The partitions behind this one by code, read as far as they are taken; each with all that waits in it."""
+    """Lazily yield the partitions whose code sorts after ``after``, each with an exact count of waiting tasks."""
     while found := store.partitions(queue, after=after, limit=MOST_SHOWN):
         long = [info.code for info in found if info.waiting >= MOST_COUNTED]
         counted = {info.code: info for info in store.partitions(queue, long)} if long else {}
@@ -303,7 +305,7 @@ def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[Partit
 
 
 def _purge_partition(call: Call, queue: str, code: str) -> int:
-    """Cancel what waits in a partition and return how many tasks that was."""
+    """Cancel a partition's waiting tasks and return their number."""
     store = call.node.store_of(call.identity)
     waiting = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING]
 

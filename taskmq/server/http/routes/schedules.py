@@ -1,4 +1,4 @@
-"""Schedules, their versions and what became of their ticks."""
+"""Routes for schedules, their versions and the outcomes of their ticks."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ MAX_PAGE_BYTES = 1_048_576
 
 
 async def find(call: Call, *scopes: str) -> Stored:
-    """The schedule of the path, if the caller may with each of these scopes; raises NOT_FOUND, PERMISSION_DENIED."""
+    """Return the schedule in the path and require each of the scopes. Raise NOT_FOUND or PERMISSION_DENIED."""
     environment, wanted = call.identity.environment_id, call.path["schedule_id"]
     store = call.node.store_of(call.identity)
 
@@ -59,7 +59,7 @@ async def find(call: Call, *scopes: str) -> Stored:
 
 
 def gone() -> ApiError:
-    """404."""
+    """Return the 404 error for a schedule."""
     return not_found("there is no such schedule")
 
 
@@ -74,7 +74,7 @@ def _may_read(call: Call, version: Version) -> bool:
 
 
 async def _definition(call: Call) -> Definition:
-    """That of the body, if the caller may make schedules of its queue; raises ApiError."""
+    """Return the definition in the body. Raise ApiError if it is invalid or the caller may not use its queue."""
     body: ScheduleDefinition = call.body.definition
     try:
         check_fields(body.task)
@@ -89,7 +89,7 @@ async def _definition(call: Call) -> Definition:
         raise error.at("definition") from None
 
 
-# ── looking ──
+# ── reading ──
 
 
 def _shown(call: Call, found: Sequence[Stored], *, sent: bool = False) -> list[dict[str, Any]]:
@@ -112,7 +112,7 @@ def _queue_names(call: Call, found: Sequence[Stored]) -> dict[str, str]:
 
 
 async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False) -> Reply:
-    """A schedule as it is now."""
+    """Return the response with a schedule's current state."""
     store = call.node.store_of(call.identity)
 
     def look() -> dict[str, Any]:
@@ -129,12 +129,12 @@ async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False
 
 
 async def get(call: Call) -> Reply:
-    """A schedule."""
+    """Return one schedule."""
     return await _reply(call, (await find(call, *READ)).schedule.name)
 
 
 async def list_schedules(call: Call) -> Reply:
-    """A page of schedules, in the order of their names."""
+    """Return a page of schedules in name order."""
     wanted, limit = call.query["name"], call.query["limit"]
     filters = {"list": "schedules", "name": wanted}
     after = call.after(filters) or ""
@@ -161,7 +161,7 @@ async def list_schedules(call: Call) -> Reply:
 
 
 async def versions(call: Call) -> Reply:
-    """The versions that are kept, the newest first."""
+    """Return the retained versions, newest first."""
     found = await find(call, *READ)
     queues = await call.on_thread(_queue_names, call, [found])
     readable = [one for one in reversed(found.schedule.versions) if _may_read(call, one)]
@@ -171,14 +171,14 @@ async def versions(call: Call) -> Reply:
 
 
 async def version(call: Call) -> Reply:
-    """One version."""
+    """Return one version."""
     found = await find(call, *READ)
     queues = await call.on_thread(_queue_names, call, [found])
     for one in found.schedule.versions:
         if str(one.number) == call.path["version"]:
             call.access.check_queue(READ, one.definition.task.queue, "the queue of this version")
             return Reply(await call.on_thread(_version, call, found, one, queues))
-    raise not_found("there is no such version, or it is not kept any more")
+    raise not_found("there is no such version, or it is no longer retained")
 
 
 def _version(call: Call, found: Stored, one: Version, queues: Mapping[str, str]) -> dict[str, Any]:
@@ -186,7 +186,7 @@ def _version(call: Call, found: Stored, one: Version, queues: Mapping[str, str])
 
 
 async def next_times(call: Call) -> Reply:
-    """When the tasks of its next ticks may start."""
+    """Return the start times of the schedule's next tasks."""
     found = await find(call, *READ)
     store = call.node.store_of(call.identity)
 
@@ -199,7 +199,7 @@ async def next_times(call: Call) -> Reply:
 
 
 async def preview(call: Call) -> Reply:
-    """When this would fire; saves nothing."""
+    """Return the times at which a trigger would fire, without saving anything."""
     body, now = call.body, call.node.store_of(call.identity).now()
     trigger = read_trigger(body.trigger, now)
     after = read_time("after", body.after, now)
@@ -208,7 +208,7 @@ async def preview(call: Call) -> Reply:
 
 
 async def firings(call: Call) -> Reply:
-    """What became of its last ticks, the newest first."""
+    """Return the outcomes of the schedule's recent ticks, newest first."""
     found = await find(call, *READ)
     state = found.schedule.state
     readable = {one.number for one in found.schedule.versions if _may_read(call, one)}
@@ -233,7 +233,7 @@ def _defined(schedule: Schedule | None, name: str, definition: Definition, now: 
 
 
 async def create(call: Call) -> Reply:
-    """Make a schedule, or find the same one."""
+    """Create a schedule, or return an existing one with the same name and definition."""
     name, definition = call.body.name, await _definition(call)
     store = call.node.store_of(call.identity)
     is_new = False
@@ -256,7 +256,7 @@ async def create(call: Call) -> Reply:
 
 
 async def add_version(call: Call) -> Reply:
-    """Another definition, from now on; the same one is no new version."""
+    """Replace a schedule's definition. An unchanged definition creates no new version."""
     found = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
     name, definition = found.schedule.name, await _definition(call)
     is_new = False
@@ -284,7 +284,7 @@ async def _note(call: Call, action: str, name: str) -> None:
 
 
 async def _change(call: Call, name: str, change: Callable[[Schedule, int], Schedule | None], action: str) -> Stored:
-    """The schedule after this change, if the caller has seen the one before."""
+    """Apply a change if the If-Match header allows it, and return the updated schedule."""
     store = call.node.store_of(call.identity)
     differs = False
 
@@ -311,12 +311,12 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
 
 
 async def pause(call: Call) -> Reply:
-    """No tick of it makes a task until it is resumed, nor afterwards."""
+    """Pause a schedule. Ticks during the pause never create tasks, even after it is resumed."""
     return await _pause(call, True)
 
 
 async def resume(call: Call) -> Reply:
-    """It goes on from now."""
+    """Resume a schedule from the current time."""
     return await _pause(call, False)
 
 
@@ -328,7 +328,7 @@ async def _pause(call: Call, paused: bool) -> Reply:
 
 
 async def delete(call: Call) -> Reply:
-    """Forget a schedule; its tasks stay."""
+    """Delete a schedule. The tasks that it created are kept."""
     name = (await find(call, *MANAGE_SCHEDULE)).schedule.name
     store = call.node.store_of(call.identity)
 
@@ -344,7 +344,7 @@ async def delete(call: Call) -> Reply:
 
 
 async def run(call: Call) -> Reply:
-    """A task of it now, whatever pause and overlap say; or of one past tick, of which there is one task."""
+    """Enqueue a schedule's task now, regardless of pause and overlap, or the single task of a past tick."""
     key = check_header_key(call.header(b"idempotency-key"))
     found = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
     store = call.node.store_of(call.identity)

@@ -1,4 +1,4 @@
-"""Accepting one task."""
+"""The route that submits one task."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from taskmq.transport.server_store import Keyed, ServingStore
 
 
 async def queue_of(call: Call, body: Any, scopes: Scopes) -> QueueRecord:
-    """The queue that a body names, if the caller may touch it; raises NOT_FOUND, PERMISSION_DENIED."""
+    """Return the queue that a body names and check the scopes. Raise NOT_FOUND or PERMISSION_DENIED."""
     queue_id = None if body.queue_id is UNSET else body.queue_id
     name = None if body.queue is UNSET else body.queue
     queue = await call.node.queue(call.identity.environment_id, queue_id=queue_id, name=name)
@@ -34,7 +34,7 @@ async def queue_of(call: Call, body: Any, scopes: Scopes) -> QueueRecord:
 
 
 async def submit(call: Call) -> Reply:
-    """Accept one task."""
+    """Submit one task."""
     body: Submit = call.body
     key = check_header_key(call.header(b"idempotency-key"))
     check_twins(body)
@@ -44,7 +44,7 @@ async def submit(call: Call) -> Reply:
     except QueueFull as full:
         if full.max_queued:
             raise
-        # Deleted a moment ago; its name may be another's by now.
+        # The queue was just deleted, and its name may now belong to another.
         call.node.forget(queue)
         return await call.submit(1, _submit, call, await queue_of(call, body, SUBMIT), key)
 
@@ -57,7 +57,7 @@ def _submit(call: Call, queue: QueueRecord, key: str) -> Reply:
 
 
 def handlers_of(messages: Iterable[Message]) -> set[tuple[str, str]]:
-    """What a worker must have, one or another, to get one of these tasks."""
+    """Return the handlers and versions of these messages. A worker needs one of them to claim any of the tasks."""
     return {(message.handler, message.version or "") for message in messages}
 
 
@@ -78,7 +78,7 @@ def accepted(
     if not duplicate:
         node.claims.arrived(call.identity.environment_id, queue_id, handlers)
     info = node.store_of(call.identity).get([task_id])[0]
-    if info is None:  # its record's retention is over, its key's own time is not
+    if info is None:  # the key has outlived the task's record
         details = {"task_id": task_id}
         raise ApiError("IDEMPOTENCY_CONFLICT", "the key belongs to a task whose record is gone", details=details)
     call.access.check_queue(SUBMIT, info.queue, "the queue of the existing task")
@@ -90,12 +90,12 @@ def accepted(
 
 
 def _publish_one(store: ServingStore, prepared: Prepared) -> tuple[bool, str]:
-    """Whether its key was known, and the task's id; raises what refuses it."""
+    """Store a submission, and return whether its key already existed and the task's id. Raise if it is rejected."""
     message = prepared.message
     assert message.key is not None
     while True:
         if prepared.too_late is None:
-            with suppress(IdempotencyConflict):  # is it one?
+            with suppress(IdempotencyConflict):  # ``same_content`` decides whether the conflict is real
                 (receipt,) = store.publish(Publish(messages=[message]))
                 return receipt.duplicate, receipt.id
         holder = store.keyed(message.queue, [message.key]).get(message.key)
@@ -106,7 +106,7 @@ def _publish_one(store: ServingStore, prepared: Prepared) -> tuple[bool, str]:
 
 
 def same_content(store: ServingStore, prepared: Prepared, holder: Keyed) -> str:
-    """The id of the task that has its key; raises IdempotencyConflict where more than the timeout differs."""
+    """Return the id of the task that holds the key. Raise IdempotencyConflict if more than the timeout differs."""
     message = prepared.message
     if holder.digest not in message.digests():
         (task,) = store.get([holder.task_id])
@@ -118,10 +118,10 @@ def same_content(store: ServingStore, prepared: Prepared, holder: Keyed) -> str:
 
 
 def conflict(message: Message, holder: str, task: TaskInfo | Message | None) -> IdempotencyConflict:
-    """The refusal that says what differs from the task that has the message's key."""
-    refusal = idempotency.refusal([(message, holder)])
-    idempotency.explain(refusal, message, holder, task)
-    return refusal
+    """Return the error that lists the differences from the task that holds the message's key."""
+    error = idempotency.refusal([(message, holder)])
+    idempotency.explain(error, message, holder, task)
+    return error
 
 
 __all__ = ["accepted", "conflict", "handlers_of", "queue_of", "same_content", "submit"]

@@ -1,9 +1,9 @@
-"""Accepting a batch, whose items each have their own answer. Essay: what a batch does not ask.
+"""The route that submits a batch, with a separate result for each item.
 
-A submit is mostly new: nobody has its keys. So the items are published without looking who holds their keys – the
-store finds that out anyway, in the transaction – and only where it refuses are the holders looked up, item by item.
-Neither are the new tasks read back. They are of one transaction, so one of them tells the time of all, and the rest of
-what is shown of a task is what was sent. Together this took a third off a batch's time.
+Most submitted keys are new. The items are therefore stored without first looking up their keys: the store detects
+conflicts in the transaction, and the holders are looked up only after a conflict. New tasks are not read back either.
+They share one transaction, so one of them gives the timestamp of all, and their other fields are those that were sent.
+Together, this saves a third of a batch's time.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from taskmq.transport.server_store import Keyed, QuotaReached, ServingStore
 
 Answers = list[dict[str, Any] | None]
 Holders = Mapping[tuple[str, str], Keyed]
-"""(queue, key) → who holds it."""
+"""A mapping from (queue, key) to the task that holds the key."""
 
 
 async def submit_batch(call: Call) -> Reply:
-    """Accept what can be accepted, all of it in one transaction."""
+    """Store all valid items in one transaction."""
     if len(call.body.items) > MAX_BATCH:
         raise too_large("batch items", MAX_BATCH, "items")
     answers: Answers = [None] * len(call.body.items)
@@ -77,7 +77,7 @@ def _submit(call: Call, wanted: dict[int, tuple[BatchItem, QueueRecord]], answer
         except ApiError as error:
             answers[index] = _refused(error.at(f"items[{index}]"))
     ids = _publish(store, prepared, answers)
-    for index in prepared.keys() - ids.keys():  # a queue that is gone is looked up again the next time
+    for index in prepared.keys() - ids.keys():  # drop the cached queue, which may have been deleted
         node.forget(wanted[index][1])
     fresh = [index for index, (_, duplicate) in ids.items() if not duplicate]
     for queue_id in {prepared[index].message.queue for index in fresh}:
@@ -96,7 +96,7 @@ def _submit(call: Call, wanted: dict[int, tuple[BatchItem, QueueRecord]], answer
 
 
 def _show(call: Call, store: ServingStore, ids: dict[int, tuple[str, bool]], answers: Answers) -> None:
-    """Answer with tasks as they are now."""
+    """Fill in the results of these items from their tasks' current state."""
     if not ids:
         return
     infos = [info for info in store.get(sorted({task_id for task_id, _ in ids.values()})) if info is not None]
@@ -107,43 +107,45 @@ def _show(call: Call, store: ServingStore, ids: dict[int, tuple[str, bool]], ans
 
 
 def _publish(store: ServingStore, prepared: dict[int, Prepared], answers: Answers) -> dict[int, tuple[str, bool]]:
-    """Publish what is new in one transaction: item → its task, and whether its key was known."""
+    """Store the new items in one transaction. Return each item's task id and whether its key already existed."""
     ids: dict[int, tuple[str, bool]] = {}
     holders: Holders = {}
     if any(item.too_late is not None for item in prepared.values()):
-        holders = _holders(store, prepared)  # a late repeat still gets its task
+        holders = _holders(store, prepared)  # a repeat after the deadline still returns its task
     while True:
         first = _sort_out(store, prepared, holders, answers, ids)
         try:
             receipts = store.publish(Publish(messages=[prepared[index].message for index in first.values()]))
         except IdempotencyConflict:
-            holders = _holders(store, prepared)  # a key is taken by other content: whose?
+            holders = _holders(store, prepared)  # find the keys that are held with different content
             continue
         except TaskMQError as error:
-            refusal = as_api_error(error)
-            if refusal.status >= 500 or isinstance(error, QuotaReached):  # all or nothing: it is sent again as a whole
+            api_error = as_api_error(error)
+            # fail the whole batch, so that the client resends it
+            if api_error.status >= 500 or isinstance(error, QuotaReached):
                 raise
-            gone = error.queue if isinstance(error, QueueFull) else None  # deleted a moment ago: the others' go in
+            # if a queue was just deleted, store the other queues' items
+            gone = error.queue if isinstance(error, QueueFull) else None
             for index in _open(prepared, answers, ids):
                 if gone in (None, prepared[index].message.queue):
-                    answers[index] = _refused(refusal)
+                    answers[index] = _refused(api_error)
             continue
         for index, receipt in zip(first.values(), receipts, strict=True):
             ids[index] = (receipt.id, receipt.duplicate)
-        for index in _open(prepared, answers, ids):  # their keys are those of items before them
+        for index in _open(prepared, answers, ids):  # these repeat the keys of earlier items
             message = prepared[index].message
             leader = first[message.queue, message.key or ""]
             task_id, other = ids[leader][0], prepared[leader].message
             if set(other.digests()).isdisjoint(message.digests()):
-                refusal = as_api_error(conflict(message, task_id, other))
-                answers[index] = _refused(refusal.at(f"items[{index}]"))
+                api_error = as_api_error(conflict(message, task_id, other))
+                answers[index] = _refused(api_error.at(f"items[{index}]"))
             else:
                 ids[index] = (task_id, True)
         return ids
 
 
 def _open(prepared: Mapping[int, Prepared], answers: Answers, ids: Mapping[int, Any]) -> list[int]:
-    """The items that are neither stored nor refused."""
+    """Return the items that are neither stored nor rejected."""
     return [index for index in prepared if index not in ids and answers[index] is None]
 
 
@@ -161,7 +163,7 @@ def _sort_out(
     answers: Answers,
     ids: dict[int, tuple[str, bool]],
 ) -> dict[tuple[str, str], int]:
-    """Answer what is known already or refused; the items to publish, one for each key."""
+    """Record the results of known and rejected items, and return the items to store, one per key."""
     first: dict[tuple[str, str], int] = {}
     for index in _open(prepared, answers, ids):
         item = prepared[index]

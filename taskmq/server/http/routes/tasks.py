@@ -1,4 +1,4 @@
-"""Looking at tasks, and changing their course: get, list, why, cancel, replay."""
+"""Routes that get, list, explain, cancel and replay tasks."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from taskmq.transport.base import Found
 from taskmq.transport.server_store import Revival, Search, ServingStore
 
 LOOK, PATIENCE = 5000, 2.0
-"""Tasks that one read of a listing looks at, and seconds after which it answers with a cursor alone."""
+"""Number of tasks that one read of a listing scans, and seconds after which an empty page with a cursor is returned."""
 REPLAYABLE = (TaskState.FAILED, TaskState.EXPIRED, TaskState.CANCELLED)
 Look = Callable[[ServingStore, str], TaskInfo | None]
 
@@ -59,7 +59,7 @@ async def _reply(call: Call, info: TaskInfo, headers: dict[str, str] | None = No
 
 
 async def get(call: Call) -> Reply:
-    """A task, at once or when it has ended."""
+    """Return a task, optionally after waiting for it to finish."""
     info = await find(call, READ)
     wait = call.query["wait_ms"] / 1000
     if wait and not info.state.terminal:
@@ -91,7 +91,7 @@ async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
 
 
 async def list_tasks(call: Call) -> Reply:
-    """A page of tasks."""
+    """Return a page of tasks."""
     node, query = call.node, call.query
     environment = call.identity.environment_id
     filters = {name: value for name, value in query.items() if name not in ("limit", "cursor") and value is not None}
@@ -128,7 +128,7 @@ async def list_tasks(call: Call) -> Reply:
 
 
 def _page(store: ServingStore, search: Search) -> Found:
-    """A page that may be short, but is empty only if nothing was found for a while."""
+    """Return a page, which may be short. It is empty only at the end, or if nothing was found before the timeout."""
     until = time.monotonic() + PATIENCE
     while True:
         found = store.search(search)
@@ -143,7 +143,7 @@ def _of_states(tasks: list[TaskInfo], query: Mapping[str, Any]) -> list[TaskInfo
 
 
 async def _queues(call: Call) -> list[str] | None:
-    """The queues that may be listed; None: all. A queue that is not there has no tasks."""
+    """Return the ids of the queues to list, or None for all. An unknown queue has no tasks."""
     query, identity = call.query, call.identity
     if query["queue_id"] is not None and query["queue"] is not None:
         raise invalid("give one of queue_id and queue", "query.queue")
@@ -161,14 +161,14 @@ async def _queues(call: Call) -> list[str] | None:
 
 
 async def why(call: Call) -> Reply:
-    """What holds a task back."""
+    """Return the reasons why a task cannot start."""
     info = await find(call, READ)
     found = [] if info.state.terminal else await call.on_thread(holds, call.node, call.identity, info)
     return Reply({"state": state_of(info), "holds": found})
 
 
 async def cancel(call: Call) -> Reply:
-    """Cancel what waits, ask what runs to stop."""
+    """Cancel a waiting task, or ask a running task to stop."""
     reason = "" if call.body is None else call.body.reason
     if len(reason.encode()) > 256:
         raise invalid("longer than 256 bytes", "reason")
@@ -177,7 +177,7 @@ async def cancel(call: Call) -> Reply:
     if info.state is TaskState.CANCELLED:
         return await _reply(call, info)
     if info.state.terminal:
-        raise ApiError("FAILED_PRECONDITION", "the task has ended", details={"state": info.state.value})
+        raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": info.state.value})
     if reason or (info.state is TaskState.RUNNING and not reserved(info)):
         await call.on_thread(note_cancel, call, info.id, reason or None)
     (state,) = await call.on_thread(store.withdraw, [info.id])
@@ -185,7 +185,7 @@ async def cancel(call: Call) -> Reply:
         await call.on_thread(cancel_steps, store, [info.id])
         call.node.conclude(call.identity.environment_id)
     if state is not None and state.terminal and state is not TaskState.CANCELLED:
-        raise ApiError("FAILED_PRECONDITION", "the task has ended", details={"state": state.value})
+        raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": state.value})
     if state is TaskState.RUNNING:
         call.workers.cancel(info.worker, info.id, info.epoch, "user")
     node.changes.tell([info.id])
@@ -194,7 +194,7 @@ async def cancel(call: Call) -> Reply:
 
 
 def note_cancel(call: Call, task_id: str, reason: str | None) -> None:
-    """Keep when and why a running task was asked to stop. Blocking."""
+    """Record when and why a task was asked to stop. Blocking."""
     now = call.node.store_of(call.identity).now()
     with suppress(Conflict), call.node.database.write() as connection:
         session_rows.request_cancel(connection, task_id, now, None if reason is None else storable(reason))
@@ -206,7 +206,7 @@ def _forget_cancel(call: Call, task_id: str) -> None:
 
 
 async def replay(call: Call) -> Reply:
-    """Queue an ended task again, with a new budget."""
+    """Enqueue a finished task again with its attempts reset."""
     body = call.body
     expected = None if body is None or body.expected_replay_count is UNSET else body.expected_replay_count
     available_at = _available_at(body)
@@ -215,18 +215,20 @@ async def replay(call: Call) -> Reply:
     if expected is not None and info.replays == expected + 1:
         return await _reply(call, info, {"Idempotency-Replayed": "true"})
     details = {"state": info.state.value, "replay_count": info.replays}
-    refused = ApiError("FAILED_PRECONDITION", "only an ended task that did not succeed is replayed", details=details)
+    not_replayable = ApiError(
+        "FAILED_PRECONDITION", "only a failed, expired or cancelled task can be replayed", details=details
+    )
     if info.state not in REPLAYABLE or (expected is not None and info.replays != expected):
-        raise refused
+        raise not_replayable
     try:
         await call.node.queue(call.identity.environment_id, queue_id=info.queue)
     except ApiError:
         gone = {"state": "queue_deleted"}
         raise ApiError("FAILED_PRECONDITION", "the task's queue is deleted", details=gone) from None
-    wish = Revival(task_id=info.id, available_at=available_at, expected=info.replays)
-    revived = await call.on_thread(store.revive, wish)
+    revival = Revival(task_id=info.id, available_at=available_at, expected=info.replays)
+    revived = await call.on_thread(store.revive, revival)
     if revived is None:
-        raise refused
+        raise not_replayable
     if info.state is TaskState.CANCELLED:
         await call.on_thread(_forget_cancel, call, info.id)
     call.node.claims.wake(call.identity.environment_id, info.queue)
@@ -245,7 +247,7 @@ def _available_at(body: Any) -> int | None:
 
 
 async def replay_many(call: Call) -> Reply:
-    """Queue failed tasks of one queue again, the oldest first."""
+    """Replay the failed tasks of one queue, oldest first."""
     if (call.body.queue_id is UNSET) is (call.body.queue is UNSET):
         raise invalid("give exactly one of queue_id and queue", "queue_id")
     queue = await queue_of(call, call.body, REPLAY)

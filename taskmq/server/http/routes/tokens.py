@@ -1,4 +1,8 @@
-"""Tokens. Nobody hands out more than he has, nor for longer; who manages environments does it in all of them."""
+"""Routes for tokens.
+
+A token cannot grant more permissions or a longer lifetime than its own. With ``environments:manage``, it manages the
+tokens of all the application's environments.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +32,11 @@ MAX_ADMIN_OVERLAP_MS = requests.DAY_MS
 """A longer overlap would be a way to copy the scopes that only ``taskmq admin`` grants."""
 
 
-# ── looking ──
+# ── reading ──
 
 
 async def whoami(call: Call) -> Reply:
-    """Who the caller is."""
+    """Return the caller's identity and scopes."""
     who = call.identity
     shown = {
         "token_id": who.token_id,
@@ -46,7 +50,7 @@ async def whoami(call: Call) -> Reply:
 
 
 async def list_tokens(call: Call) -> Reply:
-    """A page of tokens, newest first; also those that have ended."""
+    """Return a page of tokens, newest first, including revoked and expired ones."""
     limit, environment = call.query["limit"], call.query["environment_id"] or call.identity.environment_id
     filters = {"list": "tokens", "environment": environment}
     after = call.after(filters)
@@ -67,7 +71,7 @@ def _place(row: dict[str, Any]) -> str:
 
 
 async def get(call: Call) -> Reply:
-    """A token without its secret."""
+    """Return a token without its secret."""
     token_id = _named(call)
 
     def work() -> Reply:
@@ -93,7 +97,7 @@ def _times(times: dict[str, int | None]) -> dict[str, str]:
 
 
 async def create(call: Call) -> Reply:
-    """A token with rights that the caller has."""
+    """Create a token with at most the caller's permissions."""
     body: requests.NewToken = call.body
     grants, expires_at = _grants(body.scopes), _read_end(body.expires_at)
     environment = call.identity.environment_id if body.environment_id is msgspec.UNSET else body.environment_id
@@ -142,7 +146,7 @@ async def rotate(call: Call) -> Reply:
 
 
 async def narrow(call: Call) -> Reply:
-    """Leave a token only some of its rights."""
+    """Reduce a token's scopes."""
     token_id, grants = _named(call), _grants(call.body.scopes)
 
     def work() -> Reply:
@@ -161,7 +165,7 @@ async def narrow(call: Call) -> Reply:
 
 
 async def revoke(call: Call) -> Reply:
-    """End a token, on open connections too; repeatable."""
+    """Revoke a token, which also closes its open connections. This is idempotent."""
     token_id = _named(call)
 
     def work() -> Reply:
@@ -175,7 +179,7 @@ async def revoke(call: Call) -> Reply:
     return await call.on_thread(work)
 
 
-# ── what they share ──
+# ── helpers ──
 
 
 def _gone() -> ApiError:
@@ -183,7 +187,7 @@ def _gone() -> ApiError:
 
 
 def _named(call: Call) -> str:
-    """The id in the path; raises NOT_FOUND for what is none."""
+    """Return the token id in the path. Raise NOT_FOUND if it is malformed."""
     token_id = call.path["token_id"]
     if not TOKEN_ID.match(token_id):
         raise _gone()
@@ -191,10 +195,10 @@ def _named(call: Call) -> str:
 
 
 def _locked(connection: Connection, call: Call, token_id: str) -> tuple[Token, Token]:
-    """The caller's token and this one, as they are until the transaction ends; raises ApiError.
+    """Lock the caller's token and the named one for the transaction, and return both. May raise ApiError.
 
-    The caller's is read again, for what a request has been let in with may have been taken from him since, and a
-    token that he makes would outlive that.
+    The caller's token is read again because it may have been revoked or narrowed since the request was authenticated,
+    and a token that it creates would outlive that change.
     """
     own = call.identity.token_id
     found = {one: tenants.find_token(connection, one) for one in sorted({own, token_id})}
@@ -231,7 +235,7 @@ def _read_end(text: str | msgspec.UnsetType) -> int | None:
     now = SystemClock().now()
     expires_at = read_time("expires_at", text, now)
     if expires_at is not None and expires_at <= now:
-        raise invalid("it is past", "expires_at")
+        raise invalid("the time is in the past", "expires_at")
     return expires_at
 
 
@@ -247,7 +251,7 @@ def _end(wanted: int | None, *bounds: Token) -> int | None:
 
 
 def _made(connection: Connection, made: NewToken) -> Reply:
-    """A new token, and the only time its secret."""
+    """Return the response for a new token, the only one that contains its secret."""
     (row,) = tenants.list_tokens(connection, token_id=made.token_id)
     return Reply({**_shown(row), "token": made.token}, 201, {"Location": f"/v1/tokens/{made.token_id}"})
 

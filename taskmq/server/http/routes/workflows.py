@@ -1,4 +1,4 @@
-"""Starting workflows, and looking at their steps."""
+"""Routes that start workflows and list their steps."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from taskmq.transport.base import Workflows
 from taskmq.transport.server_store import ServingStore
 
 KEPT = TaskFields(handler="h").retention_ms / 1000
-"""Seconds that a workflow is kept, as other tasks are."""
+"""Retention of a workflow in seconds, the same as the default for tasks."""
 
 
 async def start(call: Call) -> Reply:
-    """Start a workflow; the answer is the task that ends with it."""
+    """Start a workflow and return its root task, which finishes when the workflow does."""
     key = check_header_key(call.header(b"idempotency-key"))
     queues = []
     for index, step in enumerate(call.body.steps):
@@ -49,7 +49,7 @@ async def start(call: Call) -> Reply:
 
 
 def _root(store: ServingStore, task_id: str) -> TaskInfo | None:
-    """The task of this id, or that of the workflow whose step it is."""
+    """Return the task with this id or, for a step, the root of its workflow."""
     (info,) = store.get([task_id])
     try:
         return None if info is None else root_of(store, info)
@@ -58,7 +58,7 @@ def _root(store: ServingStore, task_id: str) -> TaskInfo | None:
 
 
 async def steps(call: Call) -> Reply:
-    """A page of a workflow's steps, in their order."""
+    """Return a page of a workflow's steps, in order."""
     root = await find(call, READ, _root)
     if root.returned is None:
         raise not_found("the task has no steps")
