@@ -1,4 +1,7 @@
-"""Claims that name what they can run: the (handler, version) pairs, and whether they support keys (§8)."""
+"""Claims that declare the (handler, version) pairs they can run and whether they support limit keys (§8).
+
+A task is *hidden* from a claim that cannot run it.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ BOTH = [("g", ""), ("h", "")]
 
 
 def claims_take_only_the_handlers_they_name(kit: Kit) -> None:
-    """A claim that names handlers gets tasks of these; the others wait, untouched (§8)."""
+    """A claim that lists handlers gets only their tasks; other tasks stay unchanged (§8)."""
     kit.publish("g1", "g2", handler="g")
     kit.publish("h1", "h2", handler="h")
     assert kit.claim(9, handlers=H) == ["h1", "h2"]
@@ -33,7 +36,7 @@ def claims_that_name_nothing_take_what_comes(kit: Kit) -> None:
 
 
 def claims_that_can_run_nothing_get_nothing(kit: Kit) -> None:
-    """No handlers, or only such that nobody has published for, bring nothing, and no promise of more (§8)."""
+    """A claim that lists no handlers, or only handlers without tasks, is empty and does not report ``more`` (§8)."""
     kit.publish("A", handler="g")
     for handlers in ([], [("never seen", "")], [("G", "")]):
         got = kit.reserve(9, handlers=handlers)
@@ -42,7 +45,7 @@ def claims_that_can_run_nothing_get_nothing(kit: Kit) -> None:
 
 
 def claims_compare_versions_exactly(kit: Kit) -> None:
-    """A pair is exact: another version of the handler, or none, is another thing (§8)."""
+    """Versions must match exactly; a different or missing version does not match (§8)."""
     for version in ("", "1", "2"):
         kit.publish(f"v{version}", handler="h", version=version)
     assert kit.claim(9, handlers=[("h", "2")]) == ["v2"]
@@ -52,7 +55,7 @@ def claims_compare_versions_exactly(kit: Kit) -> None:
 
 
 def claims_without_keys_take_no_task_with_a_limit(kit: Kit) -> None:
-    """A claim that does not support keys passes over tasks with a limit; one that does takes them (§8)."""
+    """Only a claim that supports keys gets tasks that have a limit (§8)."""
     kit.publish("A", limit=Limit("k", 5), priority=9)
     kit.publish("B")
     assert kit.claim(9, keys=False) == ["B"]
@@ -61,7 +64,7 @@ def claims_without_keys_take_no_task_with_a_limit(kit: Kit) -> None:
 
 
 def claims_without_keys_park_nobody(kit: Kit) -> None:
-    """What is hidden is not looked at: a claim without keys parks no task of a full key (§8)."""
+    """A claim without key support does not park tasks whose key is full (§8)."""
     kit.publish("A", "B", limit=Limit("k", 1))
     assert kit.claim() == ["A"]
     assert kit.claim(9, keys=False) == []
@@ -69,7 +72,7 @@ def claims_without_keys_park_nobody(kit: Kit) -> None:
 
 
 def claims_keep_the_order_over_handlers(kit: Kit) -> None:
-    """Tasks of several handlers that a claim can run come in the order of the queue, not by handler (§8, §4)."""
+    """A claim that can run several handlers gets their tasks in queue order, not grouped by handler (§8, §4)."""
     for number in range(12):
         kit.publish(f"{number}", handler="ghi"[number % 3], priority=number % 2)
     wanted = [str(n) for odd in (1, 0) for n in range(12) if n % 2 == odd and n % 3 != 2]
@@ -83,7 +86,7 @@ def claims_keep_the_order_over_handlers(kit: Kit) -> None:
 
 
 def claims_find_the_first_they_can_run_behind_many(kit: Kit) -> None:
-    """However many unpartitioned tasks of another handler stand before it, a claim finds its own (§8)."""
+    """A claim finds a runnable task behind any number of unpartitioned tasks of another handler (§8)."""
     kit.publish(*names("g", 700), handler="g", priority=5)
     kit.publish("h", handler="h")
     got = kit.reserve(1, handlers=H)
@@ -91,7 +94,7 @@ def claims_find_the_first_they_can_run_behind_many(kit: Kit) -> None:
 
 
 def claims_find_the_first_partition_they_can_run_behind_many(kit: Kit) -> None:
-    """However many partitions are hidden from it, a claim finds the first that is not (§8)."""
+    """A claim finds the first runnable partition behind any number of hidden ones (§8)."""
     for number in range(60):
         kit.publish(f"g{number}", handler="g", partition=f"p{number}", priority=5)
     kit.publish("h", handler="h", partition="last")
@@ -110,7 +113,7 @@ def claims_do_not_see_a_partition_whose_head_they_cannot_run(kit: Kit) -> None:
 
 
 def claims_see_a_parallel_partition_up_to_what_they_cannot_run(kit: Kit) -> None:
-    """Of a parallel partition a claim gets the tasks before the first that it cannot run (§8)."""
+    """A claim gets a parallel partition's tasks up to the first one that it cannot run (§8)."""
     kit.publish("h1", "h2", handler="h", partition="x")
     kit.publish("g", handler="g", partition="x")
     kit.publish("h3", handler="h", partition="x")
@@ -120,7 +123,7 @@ def claims_see_a_parallel_partition_up_to_what_they_cannot_run(kit: Kit) -> None
 
 
 def claims_end_a_run_at_what_they_cannot_run(kit: Kit) -> None:
-    """Followers of a run are tasks that the claim can run, too (§8, §6)."""
+    """A run includes only followers that the claim can run (§8, §6)."""
     kit.publish("h1", "h2", handler="h", partition="!x")
     kit.publish("g", handler="g", partition="!x")
     kit.publish("h3", handler="h", partition="!x")
@@ -137,7 +140,7 @@ def claims_without_keys_end_a_run_at_a_limit(kit: Kit) -> None:
 
 
 def hidden_tasks_block_nobody(kit: Kit) -> None:
-    """What is hidden blocks nothing: not the unpartitioned, not other partitions, not other queues (§8)."""
+    """Hidden tasks do not block unpartitioned tasks, other partitions or other queues (§8)."""
     kit.publish("g1", handler="g", priority=9)
     kit.publish("g2", handler="g", priority=9, partition="!x")
     kit.publish("g3", handler="g", priority=9, partition="x")
@@ -149,7 +152,7 @@ def hidden_tasks_block_nobody(kit: Kit) -> None:
 
 
 def hidden_tasks_cost_no_turn_between_queues(kit: Kit) -> None:
-    """A queue whose tasks are hidden is not served, and not set back either (§8, §5)."""
+    """A queue whose tasks are hidden is skipped without losing a turn (§8, §5)."""
     kit.publish(*names("a", 3), queue="a", handler="g")
     kit.publish(*names("b", 3), queue="b", handler="h")
     assert kit.claim(2, "a", "b", handlers=H) == ["b1", "b2"]
@@ -158,7 +161,7 @@ def hidden_tasks_cost_no_turn_between_queues(kit: Kit) -> None:
 
 
 def hidden_tasks_cost_no_turn_between_partitions(kit: Kit) -> None:
-    """A partition that was hidden from claims is next for one that can run it, and has no turns to make up for (§8)."""
+    """A partition that was hidden is next for a claim that can run it, and gets no catch-up turns (§8)."""
     kit.publish(*names("x", 3), handler="g", partition="x")
     kit.publish(*names("y", 6), handler="h", partition="y")
     assert kit.claim(2, handlers=H) == ["y1", "y2"]
@@ -166,7 +169,7 @@ def hidden_tasks_cost_no_turn_between_partitions(kit: Kit) -> None:
 
 
 def hidden_tasks_make_no_band(kit: Kit) -> None:
-    """Between queues a queue competes with the first task that the claim can run (§8, §5)."""
+    """A queue competes with other queues using the first task that the claim can run (§8, §5)."""
     kit.publish("a g", queue="a", handler="g", priority=9)
     kit.publish("a h", queue="a", handler="h", priority=1)
     kit.publish("b h", queue="b", handler="h", priority=5)
@@ -174,7 +177,7 @@ def hidden_tasks_make_no_band(kit: Kit) -> None:
 
 
 def hidden_heads_of_partitions_make_no_band(kit: Kit) -> None:
-    """A hidden partition's urgent head makes no band either (§8, §5)."""
+    """The head of a hidden partition does not raise its queue's priority level (§8, §5)."""
     kit.publish("a g", queue="a", handler="g", priority=9, partition="!x")
     kit.publish("a h", queue="a", handler="h", priority=1, partition="!y")
     kit.publish("b h", queue="b", handler="h", priority=5)
@@ -182,7 +185,7 @@ def hidden_heads_of_partitions_make_no_band(kit: Kit) -> None:
 
 
 def hidden_tasks_take_no_token(kit: Kit) -> None:
-    """What is hidden starts nothing: the queue's rate and its places stay for what can run (§8)."""
+    """Hidden tasks use none of the queue's rate tokens or running slots (§8)."""
     kit.configure(rate="2/h", max_running=2)
     kit.publish(*names("g", 3), handler="g", priority=9)
     kit.publish(*names("h", 3), handler="h")
@@ -190,7 +193,7 @@ def hidden_tasks_take_no_token(kit: Kit) -> None:
 
 
 def hidden_tasks_keep_their_place(kit: Kit) -> None:
-    """A task that was hidden from many claims goes where it stood to the first that can run it (§8, §4)."""
+    """A task hidden from many claims keeps its position for the first claim that can run it (§8, §4)."""
     kit.publish("A", handler="g")
     kit.publish("B", handler="h")
     kit.publish("C", handler="g")
@@ -201,7 +204,7 @@ def hidden_tasks_keep_their_place(kit: Kit) -> None:
 
 
 def hidden_is_a_matter_of_each_claim(kit: Kit) -> None:
-    """Two workers of different handlers on one queue take turns as if alone, and a batch is n singles to each (§8)."""
+    """Workers with different handlers are scheduled independently, and a batch matches n single claims (§8)."""
     for number in range(6):
         kit.publish(f"g{number}", handler="g", partition=f"p{number % 2}")
         kit.publish(f"h{number}", handler="h", partition=f"r{number % 2}")
@@ -213,7 +216,7 @@ def hidden_is_a_matter_of_each_claim(kit: Kit) -> None:
 
 
 def hidden_tasks_come_back_hidden(kit: Kit) -> None:
-    """A retried, handed-back or lost task is hidden as before from who cannot run it (§8)."""
+    """After a retry, yield or lease expiry, a task is still hidden from claims that cannot run it (§8)."""
     kit.publish("A", handler="g", max_attempts=9)
     ways: list[Callable[[], object]] = [
         *(lambda: kit.retry("A"), lambda: kit.hand_back("A"), kit.lose_leases),
@@ -227,7 +230,7 @@ def hidden_tasks_come_back_hidden(kit: Kit) -> None:
 
 
 def settle_and_reserve_names_capabilities_too(kit: Kit) -> None:
-    """The claim of a combined exchange takes only what it can run (§8; base.py)."""
+    """The claim in a combined settle-and-reserve call gets only tasks that it can run (§8; base.py)."""
     kit.publish("A", "B", handler="g")
     kit.publish("C", handler="h")
     kit.claim(1, handlers=G)

@@ -1,4 +1,4 @@
-"""Many threads on one store (§8, §10). Schedules are left to chance; the promises hold for all of them."""
+"""Guarantees that must hold for any interleaving of many threads on one store (§8, §10)."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement
 
 
 def _reserve(kit: Kit, worker: int, limit: int) -> list[str]:
-    """Claim without the kit's memory, which is not for threads; the names."""
+    """Claim tasks and return their names, bypassing the kit's delivery records, which are not thread-safe."""
     got = kit.store.reserve(Reserve(queues=["q"], limit=limit, worker=f"w{worker}"))
     return [kit.name(delivery.id) for delivery in got.deliveries]
 
 
 def reserve_gives_each_task_to_one_worker(kit: Kit) -> None:
-    """However many claim at once, each task is claimed once and none is lost (§10.1, §10.2)."""
+    """Under concurrent claims, each task is claimed once and none is lost (§10.1, §10.2)."""
     wanted = names("T", 240)
     kit.publish(*wanted)
 
@@ -35,7 +35,7 @@ def reserve_gives_each_task_to_one_worker(kit: Kit) -> None:
 
 
 def publish_of_one_key_makes_one_task(kit: Kit) -> None:
-    """One key, one task, from however many publishers at once (§10.7)."""
+    """Concurrent enqueues with the same idempotency key create one task (§10.7)."""
     messages = [kit.message(f"T{number}", key="k", args=[1]) for number in range(16)]
     receipts = at_once(16, lambda number: kit.store.publish(Publish(messages=[messages[number]]))[0])
     assert len({receipt.id for receipt in receipts}) == 1
@@ -44,7 +44,7 @@ def publish_of_one_key_makes_one_task(kit: Kit) -> None:
 
 
 def publish_of_conflicting_keys_accepts_one(kit: Kit) -> None:
-    """Of different contents for one key at once one is stored, the others conflict with it (§7)."""
+    """Of concurrent enqueues with one key and different content, one succeeds and the others conflict (§7)."""
     messages = [kit.message(f"T{number}", key="k", args=[number]) for number in range(8)]
 
     def publish(number: int) -> str | None:
@@ -59,7 +59,7 @@ def publish_of_conflicting_keys_accepts_one(kit: Kit) -> None:
 
 
 def publish_from_many_threads_loses_nothing(kit: Kit) -> None:
-    """Batches published at once are all stored, each in its own order (§10.1, §4)."""
+    """Batches enqueued concurrently are all stored, and each keeps its order (§10.1, §4)."""
     batches = [[kit.message(f"{number} {item}") for item in range(20)] for number in range(8)]
     at_once(8, lambda number: kit.store.publish(Publish(messages=batches[number])))
     claimed = kit.claim(200)
@@ -70,7 +70,7 @@ def publish_from_many_threads_loses_nothing(kit: Kit) -> None:
 
 
 def settle_from_two_threads_is_accepted_once(kit: Kit) -> None:
-    """Of several settles of one delivery at once exactly one is accepted (§10.2)."""
+    """If one delivery is settled concurrently, exactly one outcome is accepted (§10.2)."""
     for round_number in range(10):
         name = f"T{round_number}"
         kit.publish(name)
@@ -82,7 +82,7 @@ def settle_from_two_threads_is_accepted_once(kit: Kit) -> None:
 
 
 def ordered_partitions_stay_ordered_under_load(kit: Kit) -> None:
-    """Under eight workers that retry and batch each partition succeeds in publish order, one at a time (§10.3)."""
+    """With eight workers that retry and batch, each partition's tasks succeed singly, in enqueue order (§10.3)."""
     codes = [f"!p{number}" for number in range(6)]
     for code in codes:
         kit.publish(*names(f"{code} ", 12), partition=code, max_attempts=9)
@@ -119,7 +119,7 @@ def ordered_partitions_stay_ordered_under_load(kit: Kit) -> None:
 
 
 def maintain_from_many_threads_counts_each_loss_once(kit: Kit) -> None:
-    """Any worker may do maintenance at any time: a lost task is reaped once, and blamed once (base.py, §2)."""
+    """Concurrent maintenance reaps an expired lease once and charges one attempt for it (base.py, §2)."""
     kit.publish(*names("T", 20), max_attempts=9)
     kit.claim_one_by_one(20)
     kit.advance(31)
@@ -129,12 +129,12 @@ def maintain_from_many_threads_counts_each_loss_once(kit: Kit) -> None:
 
 
 def lock_is_taken_by_one_of_many(kit: Kit) -> None:
-    """Of many owners that want a named lease at once exactly one gets it (base.py)."""
+    """When many owners request a named lease concurrently, exactly one acquires it (base.py)."""
     assert sum(at_once(16, lambda number: kit.store.lock("leader", f"o{number}", 10_000_000))) == 1
 
 
 def changes_of_two_settings_at_once_both_stand(kit: Kit) -> None:
-    """Operators who change different settings at one moment do not undo each other's work (base.py, change_queue)."""
+    """Concurrent changes to different settings do not overwrite each other (base.py, change_queue)."""
     wanted = [("weight", 1), ("max_running", 1), ("max_queued", 1)]
 
     def change(number: int) -> None:

@@ -1,8 +1,8 @@
-"""Many at once: threads on one store, processes with stores of their own, and what each held when.
+"""Run concurrent claimers in threads and processes, and record when each held a task.
 
-``most_at_once`` proves a limit from outside: a claimer *definitely* holds a task from after the claim returned until
-before its settle is called. By the machine's monotonic clock, which all processes share, no instant may see more
-definite holders than the limit allows, and a store that is exact can never fail that.
+``most_at_once`` checks a limit from outside the store. A claimer *definitely* holds a task from the return of its claim
+until it calls settle. These intervals are measured on the machine's monotonic clock, which all processes share. If the
+store enforces a limit exactly, the number of overlapping intervals can never exceed that limit.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ PROCESSES = 8
 
 Job = Callable[[Store, Connection, int], None]
 Work = Callable[[Store, int], T]
-"""What one of a crowd does with a store; told its number."""
+"""A function that one claimer runs. It receives the store and the claimer's number."""
 
 
 def at_once(count: int, job: Callable[[int], T]) -> list[T]:
-    """Run the job in so many threads that start together; their answers in order."""
+    """Run the job in ``count`` threads that start together, and return the results in thread order."""
     barrier = threading.Barrier(count)
 
     def run(number: int) -> T:
@@ -48,12 +48,12 @@ def at_once(count: int, job: Callable[[int], T]) -> list[T]:
 
 @contextmanager
 def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
-    """Fork so many processes, each with a store of its own; they begin together. Yields their pipes."""
-    context = multiprocessing.get_context("fork")  # the factory may be a lambda, which only a fork can take along
+    """Fork ``count`` processes that each open a store and start the job together. Yield their pipes."""
+    context = multiprocessing.get_context("fork")  # the factory may be a lambda, which cannot be pickled
     barrier = context.Barrier(count)
 
     def run(pipe: Connection, number: int) -> None:
-        gc.freeze()  # what the parent had open is not closed here, behind a lock that one of its threads may have held
+        gc.freeze()  # do not finalize inherited objects: that may need a lock that a parent thread held at the fork
         store = kit.open()
         barrier.wait(PATIENCE)
         job(store, pipe, number)
@@ -64,7 +64,7 @@ def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
         mine, theirs = context.Pipe()
         child = context.Process(target=run, args=(theirs, number), daemon=True)
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # other threads of the test runner only wait
+            warnings.simplefilter("ignore", DeprecationWarning)  # the test runner's other threads are idle
             child.start()
         theirs.close()
         pipes.append(mine)
@@ -82,13 +82,13 @@ def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
 
 
 def answer(pipe: Connection) -> Any:
-    """What a child sent; fails if it is silent."""
+    """Return the next value that a child process sends. Fail if none arrives before the timeout."""
     assert pipe.poll(PATIENCE), "a child process gave no answer"
     return pipe.recv()
 
 
 def answers(kit: Kit, count: int, job: Job) -> list[Any]:
-    """What each of so many children sent, in order."""
+    """Run the job in ``count`` child processes and return the value that each sent, in process order."""
     with children(kit, count, job) as pipes:
         return [answer(pipe) for pipe in pipes]
 
@@ -97,7 +97,7 @@ def answers(kit: Kit, count: int, job: Job) -> list[Any]:
 
 
 def crowd(kit: Kit, work: Work[T]) -> list[T]:
-    """The answers of fifty who do this at once: in threads, and where the store is shared in eight processes."""
+    """Run ``work`` in 50 threads, spread over eight processes if the store is shared, and return the results."""
     if not kit.store.capabilities.shared:
         return at_once(CLAIMERS, lambda number: work(kit.store, number))
 
@@ -109,7 +109,7 @@ def crowd(kit: Kit, work: Work[T]) -> list[T]:
 
 
 class Hold(NamedTuple):
-    """A task that somebody certainly held from ``since`` to ``until``, in nanoseconds of the monotonic clock."""
+    """An interval during which a claimer definitely held a task, in nanoseconds of the monotonic clock."""
 
     task_id: str
     since: int
@@ -117,7 +117,7 @@ class Hold(NamedTuple):
 
 
 def claim_and_settle(*queues: str, rounds: int = 5, limit: int = 2, depth: int = 1) -> Work[list[Hold]]:
-    """Work that claims, keeps ``depth`` claims in hands while it claims again, and acknowledges all in the end."""
+    """Return work that claims repeatedly, keeping up to ``depth`` earlier batches in flight, and acknowledges all."""
 
     def work(store: Store, number: int) -> list[Hold]:
         params = Reserve(queues=queues or ("q",), limit=limit, worker=f"w{number}")
@@ -144,17 +144,17 @@ def claim_and_settle(*queues: str, rounds: int = 5, limit: int = 2, depth: int =
 
 
 def most_at_once(holds: Iterable[Hold]) -> int:
-    """The largest number of tasks that were certainly held at one instant."""
+    """Return the largest number of tasks that were definitely held at the same time."""
     steps = [(hold.since, 1) for hold in holds] + [(hold.until, -1) for hold in holds]
     held = most = 0
-    for _, step in sorted(steps):  # at the same instant an end goes before a beginning
+    for _, step in sorted(steps):  # at equal timestamps, ends sort before starts
         held += step
         most = max(most, held)
     return most
 
 
 def each_once(holds: Iterable[Hold]) -> list[str]:
-    """The ids of the held tasks; fails if one was held twice."""
+    """Return the ids of the held tasks, asserting that no task was held twice."""
     ids = [hold.task_id for hold in holds]
     assert len(ids) == len(set(ids)), "a task was run twice"
     return ids

@@ -1,7 +1,8 @@
-"""Gates under fifty claimers at once, in eight processes where the store is shared: each is exact (§8, §10.6).
+"""Limits stay exact with 50 concurrent claimers, in eight processes if the store is shared (§8, §10.6).
 
-Two questions for each gate: when all ask once and nobody settles, exactly as many tasks are claimed as it lets through;
-and when all claim and settle on and on, nobody ever sees more of them in hands at once, and none is lost.
+Each limit is checked in two ways. When every claimer claims once and none settles, exactly the permitted number of
+tasks is claimed. When all of them claim and settle repeatedly, the number of tasks in flight never exceeds the limit,
+and no task is lost.
 """
 
 from __future__ import annotations
@@ -34,14 +35,14 @@ def _claim_once(*queues: str) -> Work[list[str]]:
 
 
 def _exactly(kit: Kit, count: int, *queues: str) -> list[str]:
-    """Fifty claim one task each and keep it: exactly so many get one. Their names."""
+    """Have 50 claimers each try to claim one task. Assert that exactly ``count`` succeed, and return the names."""
     claimed = [task_id for mine in crowd(kit, _claim_once(*queues)) for task_id in mine]
     assert len(claimed) == len(set(claimed)) == count
     return [kit.name(task_id) for task_id in claimed]
 
 
 def _all_done(kit: Kit, holds: list[list[Hold]], most: int, *queues: str, published: int) -> None:
-    """Nobody ever saw more than ``most`` in hands at once, and what they left is still there and is done once."""
+    """Assert that at most ``most`` tasks were in flight at once, and that the remaining tasks each run once."""
     flat = [hold for mine in holds for hold in mine]
     done = {kit.name(task_id) for task_id in each_once(flat)}
     assert 0 < most_at_once(flat) <= most
@@ -51,7 +52,7 @@ def _all_done(kit: Kit, holds: list[list[Hold]], most: int, *queues: str, publis
 
 
 def crowd_keeps_max_running(kit: Kit) -> None:
-    """A queue's max_running of N lets exactly N of fifty claimers have a task, and never more at once (§8, §10.6)."""
+    """With a queue's max_running=N, exactly N of 50 claimers get a task, and never more at once (§8, §10.6)."""
     kit.configure("once", max_running=7)
     kit.publish(*names("once", 60), queue="once")
     _exactly(kit, 7, "once")
@@ -62,7 +63,7 @@ def crowd_keeps_max_running(kit: Kit) -> None:
 
 
 def crowd_keeps_limits(kit: Kit) -> None:
-    """A key's limit of N, over two queues, lets exactly N of fifty have a task, and never more at once (§8, §10.6)."""
+    """With a key limit of N over two queues, exactly N of 50 claimers get a task, never more at once (§8, §10.6)."""
     for queue in ("a", "b"):
         kit.publish(*names(f"once {queue}", 30), queue=queue, limit=Limit("once", 7))
     _exactly(kit, 7, "a", "b")
@@ -75,7 +76,7 @@ def crowd_keeps_limits(kit: Kit) -> None:
 
 
 def crowd_keeps_each_task_s_own_limit(kit: Kit) -> None:
-    """Of one key, tasks of a smaller n start only while fewer than that run, however many ask (§8, §10.6)."""
+    """Under concurrent claims, a task starts only while fewer tasks of its key run than its own limit (§8, §10.6)."""
     kit.publish(*names("one", 60), limit=Limit("k", 1))
     kit.publish(*names("three", 60), limit=Limit("k", 3))
     holds = crowd(kit, claim_and_settle("q"))
@@ -85,7 +86,7 @@ def crowd_keeps_each_task_s_own_limit(kit: Kit) -> None:
 
 
 def crowd_keeps_a_partition_s_max_running(kit: Kit) -> None:
-    """A partition's max_running of N lets exactly N of fifty have a task, and never more at once (§6, §10.6)."""
+    """With a partition's max_running=N, exactly N of 50 claimers get a task, and never more at once (§6, §10.6)."""
     kit.publish(*names("once", 60), queue="once", partition="x", most=6)
     _exactly(kit, 6, "once")
     kit.publish(*names("T", 120), partition="x", most=3)
@@ -94,7 +95,7 @@ def crowd_keeps_a_partition_s_max_running(kit: Kit) -> None:
 
 
 def crowd_keeps_a_rate(kit: Kit) -> None:
-    """A bucket of N tokens lets exactly N tasks start, however many ask, and settling brings none back (§8)."""
+    """A bucket of N tokens lets concurrent claimers start exactly N tasks, and settling returns no token (§8)."""
     kit.configure(rate=Rate(count=60, per=60.0, burst=9))
     kit.publish(*names("T", 90))
     holds = crowd(kit, claim_and_settle("q"))
@@ -104,7 +105,7 @@ def crowd_keeps_a_rate(kit: Kit) -> None:
 
 
 def crowd_keeps_a_key_s_rate(kit: Kit) -> None:
-    """The same of a key's bucket: N tokens let exactly N of its tasks start, however many ask (§8)."""
+    """A key's bucket of N tokens lets concurrent claimers start exactly N tasks with that key (§8)."""
     kit.publish(*names("T", 90), limit=Limit("k", rate=Rate(count=60, per=60.0, burst=9)))
     holds = crowd(kit, claim_and_settle("q"))
     assert len(each_once([hold for mine in holds for hold in mine])) == 9
@@ -113,7 +114,7 @@ def crowd_keeps_a_key_s_rate(kit: Kit) -> None:
 
 
 def crowd_keeps_max_queued(kit: Kit) -> None:
-    """Of fifty publishers exactly as many are accepted as there is room; duplicates are answered always (§8, §7)."""
+    """Concurrent publishers fill a queue exactly to max_queued; duplicates still get a receipt (§8, §7)."""
     kit.configure(max_queued=12)
     kit.publish("first", key="k")
     messages = [kit.message(f"T{number}") for number in range(CLAIMERS)]
@@ -130,7 +131,7 @@ def crowd_keeps_max_queued(kit: Kit) -> None:
 
 
 def crowd_keeps_max_queued_beside_claimers(kit: Kit) -> None:
-    """While some publish batches and others claim, never more than max_queued wait, and no batch is split (§8)."""
+    """Concurrent enqueues and claims never exceed max_queued, and no batch is partly stored (§8)."""
     kit.configure(max_queued=9)
     batches = [[kit.message(f"{number} {item}") for item in range(4)] for number in range(CLAIMERS)]
     claims = claim_and_settle("q", rounds=3)
@@ -158,13 +159,13 @@ def _accepted(store: Store, messages: list[Message]) -> bool:
 
 
 def crowd_keeps_a_pause(kit: Kit) -> None:
-    """Once a pause has been answered, no claim of anybody that begins after it brings a task (§8)."""
+    """No claim that begins after a pause has returned gets a task (§8)."""
     kit.publish(*names("T", 400))
     paused = multiprocessing.get_context("fork").Event()
     claim = claim_and_settle("q", rounds=1, depth=0)
 
     def work(store: Store, number: int) -> tuple[int, list[tuple[int, list[Hold]]]]:
-        """When the pause was answered (told by one of them), and for each claim when it began and what it brought."""
+        """Return when the pause completed (reported by one claimer), and each claim's start time and tasks."""
         claims: list[tuple[int, list[Hold]]] = []
         at = 0
         for _ in range(2 if number == 0 else 400):
@@ -191,7 +192,7 @@ def crowd_keeps_a_pause(kit: Kit) -> None:
 
 
 def crowd_keeps_ordered_partitions(kit: Kit) -> None:
-    """Nobody ever sees two tasks of an ordered partition at once, and each starts in publish order (§6, §10.3)."""
+    """With concurrent claimers, an ordered partition's tasks run one at a time, in enqueue order (§6, §10.3)."""
     codes = [f"!p{number}" for number in range(5)]
     for code in codes:
         kit.publish(*names(f"{code} ", 30), partition=code)
@@ -205,7 +206,7 @@ def crowd_keeps_ordered_partitions(kit: Kit) -> None:
 
 
 def crowd_keeps_turns_between_queues(kit: Kit) -> None:
-    """However many claim, two backlogged queues of one band differ by at most one turn (§5, §10.5)."""
+    """With concurrent claimers, two backlogged queues at one priority differ by at most one turn (§5, §10.5)."""
     kit.configure("a", weight=3)
     kit.configure("b", weight=2)
     for queue in ("a", "b"):

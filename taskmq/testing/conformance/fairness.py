@@ -13,7 +13,7 @@ def _fill(kit: Kit, count: int, *queues: str, priority: int = 0) -> None:
 
 
 def _turns(claimed: list[str]) -> str:
-    """The queues of these tasks, one letter each: the queue's name."""
+    """Return the one-letter queue names of these tasks as a string."""
     return "".join(name[0] for name in claimed)
 
 
@@ -38,7 +38,7 @@ def reserve_shares_by_weight_within_a_batch(kit: Kit) -> None:
 
 
 def reserve_alternates_between_equal_queues(kit: Kit) -> None:
-    """Equal weights take turns, ties go by queue name, and whose task is older does not matter (§5)."""
+    """Queues of equal weight alternate, with ties broken by queue name and not by task age (§5)."""
     _fill(kit, 4, "b")
     kit.advance(60)
     _fill(kit, 4, "a", "c")
@@ -46,7 +46,7 @@ def reserve_alternates_between_equal_queues(kit: Kit) -> None:
 
 
 def reserve_breaks_ties_by_the_bytes_of_names(kit: Kit) -> None:
-    """Equal claims of queues go by their names, compared as bytes: capitals before small letters (§5, §11)."""
+    """Ties between queues are broken by name in byte order, so uppercase sorts before lowercase (§5, §11)."""
     queues = ("b", "a", "B", "a.", "_", "A")
     for queue in queues:
         kit.publish(f"in {queue}", queue=queue)
@@ -62,7 +62,7 @@ def reserve_lets_priority_beat_weight(kit: Kit) -> None:
 
 
 def reserve_compares_only_heads_of_the_band(kit: Kit) -> None:
-    """The band is the highest head priority; each claim looks at the heads anew (§5)."""
+    """Only queues with the highest head priority compete, and each claim compares the heads again (§5)."""
     kit.publish("a9", queue="a", priority=9)
     kit.publish("a1", queue="a", priority=1)
     kit.publish("b5", queue="b", priority=5)
@@ -72,7 +72,7 @@ def reserve_compares_only_heads_of_the_band(kit: Kit) -> None:
 
 
 def reserve_counts_an_aging_queue_as_band_0(kit: Kit) -> None:
-    """An urgent head of an aging queue competes as band 0 (§5)."""
+    """An aging queue competes at priority level 0, even if its head has a high priority (§5)."""
     kit.configure("a", order="aging")
     _fill(kit, 2, "a", priority=9)
     _fill(kit, 1, "b", priority=1)
@@ -81,7 +81,7 @@ def reserve_counts_an_aging_queue_as_band_0(kit: Kit) -> None:
 
 
 def reserve_counts_what_it_served(kit: Kit) -> None:
-    """Each claim adds one to its queue's ``served``, and to no other's (§5)."""
+    """Each claim increments ``served`` for its own queue only (§5)."""
     _fill(kit, 5, "a", "b")
     kit.claim(3, "a")
     assert (kit.stats("a").served, kit.stats("b").served) == (3, 0)
@@ -90,7 +90,7 @@ def reserve_counts_what_it_served(kit: Kit) -> None:
 
 
 def reserve_never_strays_more_than_one_turn(kit: Kit) -> None:
-    """While queues are backlogged in one band, |served_a/w_a - served_b/w_b| is at most one turn (§10.5)."""
+    """For backlogged queues at one priority level, |served_a/w_a - served_b/w_b| is at most one turn (§10.5)."""
     weights = {"a": 1, "b": 2, "c": 3, "d": 7}
     for queue, weight in weights.items():
         kit.configure(queue, weight=weight)
@@ -102,7 +102,7 @@ def reserve_never_strays_more_than_one_turn(kit: Kit) -> None:
 
 
 def reserve_lets_a_late_queue_catch_up_ten_turns(kit: Kit) -> None:
-    """A queue that joins after another has served very much gets at most 10 extra turns (§5, clamp)."""
+    """A queue that joins after another has served many tasks gets at most 10 extra turns (§5, clamp)."""
     _serve(kit, "a", 300)
     _fill(kit, 60, "a", "b")
     got = _turns(kit.claim_one_by_one(60, "a", "b"))
@@ -121,14 +121,14 @@ def reserve_catches_up_by_weight(kit: Kit) -> None:
 
 
 def reserve_catches_up_fully_within_ten_turns(kit: Kit) -> None:
-    """A queue that is less than ten turns behind is not clamped: it gets all of them (§5)."""
+    """A queue that is fewer than ten turns behind is not clamped and catches up fully (§5)."""
     _serve(kit, "a", 9)
     _fill(kit, 30, "a", "b")
     assert _turns(kit.claim_one_by_one(12, "a", "b")) == "bbbbbbbbb" + "aba"
 
 
 def reserve_writes_the_clamped_service_back(kit: Kit) -> None:
-    """The clamped value is what is written back: the claim of 10 behind the leader, plus one (§5, §11)."""
+    """The store saves the clamped value: ten turns behind the leader, plus one for the claim (§5, §11)."""
     _serve(kit, "a", 300)
     _fill(kit, 2, "a", "b")
     assert kit.claim(1, "a", "b") == ["b 1"]
@@ -136,7 +136,7 @@ def reserve_writes_the_clamped_service_back(kit: Kit) -> None:
 
 
 def reserve_keeps_service_over_idle_times(kit: Kit) -> None:
-    """A queue that ran empty and comes back does not monopolise the workers (§5, clamp)."""
+    """A queue that was empty for a while does not monopolise the workers (§5, clamp)."""
     _fill(kit, 5, "a")
     kit.work_off("a", "b")
     _serve(kit, "b", 100)
@@ -145,7 +145,7 @@ def reserve_keeps_service_over_idle_times(kit: Kit) -> None:
 
 
 def reserve_gives_a_batch_over_queues_as_it_gives_singles(kit: Kit) -> None:
-    """Over several queues, too, a batch of n is n single claims, and leaves the same service (§5)."""
+    """Across queues, a batch of n returns the same tasks and ``served`` counts as n single claims (§5)."""
     for way in ("batch", "single"):
         kit.configure(f"a-{way}", weight=3, max_running=9)
         kit.configure(f"b-{way}", order="aging")
@@ -161,7 +161,7 @@ def reserve_gives_a_batch_over_queues_as_it_gives_singles(kit: Kit) -> None:
 
 
 def reserve_skips_paused_queues_in_the_comparison(kit: Kit) -> None:
-    """A paused queue does not compete, and its urgent head makes no band (§5.1)."""
+    """A paused queue does not compete, and its head does not raise the priority level (§5.1)."""
     kit.configure("a", paused=True)
     _fill(kit, 2, "a", priority=9)
     _fill(kit, 2, "b", "c")
@@ -177,7 +177,7 @@ def reserve_skips_full_queues_in_the_comparison(kit: Kit) -> None:
 
 
 def reserve_takes_only_from_the_queues_it_names(kit: Kit) -> None:
-    """A claim sees its own queues only; a name given twice counts once (§5)."""
+    """A claim takes tasks only from the queues it names, and a repeated name counts once (§5)."""
     _fill(kit, 3, "a", "b", "c")
     assert _turns(kit.claim(5, "b", "b")) == "bbb"
 
@@ -190,7 +190,7 @@ def reserve_of_unknown_queues_is_empty(kit: Kit) -> None:
 
 
 def reserve_takes_no_turn_for_retries_and_hand_backs(kit: Kit) -> None:
-    """Only claims change ``served``: settling, whichever way, does not (§5.4)."""
+    """Only claims change ``served``; settling does not, whatever the outcome (§5.4)."""
     _fill(kit, 4, "a")
     kit.claim(4, "a")
     kit.ack("a 1")
@@ -201,7 +201,7 @@ def reserve_takes_no_turn_for_retries_and_hand_backs(kit: Kit) -> None:
 
 
 def reserve_never_preempts(kit: Kit) -> None:
-    """What is claimed stays claimed, whatever more urgent is published (§5)."""
+    """Enqueueing a higher-priority task never preempts a claimed task (§5)."""
     _fill(kit, 2, "a")
     kit.claim(1, "a")
     _fill(kit, 1, "b", priority=9)
@@ -211,7 +211,7 @@ def reserve_never_preempts(kit: Kit) -> None:
 
 @needs("shared")
 def reserve_is_fair_across_stores(kit: Kit) -> None:
-    """``served`` lives in the store: claims by two processes together are as fair as those by one (§5.4)."""
+    """The store keeps ``served``, so claims from two processes are as fair as claims from one (§5.4)."""
     other = kit.open()
     kit.configure("a", weight=3)
     _fill(kit, 60, "a", "b")
@@ -220,6 +220,6 @@ def reserve_is_fair_across_stores(kit: Kit) -> None:
 
 
 def _serve(kit: Kit, queue: str, count: int) -> None:
-    """Have a queue serve so many tasks alone."""
+    """Enqueue and claim ``count`` tasks in this queue alone to raise its ``served`` count."""
     kit.publish(*names(f"{queue}-old ", count), queue=queue)
     kit.work_off(queue, n=count)

@@ -1,4 +1,4 @@
-"""Gates of a queue: paused and max_running; and how settings come and stay (§8)."""
+"""Pausing a queue, its max_running limit, and how queue settings are applied and kept (§8)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq.transport.queue_config import FollowsApps
 
 
 def pause_stops_claims(kit: Kit) -> None:
-    """Nothing of a paused queue is claimed; resumed, it goes on in order (§8)."""
+    """No task is claimed from a paused queue. After it is resumed, claims continue in order (§8)."""
     kit.publish("A", "B")
     kit.store.pause_queue("q", True)
     assert kit.claim(9) == []
@@ -21,7 +21,7 @@ def pause_stops_claims(kit: Kit) -> None:
 
 
 def pause_stops_no_other_queue(kit: Kit) -> None:
-    """A gate does not stop other queues from using the workers (§8)."""
+    """Pausing a queue does not stop claims from other queues (§8)."""
     kit.publish("A", queue="a", priority=9)
     kit.publish("B", queue="b")
     kit.store.pause_queue("a", True)
@@ -29,7 +29,7 @@ def pause_stops_no_other_queue(kit: Kit) -> None:
 
 
 def pause_touches_nothing_that_is_claimed(kit: Kit) -> None:
-    """What is claimed when a queue is paused is renewed and settled as ever; nothing consumes an attempt (§8)."""
+    """Tasks claimed before a pause can still be renewed and settled, and the pause consumes no attempt (§8)."""
     kit.publish("A", "B", "C")
     kit.claim(2)
     kit.store.pause_queue("q", True)
@@ -43,14 +43,14 @@ def pause_touches_nothing_that_is_claimed(kit: Kit) -> None:
 
 
 def pause_may_come_before_the_first_task(kit: Kit) -> None:
-    """A queue that nobody has used yet can be paused (§8)."""
+    """A queue can be paused before its first use (§8)."""
     kit.store.pause_queue("q", True)
     kit.publish("A")
     assert kit.claim() == []
 
 
 def pause_by_configuration_is_a_pause(kit: Kit) -> None:
-    """``paused=True`` in the configuration stops claims until somebody resumes (§8)."""
+    """``paused=True`` in the configuration stops claims until the queue is resumed (§8)."""
     kit.configure(paused=True)
     kit.publish("A")
     assert (kit.claim(), kit.stats().config.paused) == ([], True)
@@ -59,7 +59,7 @@ def pause_by_configuration_is_a_pause(kit: Kit) -> None:
 
 
 def pause_is_shown(kit: Kit) -> None:
-    """An operator's pause is seen in the queue's settings (base.py, QueueStats)."""
+    """An operator's pause appears in the queue's settings (base.py, QueueStats)."""
     kit.configure(weight=3)
     kit.store.pause_queue("q", True)
     assert kit.stats().config == QueueConfig(weight=3, paused=True)
@@ -69,7 +69,7 @@ def pause_is_shown(kit: Kit) -> None:
 
 
 def max_running_is_never_exceeded(kit: Kit) -> None:
-    """A queue with max_running=N has at most N tasks in hands, over all batches and workers (§8)."""
+    """A queue with max_running=N has at most N tasks in flight, across all batches and workers (§8)."""
     kit.configure(max_running=3)
     kit.publish(*names("T", 10))
     assert kit.claim(2, worker="one") == ["T1", "T2"]
@@ -81,7 +81,7 @@ def max_running_is_never_exceeded(kit: Kit) -> None:
 
 
 def max_running_counts_what_is_claimed(kit: Kit) -> None:
-    """What is claimed counts as running, started or not (§8)."""
+    """A claimed task counts as running whether or not it has started (§8)."""
     kit.configure(max_running=2)
     kit.publish("A", "B", "C")
     kit.claim(2)
@@ -90,7 +90,7 @@ def max_running_counts_what_is_claimed(kit: Kit) -> None:
 
 
 def max_running_is_freed_by_every_end(kit: Kit) -> None:
-    """Ack, retry, defer, hand-back, death and a lost lease each free a slot, once (§8)."""
+    """Ack, retry, defer, yield, dead-lettering and lease expiry each free exactly one slot (§8)."""
     kit.configure(max_running=1)
     kit.publish("A", "B", max_attempts=99)
     ends: list[Callable[[], None]] = [
@@ -109,7 +109,7 @@ def max_running_is_freed_by_every_end(kit: Kit) -> None:
 
 
 def max_running_stops_no_other_queue(kit: Kit) -> None:
-    """A full queue leaves the places of a batch to others (§8)."""
+    """When one queue is at its max_running, other queues fill the batch (§8)."""
     kit.configure("a", max_running=1)
     kit.publish(*names("a", 3), queue="a", priority=9)
     kit.publish(*names("b", 3), queue="b")
@@ -117,7 +117,7 @@ def max_running_stops_no_other_queue(kit: Kit) -> None:
 
 
 def max_running_counts_followers(kit: Kit) -> None:
-    """The tasks of a run count, too (§8)."""
+    """Every task of a run counts towards max_running (§8)."""
     kit.configure(max_running=2)
     kit.publish(*names("T", 4), partition="!x")
     assert kit.claim(4) == ["T1", "T2"]
@@ -126,7 +126,7 @@ def max_running_counts_followers(kit: Kit) -> None:
 
 
 def max_running_may_change_while_tasks_run(kit: Kit) -> None:
-    """A limit that is set or lowered counts what is in hands already (§8)."""
+    """A new or lowered limit counts the tasks that are already in flight (§8)."""
     kit.publish(*names("T", 6))
     assert kit.claim(3) == ["T1", "T2", "T3"]
     kit.configure(max_running=2)
@@ -142,7 +142,7 @@ def max_running_may_change_while_tasks_run(kit: Kit) -> None:
 
 
 def max_running_survives_lost_leases(kit: Kit) -> None:
-    """A dead worker's tasks free their slots when their leases end, so the next claim has room (§8)."""
+    """A dead worker's tasks free their slots when their leases expire, in time for the next claim (§8)."""
     kit.configure(max_running=2)
     kit.publish(*names("T", 4))
     kit.claim(2)
@@ -155,7 +155,7 @@ def max_running_survives_lost_leases(kit: Kit) -> None:
 
 
 def configure_seeds_a_queue_once(kit: Kit) -> None:
-    """Config seeds a queue's settings once; later starts only report drift (base.py)."""
+    """The configuration initializes a queue's settings once; later starts only report drift (base.py)."""
     wanted = QueueConfig(weight=3, max_running=7, on_dead="hold", lease=5.0)
     assert kit.store.configure_queues({"q": wanted}) == {}
     assert kit.stats().config == wanted
@@ -165,7 +165,7 @@ def configure_seeds_a_queue_once(kit: Kit) -> None:
 
 
 def configure_tells_every_setting_that_differs(kit: Kit) -> None:
-    """Drift names each setting in which a queue differs, gates included (base.py)."""
+    """The drift report names every setting that differs, including limits (base.py)."""
     kit.configure(weight=2, max_running=5, max_queued=10, rate="5/s")
     wanted = QueueConfig(order="aging", aging_step=7.0, max_queued=11, rate="6/s", on_dead="hold", lease=4.0)
     drift = kit.store.configure_queues({"q": wanted})
@@ -173,14 +173,14 @@ def configure_tells_every_setting_that_differs(kit: Kit) -> None:
 
 
 def configure_overwrites_on_demand(kit: Kit) -> None:
-    """``apply_config=True`` overwrites (base.py)."""
+    """``apply_config=True`` overwrites the stored settings (base.py)."""
     kit.store.configure_queues({"q": QueueConfig(weight=3)})
     assert kit.store.configure_queues({"q": QueueConfig(order="aging", aging_step=5.0)}, overwrite=True) == {}
     assert kit.stats().config == QueueConfig(order="aging", aging_step=5.0)
 
 
 def configure_follows_the_app_but_for_operators(kit: Kit) -> None:
-    """What code changes takes effect at a worker's start, but for what an operator has set since (queue_config.py)."""
+    """Settings changed in code apply at worker startup, unless an operator has overridden them (queue_config.py)."""
 
     def start(**wanted: Any) -> list[tuple[Any, ...]]:
         return [tuple(one) for one in cast(FollowsApps, kit.store).follow_apps({"q": QueueConfig(**wanted)})]
@@ -194,7 +194,8 @@ def configure_follows_the_app_but_for_operators(kit: Kit) -> None:
     assert start(weight=3, max_running=6) == held
     kit.store.pause_queue("q", False)
     assert start(weight=3, max_running=7, rate="5/s") == [("q", "rate", None, Rate.parse("5/s"), False)]
-    assert start(weight=3, max_running=8, rate="5/s") == [("q", "max_running", 7, 8, False)]  # they had agreed
+    # the code and the stored value matched before
+    assert start(weight=3, max_running=8, rate="5/s") == [("q", "max_running", 7, 8, False)]
     assert kit.stats().config == QueueConfig(weight=3, max_running=8, rate="5/s")
 
 
@@ -207,7 +208,7 @@ def configure_respects_an_operator_s_pause(kit: Kit) -> None:
 
 
 def configure_seeds_a_queue_that_is_in_use(kit: Kit) -> None:
-    """A queue that has tasks but was never configured takes the first settings it is given (base.py)."""
+    """A queue that has tasks but was never configured accepts its first configuration (base.py)."""
     kit.publish("A")
     assert kit.store.configure_queues({"q": QueueConfig(max_running=1)}) == {}
     assert kit.stats().config.max_running == 1
@@ -215,7 +216,7 @@ def configure_seeds_a_queue_that_is_in_use(kit: Kit) -> None:
 
 @needs("shared")
 def max_running_is_exact_across_stores(kit: Kit) -> None:
-    """The limit is in the store: two processes together do not exceed it (§8)."""
+    """The store enforces max_running, so two processes together cannot exceed it (§8)."""
     other = kit.open()
     kit.configure(max_running=3)
     kit.publish(*names("T", 10))
@@ -226,7 +227,7 @@ def max_running_is_exact_across_stores(kit: Kit) -> None:
 
 
 def change_of_one_setting_leaves_the_others(kit: Kit) -> None:
-    """An operator's pause, and every other setting, survives a change of one (base.py, change_queue)."""
+    """Changing one setting preserves all others, including an operator's pause (base.py, change_queue)."""
     kit.configure(weight=3, max_running=2)
     kit.store.pause_queue("q", True)
     assert kit.store.change_queue("q", {"weight": 5}).paused

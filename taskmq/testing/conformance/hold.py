@@ -6,7 +6,7 @@ from taskmq.testing.conformance.kit import Kit
 
 
 def die_with_hold_stops_an_ordered_partition(kit: Kit) -> None:
-    """A dead task stops its ordered partition, whatever time passes and whatever is published (§6)."""
+    """A dead task stops its ordered partition, regardless of elapsed time and new tasks (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x")
     kit.claim()
@@ -19,7 +19,7 @@ def die_with_hold_stops_an_ordered_partition(kit: Kit) -> None:
 
 
 def die_with_hold_shows_who_holds(kit: Kit) -> None:
-    """The partition tells whose death stopped it, even when nothing else is in it (§6; base.py)."""
+    """A held partition reports the dead task that stopped it, even if it has no other tasks (§6; base.py)."""
     kit.configure(on_dead="hold")
     kit.publish("A", partition="!x")
     kit.claim()
@@ -30,7 +30,7 @@ def die_with_hold_shows_who_holds(kit: Kit) -> None:
 
 
 def die_with_hold_stops_nobody_else(kit: Kit) -> None:
-    """Other partitions, parallel ones and unpartitioned tasks go on (§6)."""
+    """A hold does not affect other ordered partitions, parallel partitions or unpartitioned tasks (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "A2", partition="!x")
     kit.publish("B", partition="!y")
@@ -47,7 +47,7 @@ def die_with_hold_stops_nobody_else(kit: Kit) -> None:
 
 
 def lost_last_attempt_with_hold_stops_its_partition(kit: Kit) -> None:
-    """A task that is dead because its leases ended stops its partition like any dead task (§6, §2)."""
+    """A task dead-lettered because of expired leases stops its partition like any other dead task (§6, §2)."""
     kit.configure(on_dead="hold")
     kit.publish("A", partition="!x", max_attempts=1)
     kit.publish("B", partition="!x")
@@ -61,7 +61,7 @@ def lost_last_attempt_with_hold_stops_its_partition(kit: Kit) -> None:
 
 
 def retry_with_hold_stops_nothing(kit: Kit) -> None:
-    """Only death holds: retries block until their delay is over (§6)."""
+    """A retry does not hold the partition; it blocks it only until the delay ends (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x")
     kit.claim()
@@ -71,7 +71,7 @@ def retry_with_hold_stops_nothing(kit: Kit) -> None:
 
 
 def cancel_and_expiry_with_hold_stop_nothing(kit: Kit) -> None:
-    """A cancelled or expired head is not dead: the next one goes (§6)."""
+    """A cancelled or expired head does not hold its partition (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", partition="!x")
     kit.publish("B", partition="!x", expires=10)
@@ -82,7 +82,7 @@ def cancel_and_expiry_with_hold_stop_nothing(kit: Kit) -> None:
 
 
 def hold_is_a_setting_of_the_queue(kit: Kit) -> None:
-    """Of two queues only the one with on_dead="hold" holds (§6)."""
+    """A hold applies only in a queue that has on_dead="hold" (§6)."""
     kit.configure("strictly", on_dead="hold")
     for queue in ("strictly", "lenient"):
         kit.publish(f"{queue} A", f"{queue} B", queue=queue, partition="!x")
@@ -92,7 +92,7 @@ def hold_is_a_setting_of_the_queue(kit: Kit) -> None:
 
 
 def die_with_hold_outlives_the_record(kit: Kit) -> None:
-    """A hold lasts until an operator ends it, also when the dead head's record is past its retention (§6)."""
+    """A hold lasts until an operator ends it, even after the dead head's retention period (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", partition="!x", retention=5)
     kit.publish("B", partition="!x")
@@ -106,7 +106,7 @@ def die_with_hold_outlives_the_record(kit: Kit) -> None:
 
 
 def purge_of_a_held_head_frees_its_partition(kit: Kit) -> None:
-    """An operator who drops the dead head has dealt with it: the partition goes on (§6)."""
+    """Purging the dead head releases its partition (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x")
     kit.claim()

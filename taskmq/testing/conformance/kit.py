@@ -1,10 +1,10 @@
-"""Kit: a store on a fake clock, spoken to in the words of the model, with names instead of ids.
+"""Drive a store on a fake clock, referring to tasks by name instead of by id.
 
-Each task has a name that the scenario gives it; ``claim`` returns names, and what is done to a delivery names the task
-whose *newest* delivery is meant. To speak of an older delivery, keep ``kit.delivery(name)`` from before.
+A scenario names each task. ``claim`` returns names, and methods that act on a delivery take a task's name and use its
+*newest* delivery. To act on an older delivery, save ``kit.delivery(name)`` before the task is claimed again.
 
-Verbs that must succeed in nearly every scenario (``ack``, ``retry`` …) assert that they did; where refusal is the
-point, ``settle`` and ``renew`` return the store's answer.
+Operations that nearly always have to succeed (``ack``, ``retry`` and so on) assert that they did. To test a rejection,
+use ``settle`` or ``renew``, which return the store's response.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from taskmq.transport.base import (
 
 
 class Kit(Places):
-    """One store in one place, and the names of its tasks."""
+    """A store in its own test database, with helpers that refer to its tasks by name."""
 
     def __init__(self, factory: Factory, place: Path) -> None:
         self._ids: dict[str, str] = {}
@@ -74,7 +74,11 @@ class Kit(Places):
         task_id: str | None = None,
         **fields: Any,
     ) -> Message:
-        """A message with this name; durations are seconds from now, ``most`` is the partition's max_running."""
+        """Build a message and register its name.
+
+        Durations are in seconds. ``delay``, ``expires`` and ``deadline`` are relative to the current time. ``most`` is
+        the partition's ``max_running``.
+        """
         envelope = Envelope(
             args=msgspec.Raw(msgspec.json.encode(list(args))),
             timeout=None if timeout is None else us(timeout),
@@ -99,11 +103,11 @@ class Kit(Places):
         return message
 
     def publish(self, *names: str, queue: str = "q", store: Store | None = None, **options: Any) -> list[Receipt]:
-        """Publish a task of each name, all with the same options, in one batch."""
+        """Enqueue one task per name in a single batch, all with the same options."""
         return self.publish_all([self.message(name, queue, **options) for name in names], store)
 
     def publish_all(self, messages: Sequence[Message], store: Store | None = None) -> list[Receipt]:
-        """Publish this batch as an app does."""
+        """Enqueue a batch of messages as an app does, and return the receipts."""
         to = store or self.store
         return idempotency.publish(to, messages, lambda batch: to.publish(Publish(messages=batch)))
 
@@ -118,7 +122,7 @@ class Kit(Places):
         store: Store | None = None,
         **capabilities: Any,
     ) -> Reserved:
-        """One reserve as the store answers it (queue ``q`` unless named), by a worker with these capabilities."""
+        """Call ``Store.reserve`` once with these capabilities and return the response. The default queue is ``q``."""
         params = Reserve(queues=queues or ("q",), limit=n, worker=worker, lease=us(lease), **capabilities)
         got = (store or self.store).reserve(params)
         for delivery in got.deliveries:
@@ -126,7 +130,7 @@ class Kit(Places):
         return got
 
     def claim(self, n: int = 1, *queues: str, **options: Any) -> list[str]:
-        """Names of what one worker gets who asks for n tasks, and again while the store says ``more``."""
+        """Claim up to ``n`` tasks and return their names. Repeat an empty claim while the store reports ``more``."""
         for _ in range(MANY_ROUNDS):
             got = self.reserve(n, *queues, **options)
             if got.deliveries or not got.more:
@@ -134,11 +138,11 @@ class Kit(Places):
         raise AssertionError("reserve says more for ever and brings nothing")
 
     def claim_one_by_one(self, n: int, *queues: str, **options: Any) -> list[str]:
-        """Names of what n single claims get."""
+        """Make ``n`` claims of one task each and return the names of the claimed tasks."""
         return [name for _ in range(n) for name in self.claim(1, *queues, **options)]
 
     def work_off(self, *queues: str, n: int = 1) -> list[str]:
-        """Claim n at a time and acknowledge all, until nothing is left; names in the order of execution."""
+        """Claim and acknowledge ``n`` tasks at a time until a claim is empty. Return the names in claim order."""
         done: list[str] = []
         for _ in range(MANY_ROUNDS):
             names = self.claim(n, *queues)
@@ -149,26 +153,26 @@ class Kit(Places):
         raise AssertionError("the work never ends")
 
     def name(self, task_id: str) -> str:
-        """The name of a task."""
+        """Return the name of the task with this id."""
         return self._names[task_id]
 
     def id(self, name: str) -> str:
-        """The id of a task."""
+        """Return the id of the named task."""
         return self._ids[name]
 
     def delivery(self, name: str) -> Delivery:
-        """The newest delivery of a task."""
+        """Return the newest delivery of the named task."""
         return self._held[name]
 
     # ── settle, extend ──
 
     def settle(self, of: str | Delivery, outcome: Outcome, store: Store | None = None) -> bool:
-        """End a delivery; returns whether the store accepted it."""
+        """Settle a delivery and return whether the store accepted the outcome."""
         (accepted,) = self.settle_all([(of, outcome)], store)
         return accepted
 
     def settle_all(self, items: Iterable[tuple[str | Delivery, Outcome]], store: Store | None = None) -> list[bool]:
-        """End deliveries in one call."""
+        """Settle several deliveries in one call and return whether each outcome was accepted."""
         settlements = [Settlement(self._delivery(of), outcome) for of, outcome in items]
         return (store or self.store).settle(Settle(items=settlements))
 
@@ -179,85 +183,85 @@ class Kit(Places):
         assert self.settle(name, outcome), f"{type(outcome).__name__} of {name} was refused"
 
     def ack(self, *names: str, result: Any = None) -> None:
-        """These succeed, in this order."""
+        """Acknowledge the named tasks in the given order."""
         encoded = None if result is None else msgspec.json.encode(result)
         accepted = self.settle_all([(name, Ack(encoded)) for name in names])
         assert all(accepted), f"ack of {names} was refused: {accepted}"
 
     def retry(self, name: str, delay: float = 0, error: str | None = None, partition: bool = False) -> None:
-        """It failed and shall run again after the delay."""
+        """Fail the task's current attempt and schedule a retry after ``delay`` seconds."""
         self._must(name, Retry(us(delay), error, partition=partition))
 
     def defer(self, name: str, delay: float, partition: bool = False) -> None:
-        """Its handler asks to be run later."""
+        """Defer the task by ``delay`` seconds without consuming an attempt."""
         self._must(name, Defer(us(delay), partition))
 
     def hand_back(self, name: str) -> None:
-        """It was never started and goes back."""
+        """Return a claimed task that was never started to its queue."""
         self._must(name, Yield())
 
     def die(self, name: str, reason: str = "failed", error: str | None = "E: gone") -> None:
-        """It goes to the dead letters."""
+        """Move the task to the dead letters."""
         self._must(name, Dead(reason, error))
 
     def renew(self, of: str | Delivery, started: bool = False, progress: Progress | None = None) -> Renewed:
-        """Renew one lease; returns the store's answer."""
+        """Renew one lease and return the store's response."""
         (answer,) = self.store.extend(Extend(items=[Renewal(self._delivery(of), started, progress)]))
         return answer
 
     def start(self, *names: str) -> None:
-        """Say that these handlers have been started."""
+        """Mark the named tasks as started."""
         answers = self.store.extend(Extend(items=[Renewal(self._held[name], True) for name in names]))
         assert all(answer.lease_until is not None for answer in answers), f"a lease of {names} is lost"
 
     # ── operators ──
 
     def configure(self, queue: str = "q", **settings: Any) -> None:
-        """Give a queue these settings, whatever it had."""
+        """Replace a queue's settings."""
         self.store.configure_queues({queue: QueueConfig(**settings)}, overwrite=True)
 
     def cancel(self, *names: str) -> list[TaskState | None]:
-        """Cancel these; returns the state each is in now."""
+        """Cancel the named tasks and return the resulting state of each."""
         return self.store.cancel([self._ids[name] for name in names])
 
     def replay(self, *names: str, queue: str | None = None) -> list[bool]:
-        """Replay these dead letters."""
+        """Replay the named dead letters and return whether each was replayed."""
         return self.store.replay([self._ids[name] for name in names], queue)
 
     def look(self, name: str) -> TaskInfo | None:
-        """What the store knows of a task."""
+        """Return the task's record, or None if it does not exist."""
         return self.store.get([self._ids[name]])[0]
 
     def info(self, name: str) -> TaskInfo:
-        """What the store knows of a task that must be there."""
+        """Return the task's record, asserting that it exists."""
         info = self.look(name)
         assert info is not None, f"{name} is gone"
         return info
 
     def states(self, *names: str) -> list[TaskState | None]:
-        """The state each of these is in; None for what is not there."""
+        """Return the state of each named task, or None for a task that does not exist."""
         infos = self.store.get([self._ids[name] for name in names])
         return [None if info is None else info.state for info in infos]
 
     def state(self, name: str) -> TaskState | None:
-        """The state it is in; None when it is not there."""
+        """Return the task's state, or None if the task does not exist."""
         return self.states(name)[0]
 
     def find(self, **conditions: Any) -> list[str]:
-        """Names of the tasks that one page of a listing shows."""
+        """Return the names of the tasks on one page of search results."""
         return [self.name(info.id) for info in self.store.find(Find(**conditions)).tasks]
 
     def stats(self, queue: str = "q") -> QueueStats:
-        """A queue as it stands."""
+        """Return a queue's current statistics."""
         (stats,) = self.store.stats([queue])
         return stats
 
     def partition(self, code: str, queue: str = "q") -> PartitionInfo | None:
-        """A partition as it stands; None when nothing is left of it."""
+        """Return a partition's current state, or None if the store has no record of the partition."""
         return next(iter(self.store.partitions(queue, [code])), None)
 
     def limit(self, key: str) -> tuple[int, int]:
-        """How many tasks of this limit's key run, and how many are parked."""
+        """Return the numbers of running and parked tasks for a limit key."""
         info = next(iter(self.store.limits([key])), None)
         return (info.running, info.parked) if info is not None else (0, 0)
 
@@ -267,12 +271,12 @@ def _from_now(seconds: float | None) -> Moment | None:
 
 
 def names(prefix: str, count: int) -> list[str]:
-    """``count`` names: prefix1, prefix2, …"""
+    """Return ``count`` numbered names: prefix1, prefix2 and so on."""
     return [f"{prefix}{number}" for number in range(1, count + 1)]
 
 
 def needs(*capabilities: str) -> Callable[[Callable[[Kit], None]], Callable[[Kit], None]]:
-    """A scenario that only stores with these capabilities can be asked."""
+    """Mark a scenario as applying only to stores with these capabilities."""
 
     def mark(scenario: Callable[[Kit], None]) -> Callable[[Kit], None]:
         scenario.needs = capabilities  # type: ignore[attr-defined]
@@ -285,6 +289,6 @@ __all__ = ["LEASE", "SECOND", "Factory", "Kit", "names", "needs", "us"]
 
 
 def occupy(kit: Kit, limit: Limit, name: str = "running", queue: str = "q") -> None:
-    """A task takes a slot of a key and keeps it."""
+    """Enqueue and claim a task that occupies one slot of the limit key for ten hours."""
     kit.publish(name, queue=queue, limit=limit)
     assert kit.claim(1, queue, lease=36_000) == [name]

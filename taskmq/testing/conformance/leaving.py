@@ -1,4 +1,4 @@
-"""Tasks that a worker has met and cannot run: it leaves them to others, and out of its further claims (§8)."""
+"""A worker returns tasks that it cannot run and excludes them from its later claims (§8)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _leave(kit: Kit, names: Iterable[str], version: str = "!") -> None:
 
 
 def claims_leave_out_what_they_name(kit: Kit) -> None:
-    """A claim gets everything but the pairs that it leaves to others; these wait, untouched (§8)."""
+    """A claim gets all tasks except those of the (handler, version) pairs it excludes, which stay unchanged (§8)."""
     kit.publish("g", handler="g")
     kit.publish("h", handler="h")
     kit.publish("g2", handler="g", version="2")
@@ -33,7 +33,7 @@ def claims_leave_out_what_they_name(kit: Kit) -> None:
 
 
 def claims_leave_out_what_they_can_run(kit: Kit) -> None:
-    """What a claim leaves to others it does not get, even if it names it among what it can run (§8)."""
+    """An exclusion applies even if the claim also lists the pair as one that it can run (§8)."""
     kit.publish("g", handler="g")
     kit.publish("h", handler="h")
     kit.publish("i", handler="i")
@@ -41,7 +41,7 @@ def claims_leave_out_what_they_can_run(kit: Kit) -> None:
 
 
 def claims_without_keys_leave_out_too(kit: Kit) -> None:
-    """A claim may leave out handlers and tasks with a limit at once (§8)."""
+    """A claim can exclude both handlers and tasks that have a limit (§8)."""
     kit.publish("g", handler="g")
     kit.publish("limited", handler="h", limit=Limit("k", 1))
     kit.publish("h", handler="h")
@@ -49,7 +49,7 @@ def claims_without_keys_leave_out_too(kit: Kit) -> None:
 
 
 def claims_do_not_see_a_partition_whose_head_they_leave_out(kit: Kit) -> None:
-    """A head that a claim leaves to others keeps its partition waiting for them; other partitions go on (§8)."""
+    """If a claim excludes a partition's head, that partition waits and the others continue (§8)."""
     kit.publish("g", handler="g", partition="!x")
     kit.publish("h", handler="h", partition="!x")
     kit.publish("y", handler="h", partition="!y")
@@ -58,7 +58,7 @@ def claims_do_not_see_a_partition_whose_head_they_leave_out(kit: Kit) -> None:
 
 
 def claims_leave_out_in_each_queue(kit: Kit) -> None:
-    """What a claim leaves to others it leaves in all its queues, and gets the rest in their order (§8, §5)."""
+    """A claim's exclusions apply to all its queues, and the remaining tasks keep their order (§8, §5)."""
     for queue in ("a", "b"):
         kit.publish(f"{queue} g", queue=queue, handler="g", priority=9)
         kit.publish(f"{queue} h", queue=queue, handler="h")
@@ -67,7 +67,7 @@ def claims_leave_out_in_each_queue(kit: Kit) -> None:
 
 
 def wait_ignores_what_the_claims_leave_out(kit: Kit) -> None:
-    """What a worker leaves to others is no work for it, in partitions or out; anything else is (base.py)."""
+    """``wait`` ignores excluded tasks, partitioned or not, and returns for any other task (base.py)."""
     kit.publish("g1", handler="g")
     kit.publish("g2", handler="g", partition="!x")
     kit.publish("g3", handler="g", partition="x")
@@ -82,7 +82,7 @@ def wait_ignores_what_the_claims_leave_out(kit: Kit) -> None:
 
 
 def left_tasks_go_back_to_their_place(kit: Kit) -> None:
-    """A task that a worker leaves to others is where it was, at once and unblamed (§8, §2)."""
+    """A task left to other workers returns to its position immediately and consumes no attempt (§8, §2)."""
     kit.publish("A", "B", "C", handler="h", max_attempts=1, expires=60)
     assert kit.claim(2) == ["A", "B"]
     kit.start("A", "B")
@@ -97,7 +97,7 @@ def left_tasks_go_back_to_their_place(kit: Kit) -> None:
 
 
 def left_tasks_are_of_another_version(kit: Kit) -> None:
-    """What is left has the version and the body that its worker gave it, and claims can leave just that out (§8)."""
+    """A returned task gets the version and body set by its worker, and claims can exclude that version (§8)."""
     kit.publish("A", "B", handler="h")
     assert kit.claim(1) == ["A"]
     _leave(kit, "A")
@@ -112,7 +112,7 @@ def left_tasks_are_of_another_version(kit: Kit) -> None:
 
 
 def left_tasks_may_get_their_old_version_again(kit: Kit) -> None:
-    """A task can be left again, as of any version (§8)."""
+    """A task can be returned repeatedly, each time with any version (§8)."""
     kit.publish("A", handler="h")
     for version in ("!", "!", "", "2", "!"):
         assert kit.claim(1) == ["A"]
@@ -122,7 +122,7 @@ def left_tasks_may_get_their_old_version_again(kit: Kit) -> None:
 
 
 def left_tasks_are_counted_once(kit: Kit) -> None:
-    """However often a task is left, it is one that is ready (§8, §10)."""
+    """A task counts as one ready task however often it is returned (§8, §10)."""
     kit.publish("A", handler="h")
     for version in ("!", "!", ""):
         assert kit.claim(1) == ["A"]
@@ -131,7 +131,7 @@ def left_tasks_are_counted_once(kit: Kit) -> None:
 
 
 def left_heads_wait_in_their_place(kit: Kit) -> None:
-    """In an ordered partition a task that is left waits in its place, with all behind it, also of its run (§8, §6)."""
+    """A task returned to an ordered partition keeps its position and blocks later tasks, even in its run (§8, §6)."""
     kit.publish("A", "B", "C", handler="h", partition="!x")
     assert kit.claim(2) == ["A", "B"]
     _leave(kit, "A")
@@ -140,7 +140,7 @@ def left_heads_wait_in_their_place(kit: Kit) -> None:
 
 
 def left_tasks_of_parallel_partitions_wait_in_their_place(kit: Kit) -> None:
-    """In a parallel partition, too, a task that is left stands where it stood (§8, §6)."""
+    """A task returned to a parallel partition keeps its position (§8, §6)."""
     kit.publish("A", "B", handler="h", partition="x")
     kit.publish("C", handler="h", partition="y")
     assert kit.claim(1) == ["A"]
@@ -150,7 +150,7 @@ def left_tasks_of_parallel_partitions_wait_in_their_place(kit: Kit) -> None:
 
 
 def left_tasks_free_their_slot(kit: Kit) -> None:
-    """What is left takes no slot of its limit's key, and has its limit as before (§8)."""
+    """A returned task frees its slot of the limit key and keeps its limit (§8)."""
     kit.publish("A", "B", handler="h", limit=Limit("k", 1))
     assert kit.claim(9) == ["A"]
     _leave(kit, "A")
@@ -161,7 +161,7 @@ def left_tasks_free_their_slot(kit: Kit) -> None:
 
 
 def left_tasks_can_be_cancelled(kit: Kit) -> None:
-    """A task that was asked to stop ends when it is left, and one that waits for others can be cancelled (§8, §2)."""
+    """Returning a task completes a pending cancellation, and a returned task can be cancelled (§8, §2)."""
     kit.publish("A", "B", handler="h")
     kit.claim(2)
     kit.cancel("A")
@@ -172,7 +172,7 @@ def left_tasks_can_be_cancelled(kit: Kit) -> None:
 
 
 def left_tasks_keep_their_key(kit: Kit) -> None:
-    """What a key was published with is compared with the content of then, whatever a worker has added (§8, §7)."""
+    """Idempotency checks use the originally enqueued content, regardless of a worker's changes (§8, §7)."""
     kit.publish("A", handler="h", key="k")
     kit.claim(1)
     _leave(kit, "A")
@@ -181,7 +181,7 @@ def left_tasks_keep_their_key(kit: Kit) -> None:
 
 
 def the_same_exchange_leaves_out_what_it_has_left(kit: Kit) -> None:
-    """A worker can leave a task and claim the next ones in one exchange, and does not get it again (§8; base.py)."""
+    """A worker can return a task and claim more in one call without getting the same task again (§8; base.py)."""
     kit.publish("A", "B", "C", handler="h")
     kit.claim(2)
     settle = Settle(items=[Settlement(kit.delivery("A"), Leave("!", BODY)), Settlement(kit.delivery("B"), Ack())])
@@ -193,7 +193,7 @@ def the_same_exchange_leaves_out_what_it_has_left(kit: Kit) -> None:
 
 
 def only_who_holds_a_task_can_leave_it(kit: Kit) -> None:
-    """A worker whose lease was lost changes nothing of the task (§8, §2)."""
+    """A worker that has lost its lease cannot change the task by returning it (§8, §2)."""
     kit.publish("A", handler="h")
     kit.claim(1)
     stale = kit.delivery("A")

@@ -1,4 +1,4 @@
-"""A free slot is never left idle: when the task that stood in line for it cannot take it, another one does (§8)."""
+"""A free slot of a limit key is never left idle: if the unparked task cannot use it, another task does (§8)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ ONE = Limit("k", 1)
 
 
 def _free(kit: Kit) -> None:
-    """The slot is free, and a claim that may take nothing has put the first parked task back in line."""
+    """Free the slot, then unpark the first parked task with a claim that cannot take any task."""
     kit.ack("running")
     kit.configure(max_running=kit.stats().running + 1)
     kit.publish("blocker", priority=9)
@@ -19,7 +19,7 @@ def _free(kit: Kit) -> None:
 
 
 def slot_missed_by_a_cancelled_task_goes_to_the_next(kit: Kit) -> None:
-    """A task that came back for a slot and is cancelled leaves it to the next one (policy/limits.py)."""
+    """If an unparked task is cancelled, its slot goes to the next task (policy/limits.py)."""
     occupy(kit, ONE)
     kit.publish("A", "B", limit=ONE)
     _free(kit)
@@ -28,7 +28,7 @@ def slot_missed_by_a_cancelled_task_goes_to_the_next(kit: Kit) -> None:
 
 
 def slot_missed_by_an_expired_task_goes_to_the_next(kit: Kit) -> None:
-    """A task that came back for a slot and expires leaves it to the next one (policy/limits.py)."""
+    """If an unparked task expires, its slot goes to the next task (policy/limits.py)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE, expires=5)
     kit.publish("B", limit=ONE)
@@ -38,7 +38,7 @@ def slot_missed_by_an_expired_task_goes_to_the_next(kit: Kit) -> None:
 
 
 def slot_missed_by_a_skipped_head_goes_to_the_next(kit: Kit) -> None:
-    """A head that came back for a slot and is skipped leaves it to the next one (policy/limits.py)."""
+    """If an unparked partition head is skipped, its slot goes to the next task (policy/limits.py)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     assert kit.claim(9) == []
@@ -49,7 +49,7 @@ def slot_missed_by_a_skipped_head_goes_to_the_next(kit: Kit) -> None:
 
 
 def slot_missed_by_a_paused_partition_goes_to_another(kit: Kit) -> None:
-    """While a partition is paused, its tasks leave their slots to others, before and after they came back (§8)."""
+    """Tasks of a paused partition leave their slots to others, whether paused before or after unparking (§8)."""
     for early in (True, False):
         kit.store.flush()
         occupy(kit, ONE)
@@ -67,7 +67,7 @@ def slot_missed_by_a_paused_partition_goes_to_another(kit: Kit) -> None:
 
 
 def slot_missed_by_a_blocked_partition_goes_to_another(kit: Kit) -> None:
-    """While a retry blocks a partition as a whole, its tasks leave their slots to others (§8, §6)."""
+    """While a retry blocks a whole partition, slots go to tasks outside that partition (§8, §6)."""
     for early in (True, False):
         kit.store.flush()
         kit.publish("first", partition="x", max_attempts=9)
@@ -87,7 +87,7 @@ def slot_missed_by_a_blocked_partition_goes_to_another(kit: Kit) -> None:
 
 
 def slot_missed_by_a_full_partition_goes_to_another(kit: Kit) -> None:
-    """While a partition is at its max_running, its tasks leave their slots to others (§8, §6)."""
+    """While a partition is at its max_running, slots go to tasks outside that partition (§8, §6)."""
     for early in (True, False):
         kit.store.flush()
         if early:
@@ -106,7 +106,7 @@ def slot_missed_by_a_full_partition_goes_to_another(kit: Kit) -> None:
 
 
 def slot_missed_by_a_head_that_was_overtaken_goes_to_another(kit: Kit) -> None:
-    """A more urgent task before a head that stands for a slot leaves that slot to others (§8, §6)."""
+    """If a higher-priority task overtakes an unparked head, the head's slot goes to another task (§8, §6)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     assert kit.claim(9) == []
@@ -119,7 +119,7 @@ def slot_missed_by_a_head_that_was_overtaken_goes_to_another(kit: Kit) -> None:
 
 
 def slot_missed_by_a_more_urgent_task_of_its_key_is_taken_by_that(kit: Kit) -> None:
-    """A more urgent task of the same key takes the slot; the one that stood for it waits again (§8, §4)."""
+    """A higher-priority task with the same key takes the slot, and the unparked task waits again (§8, §4)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE)
     _free(kit)
@@ -131,7 +131,7 @@ def slot_missed_by_a_more_urgent_task_of_its_key_is_taken_by_that(kit: Kit) -> N
 
 
 def slot_missed_in_one_queue_goes_to_another_queue(kit: Kit) -> None:
-    """What a stopped partition leaves is there for other queues' tasks of the key, too (§8)."""
+    """A slot that a stopped partition cannot use is available to the key's tasks in other queues (§8)."""
     occupy(kit, ONE)
     kit.publish("A", partition="x", limit=ONE)
     kit.publish("B", queue="other", limit=ONE)
@@ -141,7 +141,7 @@ def slot_missed_in_one_queue_goes_to_another_queue(kit: Kit) -> None:
 
 
 def slot_freed_while_its_partition_is_held_goes_to_another(kit: Kit) -> None:
-    """A dead head with on_dead="hold" frees its slot; what it holds up leaves it to others (§8, §6)."""
+    """With on_dead="hold", a dead head's slot goes to a task outside the held partition (§8, §6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "A2", partition="!x", limit=ONE)
     kit.publish("B", limit=ONE)
@@ -151,7 +151,7 @@ def slot_freed_while_its_partition_is_held_goes_to_another(kit: Kit) -> None:
 
 
 def slot_missed_by_a_head_that_was_overtaken_while_parked_goes_to_another(kit: Kit) -> None:
-    """A more urgent task that came before a head while it was parked leaves the head's slot to others (§8, §6)."""
+    """If a higher-priority task overtakes a parked head, the head's slot goes to another task (§8, §6)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     assert kit.claim(9) == []
@@ -162,7 +162,7 @@ def slot_missed_by_a_head_that_was_overtaken_while_parked_goes_to_another(kit: K
 
 
 def slot_hidden_from_a_claim_goes_to_what_it_can_run(kit: Kit) -> None:
-    """A task that came back for a slot and is hidden from a claim blocks no task of the key that it can run (§8)."""
+    """An unparked task that a claim cannot run does not block runnable tasks with the same key (§8)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE, handler="cannot")
     kit.publish("B", limit=ONE, handler="can")

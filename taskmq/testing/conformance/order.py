@@ -7,14 +7,14 @@ from taskmq.transport.base import Reserve
 
 
 def reserve_takes_the_larger_priority_first(kit: Kit) -> None:
-    """In a strict queue the larger of the ten priorities goes first, whenever it was published (§4)."""
+    """In a strict queue, the higher priority is claimed first, regardless of enqueue order (§4)."""
     for priority in (3, 0, 9, 5, 1, 8, 2, 7, 4, 6):
         kit.publish(f"p{priority}", priority=priority)
     assert kit.claim_one_by_one(10) == [f"p{priority}" for priority in range(9, -1, -1)]
 
 
 def reserve_is_first_in_first_out_within_a_priority(kit: Kit) -> None:
-    """Of equal priority the first accepted goes first, over single publishes and batches (§4)."""
+    """Tasks of equal priority are claimed in enqueue order, whether enqueued singly or in batches (§4)."""
     kit.publish("A", "B")
     kit.publish("urgent A", priority=5)
     kit.publish("C")
@@ -23,7 +23,7 @@ def reserve_is_first_in_first_out_within_a_priority(kit: Kit) -> None:
 
 
 def reserve_defaults_to_strict(kit: Kit) -> None:
-    """A queue that nobody configured is strict: priority 9 goes before what has waited for an hour (§4)."""
+    """An unconfigured queue is strict: priority 9 precedes a task that has waited for an hour (§4)."""
     kit.publish("old")
     kit.advance(3600)
     kit.publish("urgent", priority=9)
@@ -32,7 +32,7 @@ def reserve_defaults_to_strict(kit: Kit) -> None:
 
 
 def reserve_of_nothing_brings_nothing(kit: Kit) -> None:
-    """A claim of no tasks, or from no queues, brings none and changes nothing (§5)."""
+    """A claim for zero tasks, or from no queues, returns nothing and changes nothing (§5)."""
     kit.publish("A", "B")
     kit.publish("C", queue="other")
     for queues in (["q"], ["q", "other"]):
@@ -43,7 +43,7 @@ def reserve_of_nothing_brings_nothing(kit: Kit) -> None:
 
 
 def reserve_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:
-    """A batch of n brings the same tasks in the same order as n single claims (§5)."""
+    """A batch of n returns the same tasks in the same order as n single claims (§5)."""
     for queue in ("batch", "single"):
         for number, (priority, code) in enumerate(
             [(0, None), (5, "x"), (0, "x"), (5, "y"), (0, "!z"), (9, "!v"), (5, None), (0, "y"), (5, "x"), (0, None)]
@@ -56,7 +56,7 @@ def reserve_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:
 
 
 def retry_keeps_priority_and_place(kit: Kit) -> None:
-    """A retried task keeps its priority and stands in a strict queue where its seq puts it (§2, §3, §4)."""
+    """A retried task keeps its priority, and its seq determines its position in a strict queue (§2, §3, §4)."""
     kit.publish("A", "B", priority=3)
     kit.publish("C", priority=3)
     assert kit.claim() == ["A"]
@@ -67,7 +67,7 @@ def retry_keeps_priority_and_place(kit: Kit) -> None:
 
 
 def defer_keeps_the_place(kit: Kit) -> None:
-    """A deferred task stands where its seq puts it once it is due (§4)."""
+    """Once a deferred task is due, its seq determines its position (§4)."""
     kit.publish("A", "B")
     kit.claim()
     kit.defer("A", delay=5)
@@ -76,7 +76,7 @@ def defer_keeps_the_place(kit: Kit) -> None:
 
 
 def hand_back_keeps_the_order(kit: Kit) -> None:
-    """Handed-back work goes back in order and is available at once (§10.9)."""
+    """Yielded tasks are requeued in order and are available immediately (§10.9)."""
     kit.publish("A", "B", "C", "D")
     kit.publish("urgent", priority=1)
     assert kit.claim(4) == ["urgent", "A", "B", "C"]
@@ -86,7 +86,7 @@ def hand_back_keeps_the_order(kit: Kit) -> None:
 
 
 def lost_tasks_keep_their_place(kit: Kit) -> None:
-    """A task whose lease ended is claimed again before what was published after it (§4)."""
+    """A task whose lease expired is claimed again before tasks that were enqueued after it (§4)."""
     kit.publish("A", "B")
     kit.claim()
     kit.publish("C")
@@ -124,7 +124,7 @@ def aging_passes_over_what_is_not_due(kit: Kit) -> None:
 
 
 def aging_takes_the_earlier_available_of_one_priority(kit: Kit) -> None:
-    """Aging, same priority: the earlier available_at goes first, whichever was accepted first (§4, fourth row)."""
+    """Aging, same priority: the earlier available_at goes first, regardless of enqueue order (§4, fourth row)."""
     kit.configure(order="aging")
     kit.publish("late", delay=10)
     kit.advance(1)
@@ -134,7 +134,7 @@ def aging_takes_the_earlier_available_of_one_priority(kit: Kit) -> None:
 
 
 def aging_takes_the_earlier_accepted_of_equal_times(kit: Kit) -> None:
-    """Aging, same priority and available_at: the earlier accepted goes first (§4, fourth row)."""
+    """Aging, same priority and available_at: the task enqueued first goes first (§4, fourth row)."""
     kit.configure(order="aging")
     kit.publish("A", delay=10)
     kit.advance(5)
@@ -145,7 +145,7 @@ def aging_takes_the_earlier_accepted_of_equal_times(kit: Kit) -> None:
 
 
 def aging_takes_the_earlier_available_at_equal_dispatch(kit: Kit) -> None:
-    """Aging: at equal dispatch_at the earlier available_at, the smaller priority, goes first (§4)."""
+    """Aging, same dispatch_at: the task with the earlier available_at (the lower priority) goes first (§4)."""
     kit.configure(order="aging")
     kit.publish("old 0")
     kit.advance(30)
@@ -157,7 +157,7 @@ def aging_takes_the_earlier_available_at_equal_dispatch(kit: Kit) -> None:
 
 
 def aging_knows_no_bound_but_the_steps(kit: Kit) -> None:
-    """Under newer urgent work for ever, nothing waits longer than its 270 s of disadvantage (§4)."""
+    """A stream of higher-priority tasks can overtake a task only during its first 270 s of waiting (§4)."""
     kit.configure(order="aging")
     kit.publish("patient")
     done: list[str] = []
@@ -170,7 +170,7 @@ def aging_knows_no_bound_but_the_steps(kit: Kit) -> None:
 
 
 def aging_step_is_a_setting(kit: Kit) -> None:
-    """Each level is worth one step of the queue's own length (§4)."""
+    """Each priority level is worth one step of the queue's configured length (§4)."""
     kit.configure(order="aging", aging_step=2)
     kit.publish("A")
     kit.advance(17)
@@ -189,7 +189,7 @@ def aging_shows_the_dispatch_time(kit: Kit) -> None:
 
 
 def aging_says_so_on_the_delivery(kit: Kit) -> None:
-    """A worker learns that it must keep claim order (§4)."""
+    """A delivery from an aging queue is flagged so that the worker preserves claim order (§4)."""
     kit.configure(order="aging")
     kit.publish("A", priority=2)
     kit.claim()
@@ -211,7 +211,7 @@ def aging_retry_stands_by_its_new_time(kit: Kit) -> None:
 
 
 def aging_retry_that_blocks_its_partition_stands_by_its_new_time(kit: Kit) -> None:
-    """Only an ordered partition is excepted: a retry that blocks a parallel one recomputes dispatch_at, too (§4)."""
+    """A retry that blocks a parallel partition recomputes dispatch_at; only ordered partitions are exempt (§4)."""
     kit.configure(order="aging")
     kit.publish("A", partition="x")
     kit.claim()
@@ -236,7 +236,7 @@ def aging_retry_in_an_ordered_partition_keeps_its_key(kit: Kit) -> None:
 
 
 def aging_hand_back_keeps_the_place(kit: Kit) -> None:
-    """In an aging queue, too, handed-back work goes back in order (§10.9)."""
+    """Yielded tasks are requeued in order in an aging queue (§10.9)."""
     kit.configure(order="aging")
     wanted = names("T", 4)
     for name in wanted:
@@ -249,7 +249,7 @@ def aging_hand_back_keeps_the_place(kit: Kit) -> None:
 
 
 def aging_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:
-    """A batch from an aging queue with partitions is n single claims (§5)."""
+    """A batch from an aging queue with partitions matches n single claims (§5)."""
     kit.configure("batch", order="aging")
     kit.configure("single", order="aging")
     for number, (priority, code) in enumerate(

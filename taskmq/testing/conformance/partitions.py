@@ -1,4 +1,7 @@
-"""Partitions: parallel and ordered, and what a retry, a defer and a death do to them (§6). Turns are in turns.py."""
+"""Parallel and ordered partitions, and the effect of retries, deferrals and dead letters on them (§6).
+
+Fairness between partitions is covered in turns.py.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ def _fill(kit: Kit, count: int, *codes: str) -> None:
 
 
 def reserve_keeps_priority_then_publish_order_in_a_partition(kit: Kit) -> None:
-    """Inside a partition the queue's order holds: priority, then publish order (§6)."""
+    """A partition follows the queue's order: priority first, then enqueue order (§6)."""
     for code in ("x", "!x"):
         for name, priority in (("A", 0), ("B", 5), ("C", 0), ("D", 5)):
             kit.publish(f"{code} {name}", queue=code.strip("!") + str(len(code)), partition=code, priority=priority)
@@ -27,7 +30,7 @@ def reserve_takes_any_number_of_a_parallel_partition(kit: Kit) -> None:
 
 
 def reserve_takes_one_of_an_ordered_partition(kit: Kit) -> None:
-    """Nothing of an ordered partition starts while an earlier task of it is unsettled (§6)."""
+    """No task of an ordered partition starts while an earlier one is unsettled (§6)."""
     _fill(kit, 3, "!x")
     for number in (1, 2, 3):
         assert kit.claim() == [f"!x {number}"]
@@ -50,14 +53,14 @@ def reserve_keeps_ordered_and_parallel_of_one_name_apart(kit: Kit) -> None:
 
 
 def reserve_keeps_partitions_of_two_queues_apart(kit: Kit) -> None:
-    """A partition is a flow inside one queue (§1)."""
+    """A partition belongs to one queue; the same code in another queue is a separate partition (§1)."""
     kit.publish("A", queue="one", partition="!x")
     kit.publish("B", queue="two", partition="!x")
     assert kit.claim_one_by_one(2, "one", "two") == ["A", "B"]
 
 
 def reserve_compares_codes_as_bytes(kit: Kit) -> None:
-    """Codes are compared as bytes: case, blanks and the form of an accent make another partition (§8, names)."""
+    """Codes are compared as bytes, so case, spaces and Unicode normalization are significant (§8, names)."""
     codes = [
         "!x",
         "!X",
@@ -82,7 +85,7 @@ def reserve_compares_codes_as_bytes(kit: Kit) -> None:
 
 
 def retry_blocks_an_ordered_partition_in_place(kit: Kit) -> None:
-    """A fails twice, then B, C: executed are A, A, A, B, C, each after the delay (§6)."""
+    """If A fails twice, the execution order is A, A, A, B, C, and each retry waits for its delay (§6)."""
     kit.publish("A", "B", "C", partition="!x")
     for _ in range(2):
         assert kit.claim() == ["A"]
@@ -94,7 +97,7 @@ def retry_blocks_an_ordered_partition_in_place(kit: Kit) -> None:
 
 
 def retry_without_delay_keeps_an_ordered_partition_in_order(kit: Kit) -> None:
-    """A retry without delay is next in its ordered partition, before what follows it (§6)."""
+    """A task retried without a delay is the next to run in its ordered partition (§6)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     kit.retry("A")
@@ -110,7 +113,7 @@ def retry_of_an_ordered_partition_lets_the_others_go_on(kit: Kit) -> None:
 
 
 def retry_of_an_ordered_partition_yields_to_more_urgent_tasks(kit: Kit) -> None:
-    """A more urgent task published meanwhile goes before the retried one, once the delay is over (§6)."""
+    """Once the retry delay ends, a higher-priority task enqueued during it precedes the retried task (§6)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     kit.retry("A", delay=10)
@@ -121,14 +124,14 @@ def retry_of_an_ordered_partition_yields_to_more_urgent_tasks(kit: Kit) -> None:
 
 
 def publish_overtakes_a_ready_head_by_priority(kit: Kit) -> None:
-    """A more urgent task goes before a ready head that nobody has claimed (§6)."""
+    """A higher-priority task overtakes a ready head that has not been claimed (§6)."""
     kit.publish("A", "B", partition="!x")
     kit.publish("urgent", partition="!x", priority=5)
     assert kit.work_off() == ["urgent", "A", "B"]
 
 
 def publish_does_not_overtake_a_claimed_head(kit: Kit) -> None:
-    """Even a more urgent task waits while an earlier one of its ordered partition is unsettled (§6)."""
+    """Even a higher-priority task waits while an earlier task of its ordered partition is unsettled (§6)."""
     kit.publish("A", partition="!x")
     kit.claim()
     kit.publish("urgent", partition="!x", priority=9)
@@ -150,7 +153,7 @@ def defer_blocks_an_ordered_partition_in_place(kit: Kit) -> None:
 
 
 def publish_of_a_delayed_task_blocks_no_partition(kit: Kit) -> None:
-    """A task still waiting for its first due time is not in line and blocks nobody (§4)."""
+    """A delayed task that has never been due does not block its partition (§4)."""
     kit.publish("A", partition="!x", delay=10)
     kit.publish("B", "C", partition="!x")
     assert kit.claim() == ["B"]
@@ -160,7 +163,7 @@ def publish_of_a_delayed_task_blocks_no_partition(kit: Kit) -> None:
 
 
 def publish_of_a_delayed_task_makes_no_partition(kit: Kit) -> None:
-    """Tasks not yet due for the first time keep no partition (§11)."""
+    """A delayed task does not create its partition until it is first due (§11)."""
     _fill(kit, 1, "x")
     kit.publish("later", partition="x", delay=10)
     kit.publish("elsewhere", partition="!y", delay=10)
@@ -171,7 +174,7 @@ def publish_of_a_delayed_task_makes_no_partition(kit: Kit) -> None:
 
 
 def retry_can_block_a_parallel_partition(kit: Kit) -> None:
-    """``RetryLater(delay, partition=True)`` blocks a parallel partition as a whole until then (§6)."""
+    """``RetryLater(delay, partition=True)`` blocks a whole parallel partition for the delay (§6)."""
     _fill(kit, 3, "x")
     _fill(kit, 1, "y")
     kit.claim()
@@ -182,7 +185,7 @@ def retry_can_block_a_parallel_partition(kit: Kit) -> None:
 
 
 def defer_can_block_a_parallel_partition(kit: Kit) -> None:
-    """``Defer(delay, partition=True)`` does the same without an attempt (§6)."""
+    """``Defer(delay, partition=True)`` blocks a whole parallel partition and consumes no attempt (§6)."""
     _fill(kit, 2, "x")
     kit.claim()
     kit.defer("x 1", delay=10, partition=True)
@@ -201,7 +204,7 @@ def retry_alone_blocks_no_parallel_partition(kit: Kit) -> None:
 
 
 def die_lets_an_ordered_partition_continue(kit: Kit) -> None:
-    """By default the next task goes on when one of an ordered partition is dead (§6)."""
+    """By default, an ordered partition continues with its next task after one is dead-lettered (§6)."""
     _fill(kit, 2, "!x")
     kit.claim()
     kit.die("!x 1")
@@ -209,7 +212,7 @@ def die_lets_an_ordered_partition_continue(kit: Kit) -> None:
 
 
 def lost_head_of_an_ordered_partition_comes_first_again(kit: Kit) -> None:
-    """When a worker dies, its ordered partition goes on with the same task (§6, §2)."""
+    """When a worker dies, its ordered partition resumes with the same task (§6, §2)."""
     _fill(kit, 2, "!x")
     kit.claim()
     kit.lose_leases()
@@ -217,7 +220,7 @@ def lost_head_of_an_ordered_partition_comes_first_again(kit: Kit) -> None:
 
 
 def ack_of_the_last_task_leaves_no_partition(kit: Kit) -> None:
-    """Empty partitions leave nothing behind (§6)."""
+    """The store keeps no record of an empty partition (§6)."""
     _fill(kit, 1, "!x", "y")
     assert len(kit.store.partitions("q")) == 2
     kit.work_off()

@@ -1,4 +1,4 @@
-"""Where a scenario's stores are, and what time it is there. The lower half of Kit."""
+"""Open, flush and close a scenario's stores, and control their fake clock. This is the base of Kit."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ MANY_ROUNDS = 1000
 
 
 def us(seconds: float) -> int:
-    """Seconds as the store counts them."""
+    """Convert seconds to microseconds, the store's unit of time."""
     return round(seconds * SECOND)
 
 
 class Places:
-    """One store in one place, and whatever else is opened. Empties and closes it all at the end."""
+    """A context manager for a scenario's main store and any others that it opens. Removes their data on exit."""
 
     def __init__(self, factory: Factory, place: Path) -> None:
         self.clock = FakeClock()
@@ -58,11 +58,11 @@ class Places:
                 store.close()
 
     def open(self) -> Store:
-        """One more store on the same data, with the same clock."""
+        """Open another store on the same data, with the same clock."""
         return self._open(self.place)
 
     def elsewhere(self) -> Store:
-        """A store in a place of its own."""
+        """Open a store on a separate test database."""
         place = self.place.with_name(f"{self.place.name}{len(self._places)}")
         place.mkdir()
         return self._open(place)
@@ -77,20 +77,20 @@ class Places:
 
     @property
     def now(self) -> int:
-        """The store's time."""
+        """The store's current time, in microseconds."""
         return self.clock.now()
 
     def advance(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the fake clock."""
         self.clock.advance(seconds)
 
     def lose_leases(self) -> None:
-        """Let so much time pass that leases of the usual length end, and have the store notice."""
+        """Advance the clock until default-length leases expire, then run maintenance."""
         self.advance(LEASE + 1)
         self.maintain()
 
     def maintain(self) -> Maintained:
-        """Housekeeping until nothing is left to do; returns the sums."""
+        """Run maintenance until no work remains, and return the totals."""
         promoted = reaped = deleted = 0
         for _ in range(MANY_ROUNDS):
             done = self.store.maintain(Maintain())

@@ -1,4 +1,4 @@
-"""Several processes on one store, and what is left when one is killed (§10). For stores that are shared."""
+"""Several processes on one store, and recovery after one is killed (§10). Requires a shared store."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def processes_share_out_the_tasks(kit: Kit) -> None:
 
 @needs("shared")
 def processes_share_keys(kit: Kit) -> None:
-    """One key, one task, from several processes at once (§10.7)."""
+    """Concurrent enqueues from several processes with the same idempotency key create one task (§10.7)."""
     messages = [kit.message(f"T{number}", key="k", args=[1]) for number in range(4)]
 
     def job(store: Store, pipe: Connection, number: int) -> None:
@@ -69,7 +69,7 @@ def processes_share_limits(kit: Kit) -> None:
 
 @needs("shared")
 def processes_share_ordered_partitions(kit: Kit) -> None:
-    """Of several processes that ask at once one gets an ordered partition (§6)."""
+    """When several processes claim concurrently, only one gets an ordered partition (§6)."""
     kit.publish(*names("T", 9), partition="!x")
 
     def job(store: Store, pipe: Connection, number: int) -> None:
@@ -82,7 +82,7 @@ def processes_share_ordered_partitions(kit: Kit) -> None:
 
 @needs("shared")
 def processes_killed_lose_nothing(kit: Kit) -> None:
-    """A worker killed with -9 loses nothing: its tasks come back when their leases end, in order (§10.1, §2)."""
+    """After a worker is killed with SIGKILL, its tasks are requeued in order when their leases expire (§10.1, §2)."""
     kit.publish(*names("T", 6))
 
     def job(store: Store, pipe: Connection, number: int) -> None:
@@ -101,7 +101,7 @@ def processes_killed_lose_nothing(kit: Kit) -> None:
 
 @needs("shared")
 def processes_killed_free_their_slots(kit: Kit) -> None:
-    """A worker killed with -9 holds no limit, no place and no partition longer than its leases (§8, §10.1)."""
+    """A worker killed with SIGKILL releases its slots and partitions when its leases expire (§8, §10.1)."""
     kit.configure(max_running=3)
     kit.publish(*names("L", 3), limit=Limit("k", 1), max_attempts=9)
     kit.publish(*names("P", 3), partition="p", most=1, max_attempts=9)
@@ -123,7 +123,7 @@ def processes_killed_free_their_slots(kit: Kit) -> None:
 
 @needs("shared")
 def processes_killed_while_publishing_tell_the_truth(kit: Kit) -> None:
-    """A publish that returned is in the store, though its process was killed right after (§10.1)."""
+    """Once an enqueue returns, the task is stored, even if the process is killed immediately after (§10.1)."""
     messages = [kit.message(f"T{number}") for number in range(300)]
 
     def job(store: Store, pipe: Connection, number: int) -> None:

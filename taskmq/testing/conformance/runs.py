@@ -1,4 +1,4 @@
-"""Runs: consecutive tasks of one ordered partition in one worker's hands (§6)."""
+"""Runs: consecutive tasks of one ordered partition that a worker claims together (§6)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from taskmq.transport.base import Settle, Settlement
 
 
 def _run(kit: Kit, count: int = 3) -> list[str]:
-    """A run of so many tasks of ``!x``, claimed."""
+    """Enqueue ``count`` tasks in partition ``!x`` and claim them as one run."""
     kit.publish(*names("T", count), partition="!x")
     claimed = kit.claim(count)
     assert claimed == names("T", count)
@@ -17,7 +17,7 @@ def _run(kit: Kit, count: int = 3) -> list[str]:
 
 
 def reserve_fills_empty_places_with_followers(kit: Kit) -> None:
-    """Places that would stay empty take followers of this batch's ordered partitions, one each in turn (§5, §6)."""
+    """Spare room in a batch is filled with followers from its ordered partitions, one from each in turn (§5, §6)."""
     for code in ("!x", "!y"):
         kit.publish(*names(f"{code} ", 3), partition=code)
     assert kit.claim(5) == ["!x 1", "!y 1", "!x 2", "!y 2", "!x 3"]
@@ -32,7 +32,7 @@ def reserve_prefers_heads_to_followers(kit: Kit) -> None:
 
 
 def reserve_takes_no_follower_while_anything_is_eligible(kit: Kit) -> None:
-    """Followers come only when nothing else is eligible, of whatever priority and queue (§5)."""
+    """Followers are claimed only when no other task is eligible, at any priority and in any queue (§5)."""
     kit.publish("x1", "x2", partition="!x", priority=9)
     kit.publish("low")
     kit.publish("other", queue="r")
@@ -40,7 +40,7 @@ def reserve_takes_no_follower_while_anything_is_eligible(kit: Kit) -> None:
 
 
 def reserve_takes_no_follower_of_an_earlier_claim(kit: Kit) -> None:
-    """Only partitions claimed in this very batch have followers (§5)."""
+    """Followers come only from partitions claimed in the same batch (§5)."""
     kit.publish("x1", "x2", partition="!x")
     kit.claim(1)
     kit.publish("y1", "y2", partition="!y")
@@ -48,7 +48,7 @@ def reserve_takes_no_follower_of_an_earlier_claim(kit: Kit) -> None:
 
 
 def reserve_without_runs_takes_heads_only(kit: Kit) -> None:
-    """A claim that wants no runs gets one task of each ordered partition, however many places stay empty (§6)."""
+    """A claim with runs disabled gets one task per ordered partition, even if the batch is not full (§6)."""
     kit.publish("x1", "x2", partition="!x")
     kit.publish("y1", "y2", partition="!y", queue="r")
     kit.publish("plain")
@@ -64,20 +64,20 @@ def reserve_counts_followers_as_served(kit: Kit) -> None:
 
 
 def settle_follows_the_run(kit: Kit) -> None:
-    """The ack of its first makes the next of a run current (§11)."""
+    """Acknowledging the first task of a run makes the next one current (§11)."""
     for name in _run(kit):
         kit.ack(name)
     assert kit.states("T1", "T2", "T3") == [TaskState.SUCCEEDED] * 3
 
 
 def settle_takes_a_whole_run_at_once(kit: Kit) -> None:
-    """One settle may end a whole run, in its order (§6)."""
+    """One settle call can finish a whole run, in order (§6)."""
     kit.ack(*_run(kit))
     assert kit.partition("!x") is None
 
 
 def settle_refuses_a_follower_before_its_head(kit: Kit) -> None:
-    """A follower settled before its head is refused like a stale epoch, whatever the outcome (§6)."""
+    """Settling a follower before its head is rejected like a stale epoch, whatever the outcome (§6)."""
     _run(kit)
     outcomes: list[Outcome] = [Ack(), Retry(0), Defer(0), Dead("failed")]
     assert [kit.settle("T2", outcome) for outcome in outcomes] == [False] * 4
@@ -86,7 +86,7 @@ def settle_refuses_a_follower_before_its_head(kit: Kit) -> None:
 
 
 def refused_settle_records_no_start(kit: Kit) -> None:
-    """A refused settle changes nothing, even if the same call then ends the follower with its run (§6)."""
+    """A rejected settle changes nothing, even if the same call then returns the follower with its run (§6)."""
     _run(kit)
     kit.cancel("T2")
     items = [Settlement(kit.delivery("T2"), Ack(), 1000), Settlement(kit.delivery("T1"), Defer(0), 0)]
@@ -95,7 +95,7 @@ def refused_settle_records_no_start(kit: Kit) -> None:
 
 
 def settle_keeps_a_partition_in_hands_until_its_run_is_over(kit: Kit) -> None:
-    """The partition is eligible again when no task of it is in a worker's hands (§11)."""
+    """An ordered partition becomes eligible again only when none of its tasks is in flight (§11)."""
     kit.publish("A", "B", "C", partition="!x")
     assert kit.claim(2) == ["A", "B"]
     kit.ack("A")
@@ -107,7 +107,7 @@ def settle_keeps_a_partition_in_hands_until_its_run_is_over(kit: Kit) -> None:
 
 
 def retry_hands_the_rest_of_a_run_back(kit: Kit) -> None:
-    """If a task of a run is retried, the rest goes back in place, unblamed, and its deliveries are stale (§6)."""
+    """A retry requeues the rest of the run in order, without using attempts, and voids those deliveries (§6)."""
     _run(kit)
     kit.ack("T1")
     kit.retry("T2", delay=10)
@@ -120,7 +120,7 @@ def retry_hands_the_rest_of_a_run_back(kit: Kit) -> None:
 
 
 def defer_hands_the_rest_of_a_run_back(kit: Kit) -> None:
-    """If a task of a run is deferred, the rest goes back, and the partition waits (§6)."""
+    """Deferring a task requeues the rest of its run and blocks the partition (§6)."""
     _run(kit)
     kit.defer("T1", delay=10)
     assert (kit.states("T2", "T3"), kit.claim(9)) == ([TaskState.QUEUED] * 2, [])
@@ -129,7 +129,7 @@ def defer_hands_the_rest_of_a_run_back(kit: Kit) -> None:
 
 
 def hand_back_takes_what_is_behind_along(kit: Kit) -> None:
-    """Everything behind a handed-back task of a run goes back with it; what is before it stays (outcome.py)."""
+    """Yielding a task requeues all later tasks of its run; earlier ones stay claimed (outcome.py)."""
     _run(kit)
     kit.hand_back("T2")
     assert kit.states("T1", "T2", "T3") == [TaskState.RUNNING, TaskState.QUEUED, TaskState.QUEUED]
@@ -140,7 +140,7 @@ def hand_back_takes_what_is_behind_along(kit: Kit) -> None:
 
 
 def hand_back_of_a_run_in_any_order_keeps_its_order(kit: Kit) -> None:
-    """A run handed back from its end is claimable at once, in order (§10.9)."""
+    """A run that is yielded in reverse order can be claimed again immediately, in order (§10.9)."""
     _run(kit)
     for name in ("T3", "T2", "T1"):
         kit.hand_back(name)
@@ -148,7 +148,7 @@ def hand_back_of_a_run_in_any_order_keeps_its_order(kit: Kit) -> None:
 
 
 def die_leaves_the_rest_of_a_run_in_hands(kit: Kit) -> None:
-    """With on_dead="continue" the worker goes on with the next task of its run (§6)."""
+    """With on_dead="continue", the worker continues with the next task of its run (§6)."""
     _run(kit)
     kit.die("T1")
     assert kit.claim(9) == []
@@ -156,7 +156,7 @@ def die_leaves_the_rest_of_a_run_in_hands(kit: Kit) -> None:
 
 
 def die_with_hold_hands_the_rest_of_a_run_back(kit: Kit) -> None:
-    """With on_dead="hold" the rest of the run goes back in place, unblamed, and stays there (§6)."""
+    """With on_dead="hold", the rest of the run is requeued in order, consumes no attempts, and is held (§6)."""
     kit.configure(on_dead="hold")
     _run(kit)
     kit.die("T1")
@@ -165,7 +165,7 @@ def die_with_hold_hands_the_rest_of_a_run_back(kit: Kit) -> None:
 
 
 def lost_head_hands_the_rest_of_a_run_back(kit: Kit) -> None:
-    """If the head's lease ends, what follows goes back unblamed, even with leases that were renewed (§6)."""
+    """If the head's lease expires, even renewed followers are requeued, without consuming attempts (§6)."""
     _run(kit)
     kit.advance(LEASE - 1)
     assert kit.renew("T2").lease_until is not None
@@ -179,7 +179,7 @@ def lost_head_hands_the_rest_of_a_run_back(kit: Kit) -> None:
 
 
 def lost_follower_leaves_its_head_in_hands(kit: Kit) -> None:
-    """If only a follower's lease ends, its head stays with the worker, and nobody else gets the partition (§6)."""
+    """If only a follower's lease expires, the worker keeps the head and no other worker gets the partition (§6)."""
     _run(kit)
     kit.advance(LEASE - 1)
     kit.renew("T1", started=True)
@@ -192,7 +192,7 @@ def lost_follower_leaves_its_head_in_hands(kit: Kit) -> None:
 
 
 def cancel_of_a_follower_takes_effect_when_the_run_breaks(kit: Kit) -> None:
-    """A cancelled follower that goes back with its run is CANCELLED; the others stay in order (§2)."""
+    """A cancelled follower becomes CANCELLED when its run is requeued; the others stay in order (§2)."""
     _run(kit)
     assert kit.cancel("T2") == [TaskState.RUNNING]
     kit.retry("T1")
@@ -201,7 +201,7 @@ def cancel_of_a_follower_takes_effect_when_the_run_breaks(kit: Kit) -> None:
 
 
 def runs_start_in_publish_order_for_every_prefetch(kit: Kit) -> None:
-    """First starts equal publish order for every prefetch, with retries and hand-backs in between (§10.3)."""
+    """Tasks first start in enqueue order for every prefetch size, despite retries and yields (§10.3)."""
     for prefetch in (1, 2, 3, 7, 16):
         wanted = names(f"n{prefetch} ", 20)
         kit.publish(*wanted, partition="!x", max_attempts=9)

@@ -1,4 +1,4 @@
-"""From scenarios to tests: collects the promise families, and runs a scenario on a fresh store."""
+"""Collect the conformance scenarios and turn them into tests that each run on a new store."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ FAMILIES = (
     ),
     *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds"),
 )
-"""The promise families: a module of this package each."""
+"""The scenario families. Each is a module of this package."""
 
 pytest.register_assert_rewrite(f"{__package__}.crowd", *(f"{__package__}.{family}" for family in FAMILIES))
 
@@ -68,7 +68,7 @@ class Skipped(Exception):
 
 
 def scenarios(families: Collection[str] = FAMILIES) -> dict[str, Scenario]:
-    """The scenarios of these families by name; raises ValueError for a family that does not exist."""
+    """Return the scenarios of the given families by name. Raise ValueError for an unknown family."""
     unknown = sorted(set(families) - set(FAMILIES))
     if unknown:
         raise ValueError(f"no such family of scenarios: {', '.join(unknown)}; there are {', '.join(FAMILIES)}")
@@ -83,12 +83,17 @@ def scenarios(families: Collection[str] = FAMILIES) -> dict[str, Scenario]:
 
 
 def family_of(scenario: Scenario) -> str:
-    """The promise family of a scenario."""
+    """Return the name of the scenario's family."""
     return scenario.__module__.rpartition(".")[2]
 
 
 def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
-    """Run one scenario on a store of its own, in a new place below ``folder``; raises Skipped if it does not apply."""
+    """Run one scenario on a new store, in a new directory under ``folder``.
+
+    Raises:
+        Skipped: The store lacks a required capability, or lists the scenario or its family in ``limitations``.
+
+    """
     place = folder / f"q{uuid.uuid4().hex[:16]}"
     place.mkdir()
     with Kit(factory, place) as kit:
@@ -108,11 +113,21 @@ def conformance(
     lacks: Collection[str] = (),
     limited: Collection[str] = (),
 ) -> dict[str, Callable[..., None]]:
-    """Tests for pytest, by name: one for each scenario, and two that hold the store to what it says of itself.
+    """Build pytest tests for a store.
 
-    ``supports``: the promise families to ask about; None for all. ``lacks``: capabilities that the store does not
-    have, so that scenarios which need them are left out. ``limited``: scenarios, or whole families, that it names in
-    ``limitations``, left out, too. Tests make sure that it really says so.
+    Args:
+        factory: A function that takes a clock and a directory and opens the store.
+        supports: The scenario families to run, or None for all of them.
+        lacks: Capabilities that the store does not have. Scenarios that need them are omitted.
+        limited: Scenarios or families that the store lists in ``limitations``. These are omitted too.
+
+    Returns:
+        Test functions by name: one per scenario, and two that check ``lacks`` and ``limited`` against the
+        capabilities and limitations that the store declares.
+
+    Raises:
+        ValueError: ``supports`` names an unknown family.
+
     """
     tests = {
         f"test_{name}": _test(scenario, factory)

@@ -1,4 +1,4 @@
-"""Turns between the partitions of a queue (§6, §11)."""
+"""Fair scheduling between the partitions of a queue (§6, §11)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def _flows(claimed: list[str]) -> list[str]:
 
 
 def reserve_takes_turns_between_partitions(kit: Kit) -> None:
-    """Flows whose heads have the same priority take turns, whoever published first and most (§6)."""
+    """Partitions whose heads have equal priority take turns, regardless of enqueue order and backlog size (§6)."""
     _fill(kit, 50, "x")
     _fill(kit, 5, "y")
     assert Counter(_flows(kit.claim_one_by_one(10))) == {"x": 5, "y": 5}
@@ -33,7 +33,7 @@ def reserve_takes_turns_by_partition_weight(kit: Kit) -> None:
 
 
 def reserve_keeps_a_partition_weight_that_is_not_given_again(kit: Kit) -> None:
-    """A publish without weight keeps the partition's (§11)."""
+    """Enqueueing a task without a weight leaves the partition's weight unchanged (§11)."""
     _fill(kit, 1, "x", weight=3)
     kit.publish(*names("x more ", 50), partition="x")
     _fill(kit, 50, "y")
@@ -44,7 +44,7 @@ def reserve_keeps_a_partition_weight_that_is_not_given_again(kit: Kit) -> None:
 
 
 def reserve_takes_over_a_partition_weight_with_its_tasks(kit: Kit) -> None:
-    """A partition's weight travels with its tasks and is set as they enter the line (§11)."""
+    """A task carries its partition's weight, which takes effect when the task becomes ready (§11)."""
     _fill(kit, 1, "x", weight=2)
     kit.publish("later", partition="x", weight=5, delay=10)
     assert [info.weight for info in kit.store.partitions("q")] == [2]
@@ -56,7 +56,7 @@ def reserve_takes_over_a_partition_weight_with_its_tasks(kit: Kit) -> None:
 
 
 def reserve_decides_by_priority_before_turns(kit: Kit) -> None:
-    """Priority decides first, also inside a queue with partitions (§6)."""
+    """Priority takes precedence over turns between partitions (§6)."""
     _fill(kit, 2, "x")
     _fill(kit, 3, "y", priority=5)
     _fill(kit, 1, None, priority=7)
@@ -64,7 +64,7 @@ def reserve_decides_by_priority_before_turns(kit: Kit) -> None:
 
 
 def reserve_counts_unpartitioned_tasks_as_one_flow(kit: Kit) -> None:
-    """Unpartitioned tasks of a queue together are one flow of weight 1 (§6)."""
+    """A queue's unpartitioned tasks are scheduled together as one partition of weight 1 (§6)."""
     _fill(kit, 50, None)
     _fill(kit, 10, "x")
     _fill(kit, 10, "y", weight=2)
@@ -75,7 +75,7 @@ def reserve_counts_unpartitioned_tasks_as_one_flow(kit: Kit) -> None:
 
 
 def reserve_lets_a_new_partition_join_now(kit: Kit) -> None:
-    """A partition that joins starts at the queue's virtual time: it neither starves nor bursts (§6)."""
+    """A new partition starts at the queue's virtual time, so it neither starves nor bursts (§6)."""
     _fill(kit, 80, "x", "y")
     kit.claim_one_by_one(60)
     _fill(kit, 20, "z")
@@ -84,7 +84,7 @@ def reserve_lets_a_new_partition_join_now(kit: Kit) -> None:
 
 
 def reserve_lets_a_partition_rejoin_now(kit: Kit) -> None:
-    """A partition that ran empty and comes back does not catch up on the turns it missed (§6)."""
+    """A partition that was empty for a while does not catch up on the turns it missed (§6)."""
     _fill(kit, 60, "x")
     _fill(kit, 2, "y")
     kit.claim_one_by_one(50)
@@ -94,7 +94,7 @@ def reserve_lets_a_partition_rejoin_now(kit: Kit) -> None:
 
 
 def reserve_gives_no_burst_to_who_waited_at_a_lower_priority(kit: Kit) -> None:
-    """A flow that waited at a lower priority gets its fair turns afterwards, not all it missed (§11)."""
+    """A partition that waited at a lower priority gets its fair share afterwards, without catching up (§11)."""
     _fill(kit, 40, "x", priority=5)
     _fill(kit, 40, "y")
     kit.claim_one_by_one(40)
@@ -103,7 +103,7 @@ def reserve_gives_no_burst_to_who_waited_at_a_lower_priority(kit: Kit) -> None:
 
 
 def reserve_serves_late_names_under_new_partitions(kit: Kit) -> None:
-    """Who came first settles equal claims: a steady supply of new partitions starves nobody (§11)."""
+    """Ties go to the partition that joined first, so a stream of new partitions cannot starve others (§11)."""
     _fill(kit, 1, "zz")
     for number in range(10):
         _fill(kit, 1, f"aa{number}")
@@ -111,7 +111,7 @@ def reserve_serves_late_names_under_new_partitions(kit: Kit) -> None:
 
 
 def reserve_breaks_equal_tags_by_the_bytes_of_codes(kit: Kit) -> None:
-    """Of equal tags the unpartitioned flow goes first, then the smaller code, compared as bytes (§11)."""
+    """With equal tags, unpartitioned tasks go first, then partitions in byte order of their codes (§11)."""
     for code in ("b", None, "B"):
         kit.publish(*names(f"{code} ", 4), partition=code, handler=str(code))
     assert kit.claim_one_by_one(2, handlers=[("B", "")]) == ["B 1", "B 2"]
@@ -120,7 +120,7 @@ def reserve_breaks_equal_tags_by_the_bytes_of_codes(kit: Kit) -> None:
 
 
 def reserve_competes_by_age_in_an_aging_queue(kit: Kit) -> None:
-    """In an aging queue the heads of the flows compete by the aging key: no turns (§6)."""
+    """In an aging queue, partition heads are ordered by the aging key and do not take turns (§6)."""
     kit.configure(order="aging")
     for name, code in (("A", "x"), ("B", "x"), ("C", "x"), ("D", "y"), ("E", None)):
         kit.publish(name, partition=code)
