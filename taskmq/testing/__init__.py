@@ -1,11 +1,11 @@
-"""Help for tests.
+"""Testing utilities.
 
-For tests of programs that use taskmq (docs/testing.md)::
+To test a program that uses taskmq (docs/testing.md)::
 
     from taskmq.testing import Sandbox, running
 
-The modules below are for tests of stores, taskmq's own and yours: the conformance suite, a clock to turn by hand,
-programs with known answers, servers that end with the test.
+To test a store, use the conformance suite (``conformance``), the fake clock (``clock``) and the randomized comparison
+with the memory store (``machine``).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _HOMES = {"Enqueued": "enqueued", "Sandbox": "sandbox", "running": "context"}
 
 
 def __getattr__(name: str) -> Any:
-    """Import what is asked for, when it is asked for: pytest imports this package at every start, for the plugin."""
+    """Import a public name on first use, because pytest imports this package at every start to load the plugin."""
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)

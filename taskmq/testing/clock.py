@@ -1,18 +1,18 @@
-"""A clock that stands still until a test turns it."""
+"""A clock that advances only when a test advances it."""
 
 from __future__ import annotations
 
 
 class FakeClock:
-    """Microseconds since the epoch, moved by hand."""
+    """A manually advanced clock, in microseconds since the epoch."""
 
     def __init__(self, now: int = 1_800_000_000_000_000) -> None:
         self._now = now
 
     def now(self) -> int:
-        """The time it was set to."""
+        """Return the current time in microseconds since the epoch."""
         return self._now
 
     def advance(self, seconds: float) -> None:
-        """Turn it forward."""
+        """Move the clock forward by ``seconds``."""
         self._now += round(seconds * 1e6)

@@ -1,4 +1,4 @@
-"""``current()`` for handlers that a test calls itself."""
+"""Provide ``current()`` to handlers that a test calls directly."""
 
 from __future__ import annotations
 
@@ -21,14 +21,28 @@ from taskmq.transport.memory.transport import MemoryTransport
 
 @contextmanager
 def running(task: BoundTask[..., Any], /, *, attempt: int = 1, tick: datetime | None = None) -> Iterator[Context]:
-    """Let ``current()`` answer in this ``with`` statement as if a worker ran this task.
+    """Make ``current()`` work inside a ``with`` block as if a worker were running the task.
 
-    Its options are those of the task: ``running(send.using(headers={"tenant": "7"}), attempt=3)``. ``tick`` is the time
-    that a schedule's task stands for. The handler is called by the test, with whatever arguments.
+    The test calls the handler itself, with any arguments::
+
+        with running(send.using(headers={"tenant": "7"}), attempt=3):
+            send("ada")
+
+    Args:
+        task: The task, with any options set by ``using``.
+        attempt: The attempt number that the handler sees.
+        tick: The scheduled time, to simulate a task that a schedule enqueued.
+
+    Yields:
+        The context that ``current()`` returns.
+
+    Raises:
+        InvalidArgument: If ``task`` is not a task or ``attempt`` is out of range.
+
     """
     check_task(task)
-    stands_for = None if tick is None else Tick(task.name, 1, round(tick.timestamp() * 1e6), str(tick.tzinfo))
-    envelope = Envelope(tick=stands_for, **task._fields.envelope)
+    scheduled = None if tick is None else Tick(task.name, 1, round(tick.timestamp() * 1e6), str(tick.tzinfo))
+    envelope = Envelope(tick=scheduled, **task._fields.envelope)
     fields = {**task._fields.message, "run_after": None}
     message = Message(id=new_id(), handler=task.name, body=codec.encode(envelope), **fields)
     store = MemoryTransport()

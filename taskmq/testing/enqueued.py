@@ -1,4 +1,4 @@
-"""What was enqueued, in the words of the code that did it."""
+"""Describe enqueued tasks in terms of the arguments and options that the caller passed."""
 
 from __future__ import annotations
 
@@ -24,18 +24,21 @@ from taskmq.task import BoundTask, Task
 R = TypeVar("R")
 
 LISTED = 20
-"""Tasks that a failed assertion shows."""
+"""The maximum number of tasks that a failed assertion lists."""
 _DURATIONS = ("key_ttl", "retention", "timeout")
 _ANY = Signature("", None)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Enqueued(Generic[R]):
-    """A task as it was published.
+    """A task as it was enqueued in a sandbox.
 
-    ``arguments``  what its handler is called with, by name, defaults included; they have been through JSON
-    ``options``    what ``using`` would take to publish it so; durations are seconds
-    ``handle``     its handle, for ``handle.result()`` and all else
+    Args:
+        handler: The handler's name.
+        arguments: The handler's arguments by name, including defaults, after a round trip through JSON.
+        options: The options, as ``using`` accepts them. Durations are in seconds.
+        handle: The task's handle, for example to call ``handle.result()``.
+
     """
 
     handler: str
@@ -48,7 +51,7 @@ class Enqueued(Generic[R]):
 
 
 def call_text(handler: str, arguments: Mapping[str, Any], options: Mapping[str, Any]) -> str:
-    """``shop.send(to='ada', n=1) with queue='mail'``."""
+    """Format a call, for example ``shop.send(to='ada', n=1) with queue='mail'``."""
     text = f"{handler}({_pairs(arguments)})"
     return f"{text} with {_pairs(options)}" if options else text
 
@@ -58,14 +61,16 @@ def _pairs(values: Mapping[str, Any]) -> str:
 
 
 def check_task(task: Any) -> BoundTask[..., Any]:
-    """What is a handler to ask for; raises InvalidArgument for its name or its plain function."""
+    """Return ``task``. Raise InvalidArgument if it is not a task, such as a handler's name or plain function."""
     if not isinstance(task, BoundTask):
-        raise InvalidArgument(f"{short(task)} is not a task: give what @app.task has made, or app.ref(name)")
+        raise InvalidArgument(
+            f"{short(task)} is not a task: pass a function decorated with @app.task, or app.ref(name)"
+        )
     return task
 
 
 class Published:
-    """Reads messages with the signatures of an app's ``handlers``."""
+    """Decodes enqueued messages with the signatures of an app's handlers."""
 
     def __init__(self, handlers: Mapping[str, Task[..., Any]]) -> None:
         self._handlers = handlers
@@ -75,11 +80,11 @@ class Published:
         return _ANY if task is None else task.signature
 
     def record(self, message: Message, handle: Handle[Any]) -> Enqueued[Any]:
-        """What was published as this message."""
+        """Return the ``Enqueued`` record of a message."""
         envelope, signature = codec.decode(message.body), self._signature(message.handler)
         try:
             args, kwargs = signature.decode(envelope.args, envelope.kwargs)
-        except InvalidArgument:  # of a step, whose arguments are not complete yet; or by name, and wrong
+        except InvalidArgument:  # a workflow step with incomplete arguments, or an invalid call by name
             args, kwargs = msgspec.json.decode(envelope.args), msgspec.json.decode(envelope.kwargs)
         try:
             arguments = signature.named(args, kwargs)
@@ -88,9 +93,9 @@ class Published:
         return Enqueued(message.handler, arguments, _options(message, envelope), handle)
 
     def arguments(self, handler: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """What the handler would be called with; raises InvalidArgument for a call that is none.
+        """Return the arguments that the handler would receive, by name. Raises InvalidArgument if they do not bind.
 
-        What is no JSON data, such as ``mock.ANY``, stays what it is.
+        Values that are not JSON data, such as ``mock.ANY``, are left unchanged.
         """
         signature = self._signature(handler)
         named = signature.named(args, kwargs)
@@ -100,7 +105,7 @@ class Published:
             return named
 
     def matches(self, message: Message, task: BoundTask[..., Any]) -> bool:
-        """Whether it is for this handler, under whichever of its names, and has the options given by ``using``."""
+        """Return whether a message is for this handler, under any of its names, with the options set by ``using``."""
         handlers, fields = self._handlers, check_options(task._options, keyed=True)
         if handlers.get(message.handler, message.handler) != handlers.get(task.name, task.name):
             return False
@@ -115,7 +120,7 @@ def _options(message: Message, envelope: Envelope) -> dict[str, Any]:
     options = {}
     for name in PublishOptions.__annotations__:
         value = getattr(envelope, name, None) or getattr(message, name, None)
-        if isinstance(value, Moment) and value.us >= UNKNOWN:  # a step's turn
+        if isinstance(value, Moment) and value.us >= UNKNOWN:  # a workflow step that is still waiting
             continue
         if value and value != getattr(default, name, None):
             options[name] = _as_given(name, value)

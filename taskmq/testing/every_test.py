@@ -1,5 +1,6 @@
-"""What the setting ``taskmq_app`` adds to a run of pytest: every test has a sandbox without asking for it, and whatever
-happens before, between and after them has one of its own.
+"""Autouse fixtures that the pytest setting ``taskmq_app`` enables.
+
+Every test gets its own sandbox, and another sandbox covers the code that runs before, between and after tests.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Random workflows, and a model that works out anew from all states which of their steps may run."""
+"""Generate random workflows, and model which of their steps may run by recomputing it after every change."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskmq.policy.workflow import Edge, When, fulfils
 
 
 def random_edges(rng: random.Random, most: int = 14) -> list[tuple[Edge, ...]]:
-    """What each step of a random workflow waits for; neighbours often wait for the same."""
+    """Return the dependencies of each step of a random workflow. Adjacent steps often share theirs."""
     size = rng.randint(1, most)
     edges: list[tuple[Edge, ...]] = [()] * rng.randint(1, size)
     for number in range(len(edges) + 1, size + 1):
@@ -22,17 +22,17 @@ def random_edges(rng: random.Random, most: int = 14) -> list[tuple[Edge, ...]]:
 
 
 class GraphModel:
-    """``state``: of each step ``waiting``, ``open``, ``good``, ``bad`` or ``cancelled``."""
+    """A reference model of a workflow. Each step is ``waiting``, ``open``, ``good``, ``bad`` or ``cancelled``."""
 
     def __init__(self, edges: list[tuple[Edge, ...]]) -> None:
         self._edges = dict(enumerate(edges, 1))
-        self.state = {number: "waiting" if wishes else "open" for number, wishes in self._edges.items()}
+        self.state = {number: "waiting" if parents else "open" for number, parents in self._edges.items()}
 
     def change(self, number: int, state: str) -> None:
-        """A step has come into this state: open those that may run now."""
+        """Set a step's state, and open the steps that may now run."""
         self.state[number] = state
-        for other, wishes in self._edges.items():
-            if self.state[other] == "waiting" and all(map(self._fulfilled, wishes)):
+        for other, parents in self._edges.items():
+            if self.state[other] == "waiting" and all(map(self._fulfilled, parents)):
                 self.state[other] = "open"
 
     def _fulfilled(self, edge: Edge) -> bool:
@@ -41,12 +41,12 @@ class GraphModel:
         return state in ("good", "bad", "cancelled") and fulfils(when, state == "good")
 
     def steps(self, state: str) -> list[int]:
-        """The steps in a state."""
+        """Return the steps that are in ``state``."""
         return [number for number, now in self.state.items() if now == state]
 
 
 def next_change(rng: random.Random, model: GraphModel) -> tuple[int, str] | None:
-    """Something that may happen to a step: it ends, is cancelled before its turn, or is queued again."""
+    """Return a random change: a step finishes, is cancelled while waiting, or is replayed. None ends the run."""
     live, waiting, bad = model.steps("open"), model.steps("waiting"), model.steps("bad")
     chance = rng.random()
     if live and chance < 0.75:

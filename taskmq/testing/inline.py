@@ -1,11 +1,11 @@
-"""A worker without threads: who asks it to runs the tasks.
+"""A worker that runs tasks in its caller's thread.
 
-What it does is written once, as a generator that stops where something is to be awaited, or called that may block. From
-a plain test it goes on in this thread, with an event loop that runs for as long as a handler needs one. From a
-coroutine handlers are awaited on the test's own loop, where its clients and connections live, and functions run in
-a thread beside it, as in the pool ``asyncio``.
+Its logic is written once, as a generator that yields whenever something must be awaited or a call may block. In a
+synchronous test, the generator runs in the test's thread, with an event loop that runs only while a handler needs it.
+In an async test, coroutine handlers are awaited on the test's loop, which owns its clients and connections, and
+synchronous handlers run in a thread, as in the ``asyncio`` pool.
 
-Handlers see no context variables of the test: those of who enqueues a task do not reach a worker, either.
+Handlers do not see the test's context variables, just as a real worker does not see those of the producer.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 Work = Generator[tuple[Context, Pause | Callable[[], Any]], Any, T]
-"""What stops to have something awaited, or called, in a context."""
+"""A generator that yields a context with something to await or call in it."""
 
 MOST = 10_000
-"""Tasks that may run without any time going by: more are taken for a circle."""
+"""The maximum number of tasks that may run without the clock advancing. More are treated as an infinite loop."""
 _FAILURES = (Exception, SystemExit, asyncio.CancelledError)
-"""What handlers raise. Everything else is for the test: Ctrl-C, ``pytest.fail``."""
+"""Exceptions that fail an attempt. All others, such as KeyboardInterrupt and ``pytest.fail``, reach the test."""
 
 
 class InlineWorker:
-    """Also what the hooks ``worker_start`` and ``worker_stop`` get."""
+    """The worker of a sandbox. It is also passed to the ``worker_start`` and ``worker_stop`` hooks."""
 
     def __init__(self, app: App, store: SandboxStore) -> None:
         self.app = app
@@ -69,11 +69,11 @@ class InlineWorker:
         self._runners: list[asyncio.Runner] = []
         self._started = False
         self._busy: set[str] = set()
-        """What runs and does not itself wait for others."""
+        """The ids of running tasks that are not waiting for another task."""
         self._moment = self._ran = 0
 
     def introduce(self) -> None:
-        """Tell the store what it runs, and which schedules the app declares."""
+        """Register the worker's handlers and the app's schedules with the store."""
         schedules = {name: define() for name, define in self.app.declared.items()}
         row = WorkerInfo(
             id=self.name,
@@ -91,7 +91,7 @@ class InlineWorker:
         declare(self._store, schedules)
 
     def next(self) -> Delivery | int | None:
-        """The task that is next now; else when there will be something to do; None: never."""
+        """Return the next due task, or else the time at which something becomes due, or None if nothing will."""
         while True:
             looked = decide_due(self._store)
             reserved = self._store.reserve(self._claim())
@@ -102,7 +102,7 @@ class InlineWorker:
                 return min((max(self._store.now() + 1, time) for time in times if time is not None), default=None)
 
     def _claim(self) -> Reserve:
-        """One task of any queue, with a handler that the app knows."""
+        """Return a claim for one task of any queue whose handler the app has."""
         return Reserve(
             queues=self._store.queue_names(),
             limit=1,
@@ -113,7 +113,7 @@ class InlineWorker:
         )
 
     def attempt(self, delivery: Delivery) -> Work[BaseException | None]:
-        """Run a task once and store how that ended; why it has failed, if it has."""
+        """Run one attempt of a task, store its outcome, and return its exception if it failed."""
         __tracebackhide__ = True
         self._refuse_circles()
         yield from self._start()
@@ -148,21 +148,20 @@ class InlineWorker:
         return cast(Outcome, step)
 
     def _watch_over(self, ended: Event) -> None:
-        """Tell functions that their timeout is over, as a worker's heartbeat does."""
+        """Signal timeouts to synchronous handlers, as a worker's heartbeat does."""
         while not ended.wait(LOOK):
             self._executor.overdue(monotonic())
 
     def finish(self, task_id: str) -> bool:
-        """Run what is due until this task has ended; False when that is up to others, who run something now.
+        """Run due tasks until this task has finished. Return False if that depends on tasks running elsewhere.
 
-        Raises ResultTimeout if it does not end before the clock is turned: who waits for a result gets that without
-        having waited.
+        Raises ResultTimeout immediately if the task cannot finish unless the clock advances.
         """
         __tracebackhide__ = True
         return self.here(self._finish(task_id))
 
     async def afinish(self, task_id: str) -> bool:
-        """``finish`` for coroutines."""
+        """The async variant of ``finish``."""
         __tracebackhide__ = True
         return await on_loop(self._finish(task_id))
 
@@ -182,8 +181,8 @@ class InlineWorker:
                     return False
                 else:
                     raise ResultTimeout(
-                        f"task {task_id} ({info.handler}) does not end now: {why(self._store, info)}. In a test time "
-                        'goes by when you say so: tasks.run("1h")'
+                        f"task {task_id} ({info.handler}) cannot finish yet: {why(self._store, info)}. Advance the "
+                        'clock, for example with tasks.run("1h")'
                     ) from failure
             return True
         finally:
@@ -206,8 +205,8 @@ class InlineWorker:
                 yield Context(), Pause(lambda *_: outcome.Ack(), awaitable=waits, handler=False)
 
     def stop(self) -> None:
-        """Call the hooks ``worker_stop``, and close the event loops."""
-        if _in_coroutine():  # they cannot run beside another one in this thread
+        """Call the ``worker_stop`` hooks and close the event loops."""
+        if _in_coroutine():  # a thread can run only one event loop at a time
             aside = Thread(target=self._end)
             aside.start()
             aside.join()
@@ -222,10 +221,10 @@ class InlineWorker:
         for runner in self._runners:
             runner.close()
 
-    # ── who goes on with its work ──
+    # ── running the generator ──
 
     def here(self, work: Work[T]) -> T:
-        """Do it in this thread; raises TaskMQError where an event loop runs in it."""
+        """Run ``work`` in this thread. Raises TaskMQError if the thread has a running event loop."""
         __tracebackhide__ = True
         if _in_coroutine():
             raise TaskMQError("tasks cannot run in this thread while its event loop does: write await tasks.arun()")
@@ -244,12 +243,12 @@ class InlineWorker:
             self._runners.append(runner)
 
     def _take_runner(self) -> asyncio.Runner:
-        """One that is idle: who waits for a task inside of another one needs a second loop."""
+        """Return an idle runner. A handler that waits for another task needs a second event loop."""
         return self._runners.pop() if self._runners else asyncio.Runner(loop_factory=asyncio.new_event_loop)
 
 
 async def on_loop(work: Work[T]) -> T:
-    """Do it on the event loop that runs here, and beside it."""
+    """Run ``work`` on the current event loop, with blocking calls in a thread."""
     __tracebackhide__ = True
     loop = asyncio.get_running_loop()
     answer = None
@@ -265,7 +264,7 @@ async def on_loop(work: Work[T]) -> T:
 
 
 async def _in_thread(call: Callable[[], Any]) -> Any:
-    """Call it beside the loop; under Django in the thread that has the connections of the test."""
+    """Run a call in a thread. With Django, use the thread that owns the test's database connections."""
     asgiref = sys.modules.get("asgiref.sync")
     return await (asgiref.sync_to_async(call)() if asgiref is not None else asyncio.to_thread(call))
 
@@ -275,13 +274,13 @@ def _in_coroutine() -> bool:
 
 
 class _Executor(Executor):
-    """Keeps what handlers ``raised``. Of the code there is one version: what that cannot call waits for no other."""
+    """An executor that records handlers' exceptions, and fails signature mismatches instead of leaving them."""
 
     def __init__(self, app: App, store: SandboxStore) -> None:
-        def report(delivery: Delivery, said: Progress) -> None:
-            store.extend(Extend(items=[Renewal(delivery, started=True, progress=said)]))
+        def report(delivery: Delivery, progress: Progress) -> None:
+            store.extend(Extend(items=[Renewal(delivery, started=True, progress=progress)]))
 
-        loop = asyncio.get_running_loop  # whichever a coroutine runs on is the worker's
+        loop = asyncio.get_running_loop  # the worker's loop is whichever one is running
         super().__init__(app, loop, Random(0), report, Waits(INLINE, (), loop))
         self._patience = 0
         self.raised: dict[str, BaseException] = {}
@@ -292,7 +291,7 @@ class _Executor(Executor):
 
 
 def _failure(delivery: Delivery, ended: Outcome, raised: BaseException | None) -> BaseException | None:
-    """What its test is to hear of an attempt. Who asks to be run later has not failed."""
+    """Return the exception to report to the test for an attempt, if any. A request to run later is not a failure."""
     if isinstance(ended, outcome.Dead):
         return raised or TaskFailed(
             f"task {delivery.id} ({delivery.handler}) is dead ({ended.reason}): {ended.error}",

@@ -1,8 +1,8 @@
-"""Random programs over all verbs: any store against the memory model.
+"""Compare any store with the memory store on random sequences of operations.
 
-``machine(open_store)`` makes a Hypothesis state machine. Each rule runs one verb on both stores, at the same time by
-one clock, and compares the answers; after each step every task, queue and partition must look the same. So a store
-may word the rules in SQL or Lua as it likes, but not differently.
+``machine(open_store)`` returns a Hypothesis state machine. Each rule runs one operation on both stores, under one fake
+clock, and compares the results. After each step, every task, queue and partition must be identical in both. A store may
+therefore implement the rules in SQL or Lua, as long as its behaviour is the same.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ handlers = st.sampled_from(["h", "h", "g"])
 versions = st.sampled_from(["", "", "v2"])
 capabilities = st.sampled_from([None, None, None, None, [("h", "")], [("g", ""), ("h", "v2")], [("h", ""), ("g", "")]])
 others = st.sampled_from([(), (), (), (("h", "!"),), (("h", "!"), ("g", ""))])
-"""What a claim leaves to others."""
+"""The handler versions that a claim excludes."""
 
 contents = st.fixed_dictionaries(
     {
@@ -99,7 +99,7 @@ contents = st.fixed_dictionaries(
     }
 )
 ODDITIES = ("code", "limit", "run_after", "key", "expires", "deadline")
-"""What a plain task has none of."""
+"""The options that make a task ineligible for the stores' fast paths."""
 
 news = st.sampled_from([None, None, Progress(3, 10, "rows"), Progress(4)])
 outcomes: st.SearchStrategy[Outcome] = st.one_of(
@@ -112,12 +112,12 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Runs each verb on the memory model and on ``opened``, and compares."""
+    """Runs each operation on the memory store and on the store under test, and compares the results."""
 
     open_store: Callable[[FakeClock], Store]
 
     apart: bool = False
-    """Whether the store keeps each queue for itself: batches, limits' keys and ``seq`` are then of one queue."""
+    """Whether the store keeps queues separate, so that batches, limit keys and ``seq`` are per queue."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -128,7 +128,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.held: list[tuple[Delivery, Delivery]] = []
 
     def both(self, verb: Callable[[Store], Any]) -> Any:
-        """The model's answer, if the store gives the same."""
+        """Run an operation on both stores, assert that the results are equal, and return the result."""
         want, got = verb(self.model), verb(self.store)
         assert got == want, f"\n got {got}\nwant {want}"
         return want
@@ -137,7 +137,7 @@ class StoreMachine(RuleBasedStateMachine):
         settings=st.fixed_dictionaries(dict.fromkeys(QUEUES, configs)), plain=st.sampled_from([False, False, True])
     )
     def configure(self, settings: dict[str, QueueConfig], plain: bool) -> None:
-        """Give the queues settings. ``plain``: nearly all tasks are, as they are where stores take their fast paths."""
+        """Configure the queues. With ``plain``, nearly all tasks are eligible for the stores' fast paths."""
         self.plain = plain
         self.both(lambda store: store.configure_queues(settings))
 
@@ -190,7 +190,7 @@ class StoreMachine(RuleBasedStateMachine):
         keys: bool,
         without: tuple[tuple[str, str], ...],
     ) -> None:
-        """Claim, some of the time only what a worker can run."""
+        """Claim tasks, sometimes restricted to certain handlers."""
         if self.plain:
             can, keys = None, True
         params = Reserve(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
@@ -205,7 +205,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.held += zip(want.deliveries, got.deliveries, strict=True)
 
     def _next_dues(self, names: list[str]) -> set[int | None]:
-        """What ``next_due`` may be, with or without the rates that let nothing start."""
+        """Return the acceptable values of ``next_due``, with or without the rates of queues that have nothing ready."""
         now, times, idle = self.model.now(), list[int | None](), list[int | None]()
         for queue in filter(None, map(self.model._queues.get, names)):
             times += [line[0][0] for line in (queue.due, queue.leases) if line]
@@ -216,7 +216,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5))
     def settle(self, picks: list[tuple[int, Outcome]]) -> None:
-        """Settle some of what is held; stale deliveries stay among it."""
+        """Settle some of the claimed deliveries, including stale ones."""
         want, got = self._settlements(picks)
         assert self.store.settle(got) == self.model.settle(want)
 
@@ -229,7 +229,7 @@ class StoreMachine(RuleBasedStateMachine):
     def settle_and_reserve(
         self, picks: list[tuple[int, Outcome]], queues: list[str], n: int, without: tuple[tuple[str, str], ...]
     ) -> None:
-        """Settle and claim in one exchange, as workers do: without runs."""
+        """Settle and claim in one call, without runs, as workers do."""
         want, got = self._settlements(picks)
         params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, runs=False, without=without)
         wanted, want_claim = self.model.settle_and_reserve(want, params)
@@ -254,7 +254,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(picks=st.lists(st.tuples(st.integers(0, 30), st.booleans(), news), min_size=1, max_size=5))
     def extend(self, picks: list[tuple[int, bool, Progress | None]]) -> None:
-        """Renew leases of some of what is held."""
+        """Renew the leases of some claimed deliveries."""
         if not self.held:
             return
         chosen = [(self.held[index % len(self.held)], started, said) for index, started, said in picks]
@@ -263,12 +263,12 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(seconds=st.sampled_from([0.5, 1, 4, 11, 60]))
     def advance(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the clock."""
         self.clock.advance(seconds)
 
     @rule(limit=st.sampled_from([None, None, 1, 2]))
     def maintain(self, limit: int | None) -> None:
-        """Do housekeeping, round by round: which old records a store deletes in which round is its own affair."""
+        """Run maintenance to completion. Stores may differ in which records they delete in which round."""
         self.both(lambda store: _housekeeping(store, limit))
 
     @rule(queue=st.sampled_from(QUEUES), paused=st.booleans())
@@ -278,7 +278,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(settings=st.dictionaries(st.sampled_from(QUEUES), configs, max_size=2), overwrite=st.booleans())
     def reconfigure(self, settings: dict[str, QueueConfig], overwrite: bool) -> None:
-        """Change settings, or only learn of the drift. The order of a queue stays as it is."""
+        """Change queue settings, or only report the differences. A queue's order is never changed."""
         orders = {stats.name: stats.config.order for stats in self.model.stats()}
         kept = {name: replace(config, order=orders.get(name, config.order)) for name, config in settings.items()}
         self.both(lambda store: store.configure_queues(kept, overwrite))
@@ -290,12 +290,12 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(["m", "n"]), owner=st.sampled_from(["w1", "w2"]), free=st.booleans())
     def lock(self, name: str, owner: str, free: bool) -> None:
-        """Take or give back a named lease."""
+        """Acquire or release a named lease."""
         self.both(lambda store: store.unlock(name, owner) if free else store.lock(name, owner, 5 * SECOND))
 
     @rule(name=st.sampled_from(["w1", "w2"]), gone=st.booleans())
     def worker(self, name: str, gone: bool) -> None:
-        """A worker's row comes or goes."""
+        """Register or unregister a worker."""
         row = WorkerInfo(id=name, host="h", pid=1, queues=["a"], pool="solo", concurrency=1, version="1", started_at=0)
         self.both(lambda store: store.forget(name) if gone else store.heartbeat(row, 5 * SECOND))
         self.both(lambda store: [(worker.id, worker.seen_at) for worker in store.workers()])
@@ -307,7 +307,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["!x", "!y"]), skip=st.booleans())
     def free_partition(self, queue: str, code: str, skip: bool) -> None:
-        """Release a held partition, or let it go on without its head."""
+        """Release a held partition, or skip its first task."""
         self.both(lambda store: (store.skip_head if skip else store.release_partition)(queue, code))
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=4))
@@ -317,16 +317,16 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=6), queue=st.sampled_from([None, *QUEUES]))
     def replay(self, picks: list[int], queue: str | None) -> None:
-        """Replay some tasks, of which the dead ones come back."""
+        """Replay some tasks. Only the dead letters among them are enqueued again."""
         dead = self.model.find(Find(states=[TaskState.FAILED], limit=2)).tasks
         ids = [*self._ids(picks), *(task.id for task in dead)]
-        if self.apart and queue is not None:  # a key that comes into another queue counts there anew
+        if self.apart and queue is not None:  # a limit key is counted separately in another queue
             ids = [task.id for task in self.model.get(ids) if task and (task.limit is None or task.queue == queue)]
         self.both(lambda store: store.replay(list(dict.fromkeys(ids)), queue))
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=2))
     def purge(self, picks: list[int]) -> None:
-        """Delete some ended tasks."""
+        """Delete some finished tasks."""
         self.both(lambda store: store.purge(self._ids(picks)))
 
     def _ids(self, picks: list[int]) -> list[str]:
@@ -334,12 +334,12 @@ class StoreMachine(RuleBasedStateMachine):
 
     @invariant()
     def tasks_agree(self) -> None:
-        """Every task looks the same in both."""
+        """Check that every task is identical in both stores."""
         self.both(lambda store: [task and self._seen(task) for task in store.get(self.ids)])
 
     @invariant()
     def queues_agree(self) -> None:
-        """Every queue and partition looks the same in both."""
+        """Check that every queue and partition is identical in both stores."""
         self.both(lambda store: store.stats())
         self.both(lambda store: store.limits())
         for queue in QUEUES:
@@ -373,7 +373,7 @@ class StoreMachine(RuleBasedStateMachine):
         look=st.integers(1, 9),
     )
     def find_in_short_pages(self, queue: str | None, states: list[TaskState], code: str | None, look: int) -> None:
-        """However little a page looks at, together they have each task once."""
+        """Check that the pages contain each task exactly once, however few records a page may examine."""
         params = Find(queue=queue, states=states, partition=code, limit=3, look=look)
         found = []
         page = self.store.find(params)
@@ -391,13 +391,13 @@ class StoreMachine(RuleBasedStateMachine):
         return msgspec.structs.replace(task, seq=0) if self.apart else task
 
     def teardown(self) -> None:
-        """Close both."""
+        """Close both stores."""
         self.store.close()
         self.model.close()
 
 
 def _housekeeping(store: Store, limit: int | None) -> tuple[int, int, int]:
-    """All there is to do: how many were promoted, reaped and deleted."""
+    """Run maintenance to completion, and return how many tasks were promoted, reaped and deleted."""
     promoted = reaped = deleted = 0
     while True:
         done = store.maintain(Maintain(limit=limit))
@@ -407,10 +407,16 @@ def _housekeeping(store: Store, limit: int | None) -> tuple[int, int, int]:
 
 
 def _plain(delivery: Delivery) -> Delivery:
-    """Without the store's own handle."""
+    """Return the delivery without its store-specific token."""
     return msgspec.structs.replace(delivery, token=None)
 
 
 def machine(opener: Callable[[FakeClock], Store], *, apart: bool = False) -> type[StoreMachine]:
-    """A state machine that compares the store that ``opener`` makes with the memory model."""
+    """Return a Hypothesis state machine that compares a store with the memory store.
+
+    Args:
+        opener: Opens an empty store that uses the given clock.
+        apart: Whether the store keeps queues separate, so that batches, limit keys and ``seq`` are per queue.
+
+    """
     return type("ComparedWithMemory", (StoreMachine,), {"open_store": staticmethod(opener), "apart": apart})

@@ -1,7 +1,7 @@
-"""The plugin for pytest. It imports nothing of taskmq before a test needs it.
+"""The pytest plugin. It imports the rest of taskmq only when a test needs it.
 
-``taskmq_app = "shop:app"`` in pytest's settings keeps this app off its own store for the whole run: each test has it on
-an empty one in memory, and what happens between tests goes to another. Without that line there are only the fixtures.
+With ``taskmq_app = "shop:app"`` in pytest's settings, the app never uses its real store during the run. Each test gets
+an empty memory store, and code between tests uses another. Without the setting, the plugin only provides fixtures.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ SETTING = "taskmq_app"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Let pytest know the setting."""
-    parser.addini(SETTING, "the taskmq app under test, module:name; each test has it on an empty store in memory")
+    """Register the ``taskmq_app`` setting."""
+    parser.addini(SETTING, "the taskmq app under test, as module:name; each test gets an empty memory store")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Look after every test if the project wants that."""
+    """Enable a sandbox for every test if ``taskmq_app`` is set."""
     if config.getini(SETTING):
         config.pluginmanager.import_plugin("taskmq.testing.every_test")
 
 
 @pytest.fixture
 def taskmq_app(pytestconfig: pytest.Config) -> App:
-    """The app under test, as the setting ``taskmq_app`` names it. To choose another, write a fixture of this name."""
+    """Return the app that the ``taskmq_app`` setting names. Override this fixture to test another app."""
     return find_app(pytestconfig)
 
 
 @pytest.fixture
 def taskmq_sandbox(taskmq_app: App) -> Iterator[Sandbox]:
-    """The app under test on an empty store in memory: run its tasks, turn its clock, ask what was enqueued."""
+    """Yield a sandbox for the app under test, to run its tasks, advance its clock and inspect enqueued tasks."""
     from taskmq.testing import Sandbox
 
     with Sandbox(taskmq_app) as tasks:
@@ -46,16 +46,16 @@ def taskmq_sandbox(taskmq_app: App) -> Iterator[Sandbox]:
 
 
 def find_app(config: pytest.Config) -> App:
-    """The app that the setting names; raises UsageError for none."""
+    """Return the app that the setting names. Raises UsageError if it is unset or does not name an App."""
     from taskmq import App
 
     name = config.getini(SETTING)
     if not name:
         raise pytest.UsageError(
-            f'which app is under test? Write {SETTING} = "module:name" into the settings of pytest, or a fixture '
+            f'no app under test: set {SETTING} = "module:name" in the pytest settings, or define a fixture '
             f"{SETTING} that returns it"
         )
     app = resolve_name(name)
     if not isinstance(app, App):
-        raise pytest.UsageError(f"{SETTING} = {name!r} names {app!r}, which is no App")
+        raise pytest.UsageError(f"{SETTING} = {name!r} names {app!r}, which is not an App")
     return app

@@ -1,8 +1,7 @@
-"""An app under test: its tasks go to an empty store in memory, and run when the test says so.
+"""Run an app's tasks on an empty memory store, under the control of a test.
 
-Nothing is imitated: the rule of claims decides which task is next, the executor of the workers runs it, and the store
-keeps what came of it. What a test has instead of a worker's threads and of time is its own thread, and a clock that
-stands still until it is turned.
+Nothing is mocked: the real claim rules choose the next task, the workers' executor runs it, and the store records the
+outcome. Only the worker's threads and the clock are replaced, by the test's thread and a clock that the test advances.
 """
 
 from __future__ import annotations
@@ -29,10 +28,23 @@ R = TypeVar("R")
 
 
 class Sandbox:
-    """``with Sandbox(app) as tasks:`` puts an empty store in memory under an app, and gives it back its own afterwards.
+    """A context manager that replaces an app's store with an empty memory store, and restores it on exit.
 
-    Whatever uses the app meanwhile, from any thread, uses that store. Nothing runs by itself: ``tasks.run()`` runs what
-    is due, and so does ``handle.result()``. A worker that is started in the ``with`` statement works as ever.
+    Inside the block, all threads use the memory store. Tasks run only when the test calls ``run()`` or
+    ``handle.result()``, or starts a worker::
+
+        with Sandbox(app) as tasks:
+            sign_up("ada")
+            tasks.assert_enqueued(send, "ada")
+            tasks.run()
+
+    Args:
+        app: The app under test.
+
+    Raises:
+        InvalidArgument: If ``app`` is not an ``App``.
+        TaskMQError: If the sandbox is entered twice, or used outside its ``with`` block.
+
     """
 
     def __init__(self, app: App) -> None:
@@ -48,7 +60,7 @@ class Sandbox:
 
     def __enter__(self) -> Sandbox:
         if self._used:
-            raise TaskMQError("a sandbox is for one with statement: make another one")
+            raise TaskMQError("a sandbox can be entered only once: create a new one")
         self._used = True
         self._store.configure_queues(self._app.config.queues)
         self._worker.introduce()
@@ -65,26 +77,35 @@ class Sandbox:
             self._store.end()
 
     def _take(self) -> None:
-        """Have the app on this store, also after the code under test has closed it."""
+        """Attach the sandbox's store to the app, even if the code under test has closed the app."""
         if self._before is None:
-            raise TaskMQError("a sandbox is there inside of its with statement: with Sandbox(app) as tasks: …")
+            raise TaskMQError("use a sandbox inside its with statement: with Sandbox(app) as tasks: …")
         self._app._store, self._app._closed = self._store, False
 
     # ── running ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def run(self, duration: Duration = 0, *, raise_errors: bool = True) -> int:
-        """Run what is due, in this thread, until nothing is; how many attempts that took.
+        """Run tasks in this thread until none is due.
 
-        ``duration``      let so much time go by, and run what falls due meanwhile, each at its time: delayed tasks,
-                          retries, schedules
-        ``raise_errors``  raise what a handler raises, as it is, after the store has noted it; another ``run`` goes on.
-                          False: go on at once, as a worker does
+        Args:
+            duration: How far to advance the clock. Delayed tasks, retries and schedules that become due meanwhile run
+                at their due times.
+            raise_errors: Whether to re-raise a handler's exception after the store has recorded it. Call ``run`` again
+                to continue. If false, continue immediately, as a worker does.
+
+        Returns:
+            The number of attempts that ran.
+
+        Raises:
+            TaskMQError: If this thread has a running event loop (use ``arun``), or if more than 10,000 tasks run
+                without the clock advancing.
+
         """
         __tracebackhide__ = True
         return self._worker.here(self._run(duration, raise_errors))
 
     async def arun(self, duration: Duration = 0, *, raise_errors: bool = True) -> int:
-        """``run`` for coroutines: handlers that are ``async def`` run on the event loop of the test."""
+        """The async variant of ``run``. Handlers defined with ``async def`` run on the test's event loop."""
         __tracebackhide__ = True
         return await on_loop(self._run(duration, raise_errors))
 
@@ -107,25 +128,28 @@ class Sandbox:
                 return ran
 
     def advance(self, duration: Duration) -> None:
-        """Turn the clock of the store, as if no worker had been there meanwhile."""
+        """Advance the store's clock by ``duration`` without running any tasks."""
         self._turn(self._clock.now() + _length(duration))
 
     def _turn(self, to: int) -> None:
-        self._clock.advance(max(0, to - self._clock.now()) / 1e6)  # another coroutine may have turned it further
+        self._clock.advance(max(0, to - self._clock.now()) / 1e6)  # another coroutine may have advanced it further
         while self._store.maintain(Maintain()).more:
             pass
         self._store.wake()
 
-    # ── looking ──────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── inspection ──
 
     @overload
     def enqueued(self) -> list[Enqueued[Any]]: ...
     @overload
     def enqueued(self, task: BoundTask[..., R]) -> list[Enqueued[R]]: ...
     def enqueued(self, task: BoundTask[..., Any] | None = None) -> list[Enqueued[Any]]:
-        """What was enqueued since the sandbox began, in order, whether it has run or not.
+        """Return the tasks that were enqueued in this sandbox, in order, whether or not they have run.
 
-        ``task``: only for this handler, and with these options: ``enqueued(send.using(queue="mail"))``.
+        Args:
+            task: Return only tasks for this handler that have the options set by ``using``, for example
+                ``enqueued(send.using(queue="mail"))``.
+
         """
         self._take()
         if task is not None:
@@ -137,9 +161,18 @@ class Sandbox:
         ]
 
     def assert_enqueued(self, task: BoundTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Enqueued[R]:
-        """Raise AssertionError unless a task was enqueued for this handler with these arguments; return the last one.
+        """Assert that a task was enqueued for this handler with these arguments.
 
-        Options count that are given: ``assert_enqueued(send.using(delay="1h"), "ada")``. ``mock.ANY`` is any argument.
+        Options set by ``using`` must also match, and ``mock.ANY`` matches any argument::
+
+            tasks.assert_enqueued(send.using(delay="1h"), "ada")
+
+        Returns:
+            The last matching task.
+
+        Raises:
+            AssertionError: If no task matches. The message lists the enqueued tasks.
+
         """
         __tracebackhide__ = True
         task = cast("BoundTask[P, R]", check_task(self._app._as_task(task)))
@@ -159,4 +192,4 @@ def _listed(found: list[Enqueued[Any]]) -> str:
     if not found:
         return "nothing was enqueued"
     more = [f"and {len(found) - LISTED:,} before"] if len(found) > LISTED else []
-    return "\n  ".join(["enqueued were:", *more, *map(repr, found[-LISTED:])])
+    return "\n  ".join(["enqueued tasks:", *more, *map(repr, found[-LISTED:])])

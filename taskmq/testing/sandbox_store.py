@@ -1,4 +1,4 @@
-"""The store of a sandbox: the memory store, with what a test needs of it besides."""
+"""The store of a sandbox: the memory store, extended for tests."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from taskmq.transport.memory.transport import MemoryTransport
 INLINE = "sandbox"
 """The name of the worker that runs tasks in the test's own thread."""
 LOOK = 0.01
-"""Seconds between two looks at a task that others are about to end."""
+"""Seconds between polls of a task that is running elsewhere."""
 
 
 class Inline(Protocol):
-    """Who runs what is due until a task has ended; False: others are at it."""
+    """A worker that runs due tasks until one has finished. It returns False if that depends on another thread."""
 
     def finish(self, task_id: str) -> bool: ...
     async def afinish(self, task_id: str) -> bool: ...
 
 
 class SandboxStore(MemoryTransport):
-    """Remembers what was ``published``. Who waits for a task here has it run, unless there is a worker for that.
+    """A memory store that records enqueued messages in ``published``.
 
-    ``inline``  the worker that does so
+    Waiting for a task runs it on the ``inline`` worker, unless a real worker is running.
     """
 
     inline: Inline
@@ -48,7 +48,7 @@ class SandboxStore(MemoryTransport):
         return receipts
 
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
-        """Publish at once: nobody here learns whether a transaction of another database commits."""
+        """Enqueue immediately, because this store cannot know whether the caller's transaction commits."""
         return self.publish(params)
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
@@ -56,9 +56,7 @@ class SandboxStore(MemoryTransport):
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
         if worker.pool == "processes":
-            raise ConfigError(
-                "the children of pool processes would import the app anew, with its own store: test with another pool"
-            )
+            raise ConfigError("child processes would import the app with its real store: test with another pool")
         super().heartbeat(worker, ttl)
 
     def watch(self, task_id: str, timeout: float) -> bool:
@@ -67,7 +65,7 @@ class SandboxStore(MemoryTransport):
             return super().watch(task_id, timeout)
         return self.inline.finish(task_id) or super().watch(task_id, min(timeout, LOOK))
 
-    async def awatch(self, task_id: str, timeout: float) -> None:  # noqa: ASYNC109  # the twin of watch
+    async def awatch(self, task_id: str, timeout: float) -> None:  # noqa: ASYNC109  # async watch
         __tracebackhide__ = True
         if self._has_worker() or not await self.inline.afinish(task_id):
             await asyncio.sleep(min(timeout, LOOK))
@@ -76,15 +74,15 @@ class SandboxStore(MemoryTransport):
         return any(worker.id != INLINE for worker in self.workers())
 
     def close(self) -> None:
-        """Stay open: a program may close its app while the test still has questions."""
+        """Do nothing, so that the test can inspect the store after the program has closed its app."""
 
     def end(self) -> None:
-        """Close it."""
+        """Close the store."""
         super().close()
 
 
 class _OwnMoment(Moment):
-    """A moment that was worked out with the clock of this process, which stands behind where a test has turned ours."""
+    """An absolute time computed with the system clock, which lags behind the sandbox's clock once that advances."""
 
     __slots__ = ()
 
@@ -93,9 +91,9 @@ class _OwnMoment(Moment):
 
 
 def _by_own_clock(message: Message) -> Message:
-    """The message, with moments that mean the same to this store as to the code that gave them as datetimes.
+    """Return the message with its absolute times shifted from the system clock to the sandbox's clock.
 
-    Those of schedules and steps are the store's own.
+    The times of schedules and workflow steps already use the store's clock.
     """
     moments = {name: getattr(message, name) for name in ("run_after", "expires", "deadline")}
     given = {name: at for name, at in moments.items() if at is not None and not at.relative and at.us < UNKNOWN}

@@ -147,4 +147,4 @@ def test_a_token_is_not_replaced_while_it_is_revoked(server: Running, tmp_path: 
             tenants.revoke_token(connection, made.token_id)
             answer = pool.submit(rotate)
             until(lambda: waiting(server) or answer.done(), "nothing happens")
-        assert "has ended" in answer.result(20).output
+        assert "is revoked or expired" in answer.result(20).output

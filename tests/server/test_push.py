@@ -294,7 +294,7 @@ def test_what_an_entry_of_the_list_permits(listed: str, url: str, address: str, 
 @pytest.mark.parametrize("listed", ["hooks.test/path", "hooks.test:99999", "ftp://hooks.test", "10.0.0.0/8", "a=b"])
 def test_an_entry_that_means_nothing_is_refused(listed: str) -> None:
     """The server does not start with it, and the message names it and shows what entries look like."""
-    with pytest.raises(ConfigError, match=re.escape(f"{SETTING}: '{listed}' is no host like hooks.example.com")):
+    with pytest.raises(ConfigError, match=re.escape(f"{SETTING}: '{listed}' is not a host like hooks.example.com")):
         Hosts([listed])
 
 
@@ -308,11 +308,11 @@ def test_no_host_is_listed_by_default(alone: Running) -> None:
 REFUSED = {
     "http://example.test/": "http://example.test is not listed",
     "https://hooks.test/": "https://hooks.test is not listed",
-    "http://localhost:8080/": "localhost leads to 127.0.0.1, which is not public",
-    "http://user:secret@127.0.0.1/": "is no URL like",
-    "ftp://127.0.0.1/": "is no URL like",
-    "http://127.0.0.1/ä": "is no URL like",
-    "http://127.0.0.1:99999/": "is no URL like",
+    "http://localhost:8080/": "localhost resolves to 127.0.0.1, which is not public",
+    "http://user:secret@127.0.0.1/": "is not a URL like",
+    "ftp://127.0.0.1/": "is not a URL like",
+    "http://127.0.0.1/ä": "is not a URL like",
+    "http://127.0.0.1:99999/": "is not a URL like",
 }
 
 
@@ -342,7 +342,7 @@ def test_a_name_that_leads_elsewhere_later_is_refused(own: Running, monkeypatch:
         task = own.submit("b")
         until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
         told = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]
-        assert "hooks.test leads to 127.0.0.2" in told
+        assert "hooks.test resolves to 127.0.0.2" in told
         assert own.task(task["task_id"])["state"] == "QUEUED"
         assert (other.connections, meant.connections) == (0, 1)
         own.http.delete(path_of(own))  # or the name is looked up again, and by then for real

@@ -56,7 +56,7 @@ def test_the_app_is_lent_an_empty_store_and_gets_its_own_back(tmp_path: Path) ->
                 assert inner.enqueued() == []
             assert [task.arguments for task in outer.enqueued()] == [{"to": "outer"}]
         assert [info.id for info in app.tasks()] == [before.id]
-        with pytest.raises(TaskMQError, match="inside of its with statement"):
+        with pytest.raises(TaskMQError, match="inside its with statement"):
             outer.run()
 
 
@@ -302,7 +302,7 @@ def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
     async def check() -> None:
         handles = [total.enqueue(n) for n in range(4)]
         assert await asyncio.gather(*(handle.aresult() for handle in handles)) == [0, 0, 2, 6]
-        with pytest.raises(ResultTimeout, match="does not end now"):
+        with pytest.raises(ResultTimeout, match="cannot finish yet"):
             await double.using(delay="1h").enqueue(1).aresult()
 
     with Sandbox(app):
@@ -317,10 +317,10 @@ def test_a_result_that_takes_time_is_not_waited_for(app: App) -> None:
         raise LookupError("gone")
 
     with Sandbox(app) as tasks:
-        with pytest.raises(ResultTimeout, match="does not end now") as caught:
+        with pytest.raises(ResultTimeout, match="cannot finish yet") as caught:
             fail.enqueue().result()
         assert isinstance(caught.value.__cause__, LookupError)
-        with pytest.raises(ResultTimeout, match="does not end now"):
+        with pytest.raises(ResultTimeout, match="cannot finish yet"):
             fail.using(delay="1h").enqueue().result(timeout=60)
         assert len(tasks.enqueued(fail)) == 2
 
@@ -471,7 +471,7 @@ def test_a_failed_assertion_shows_what_was_enqueued(app: App) -> None:
             tasks.assert_enqueued(send.using(queue="mail"), "ada")
     assert str(caught.value).splitlines() == [
         "not enqueued: send(to='ada', n=1) with queue='mail'",
-        "enqueued were:",
+        "enqueued tasks:",
         "  send(to='bob', n=1) with queue='default', priority=9",
     ]
 

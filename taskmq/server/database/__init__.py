@@ -1,1 +1,1 @@
-"""The server's own tables, beside the store's: who may ask, what queues are called, which sessions there are."""
+"""The server's own tables, such as tenants, tokens, queue names and sessions. They share the store's database."""

@@ -1,8 +1,7 @@
-"""Open connections of workers to all servers: what an application's quota of them counts.
+"""Count workers' open connections across all servers, for the applications' connection quotas.
 
-Each has a row, which its server touches every few seconds. Who comes takes his place behind the lock of the quota, so
-two who come to two servers at the same moment do not both get the last one. A server that dies leaves its rows behind;
-they count for a while.
+Each connection has a row that its server updates every few seconds. A new row is inserted under the quota's lock, so
+two servers cannot both grant the last slot. The rows of a crashed server keep counting until they are stale.
 """
 
 from __future__ import annotations
@@ -15,20 +14,20 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 from taskmq.server.database.tables import connections, quotas
 
 COUNTED = 20_000_000
-"""Microseconds for which a connection counts that nobody has heard of."""
+"""Microseconds after its last update for which a connection counts."""
 KEPT = 3_600_000_000
-"""Microseconds after which its row goes: whoever was away for less counts again."""
+"""Microseconds after which a stale row is deleted. Until then, an update makes it count again."""
 
 
 class Full(NamedTuple):
-    """How many an application may have, and has."""
+    """An application's connection limit and its current number of connections."""
 
     most: int
     current: int
 
 
 def take(connection: Connection, application_id: str, connection_id: str, now: int) -> Full | None:
-    """Add one, if the application may have one more."""
+    """Register a connection and return None, or return the counts if the quota is reached."""
     quota = select(quotas.c.most).where(quotas.c.application_id == application_id, quotas.c.name == "connections")
     most = connection.execute(quota.with_for_update()).scalar()
     if most is not None:
@@ -43,16 +42,16 @@ def take(connection: Connection, application_id: str, connection_id: str, now: i
 
 
 def leave(connection: Connection, connection_id: str) -> None:
-    """It is closed."""
+    """Remove a closed connection."""
     connection.execute(delete(connections).where(connections.c.connection_id == connection_id))
 
 
 def seen(connection: Connection, connection_ids: Collection[str], now: int) -> None:
-    """These are open."""
+    """Record that these connections are still open."""
     connection.execute(update(connections).where(connections.c.connection_id.in_(connection_ids)).values(seen_at=now))
 
 
 def count(connection: Connection, application_id: str, now: int) -> int:
-    """How many an application has."""
+    """Return the number of an application's open connections."""
     where = (connections.c.application_id == application_id, connections.c.seen_at > now - COUNTED)
     return int(connection.execute(select(func.count()).select_from(connections).where(*where)).scalar_one())

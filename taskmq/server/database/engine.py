@@ -1,4 +1,4 @@
-"""Transactions on the server's tables, in the database that the store's URL names."""
+"""Run transactions on the server's tables, in the store's database."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from taskmq.transport.sql import database
 
 
 class Database(database.Database):
-    """The same, where two that write the same at the same time are a conflict."""
+    """A database whose integrity errors, caused by concurrent writes, are raised as ``Conflict``."""
 
     @contextmanager
     def write(self) -> Iterator[Connection]:
-        """A transaction that changes something."""
+        """Open a write transaction."""
         try:
             with super().write() as connection:
                 yield connection
         except IntegrityError as error:
-            raise Conflict("somebody else wrote the same at the same time") from error
+            raise Conflict("a concurrent request made a conflicting change") from error
 
 
 __all__ = ["Database"]

@@ -1,7 +1,8 @@
-"""The numbered steps of a database: the first is the store's own schema, the others are the tables of a server.
+"""Apply the numbered migrations of a server's database. Step 1 is the store's schema; the others are server tables.
 
-A new step is an entry of ``STEPS``. Its tables stand in ``tables.py``, and ``make schema`` writes their SQL. What it
-changes in older tables stands there, too, for new databases, and in its ``statements`` for the others.
+To add a migration, add an entry to ``STEPS``, define its tables in ``tables.py``, and run ``make schema`` to generate
+their SQL. A change to an existing table goes into ``tables.py`` for new databases, and into the step's ``statements``
+for existing ones.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ STEPS = (
 )
 LATEST = STEPS[-1].version
 ADDED = ("taskmq_push_targets", "taskmq_quotas", "taskmq_connections")
-"""Tables that nothing older needs: without a number, added where they are missing."""
+"""Tables that older releases do not need. They have no step number and are created wherever they are missing."""
 
 
 def _plan(to: int | None, engine: str, collation: str = "") -> Plan:
-    """The steps up to this one."""
+    """Return the migration plan up to step ``to``."""
     steps = STEPS[:to]
     made = read_script(Path(__file__).parent, engine, collation)
     return Plan(
@@ -56,29 +57,29 @@ def _done(step: Step) -> str:
 
 
 class NewerDatabase(TaskMQError):
-    """The database was migrated by a newer program; nothing was touched."""
+    """The database was migrated by a newer release. Nothing was changed."""
 
 
 class Status(NamedTuple):
-    """Where a database is: the store's tables, and the numbered steps."""
+    """The migration status of the store's tables and of the numbered steps."""
 
     store: SchemaStatus
     steps: SchemaStatus
 
     @property
     def current(self) -> int:
-        """The last step that was taken."""
+        """The number of the last applied step."""
         return self.steps.found or 0
 
     @property
     def pending(self) -> int:
-        """How many steps are missing. Tables without a number, and what the store's lack since step 1, count as one."""
+        """The number of pending steps. Missing unnumbered tables and pending store changes together count as one."""
         numbered = LATEST - self.current
         return numbered + (self.current > 0 and (bool(self.store.steps) or len(self.steps.steps) > numbered))
 
     @property
     def ready(self) -> bool:
-        """Whether this program can work with it; it may lack tables of what is new: schedules, push targets, quotas."""
+        """Whether this release can use the database, which may still lack tables for schedules, push and quotas."""
         return self.current == LATEST and self.store.found == self.store.needed
 
 
@@ -87,7 +88,7 @@ def _steps(url: str, to: int | None = None) -> Schema:
 
 
 def status(url: str) -> Status:
-    """Where the database is; raises NewerDatabase."""
+    """Return the database's migration status. Raises NewerDatabase."""
     found = Status(open_schema(url).status(), _steps(url).status())
     if found.current > LATEST:
         raise NewerDatabase(f"the database is at {found.current:06d}, this program knows {LATEST:06d}: upgrade taskmq")
@@ -98,7 +99,7 @@ def status(url: str) -> Status:
 
 
 def up(url: str, to: int | None = None) -> int:
-    """Apply what is missing, up to ``to``; how many steps that were. Raises NewerDatabase."""
+    """Apply the pending steps up to ``to``, and return how many were applied. Raises NewerDatabase."""
     before, to = status(url), LATEST if to is None else to
     if to > 0 and before.store.steps:
         open_schema(url).up()
@@ -108,7 +109,7 @@ def up(url: str, to: int | None = None) -> int:
 
 
 def down(url: str, to: int) -> int:
-    """Undo the steps above ``to``, with all that is in their tables; how many."""
+    """Revert the steps above ``to``, deleting their data, and return how many were reverted."""
     current = status(url).current
     if to < current:
         if to == 0:
@@ -118,5 +119,5 @@ def down(url: str, to: int) -> int:
 
 
 def statements(url: str, to: int | None = None) -> list[str]:
-    """What ``up`` would run in an empty database of this kind."""
+    """Return the SQL that ``up`` would run on an empty database of this kind."""
     return [*open_schema(url).sql(), *_steps(url, to).sql()] if to != 0 else []

@@ -1,4 +1,4 @@
-"""Where the tasks of queues are delivered to, and what the requests are signed with."""
+"""Store the push targets of queues and their signing secrets."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from taskmq.server.database.tables import environments, namespaces, push_targets
 
 
 class PushSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where to, how many requests at once, and how long one may take."""
+    """A target's URL, its maximum number of concurrent requests, and the timeout of one request."""
 
     url: Annotated[str, Meta(min_length=1, max_length=2048)]
     concurrency: Annotated[int, Meta(ge=1, le=100)] = 10
@@ -24,14 +24,14 @@ class PushSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Secret(msgspec.Struct, frozen=True):
-    """It signs until then; None: until it is replaced. Kept as it is, for every request needs it."""
+    """A signing secret, valid until ``until`` (None: until replaced). Not hashed, because signing needs its value."""
 
     secret: str
     until: int | None = None
 
 
 class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Why nothing is sent, and until when. A ``paused`` target gets no requests until it is set again."""
+    """The error that has suspended deliveries. A ``paused`` target gets no requests until it is set again."""
 
     error: str
     until: int
@@ -39,7 +39,7 @@ class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A push target as its row has it."""
+    """The stored record of a push target."""
 
     queue_id: str
     environment_id: str
@@ -54,7 +54,7 @@ class Target(msgspec.Struct, frozen=True):
         return self.trouble is not None and self.trouble.paused
 
     def signing(self, now: int) -> list[str]:
-        """The secrets that sign now, the newest first."""
+        """Return the secrets that are valid now, newest first."""
         return [one.secret for one in self.secrets if one.until is None or one.until > now]
 
 
@@ -80,14 +80,14 @@ def _target(row: Row[tuple[object, ...]]) -> Target:
 
 
 def find(connection: Connection, queue_id: str) -> Target | None:
-    """Where a queue's tasks go; nobody else changes it before the end of a transaction that writes."""
+    """Return a queue's target, if any. In a write transaction, its row stays locked."""
     query = select(push_targets).where(push_targets.c.queue_id == queue_id).with_for_update()
     row = connection.execute(query).one_or_none()
     return None if row is None else _target(row)
 
 
 class Owned(NamedTuple):
-    """A target, the application whose queue it is, and when that queue was deleted."""
+    """A target, the application that owns its queue, and when that queue was deleted, if it was."""
 
     target: Target
     application_id: str
@@ -95,7 +95,7 @@ class Owned(NamedTuple):
 
 
 def everywhere(connection: Connection) -> list[Owned]:
-    """Every target there is."""
+    """Return the targets of all environments."""
     query = select(push_targets, namespaces.c.application_id, queues.c.deleted_at).select_from(
         push_targets.join(queues, queues.c.queue_id == push_targets.c.queue_id)
         .join(environments, environments.c.environment_id == push_targets.c.environment_id)
@@ -105,7 +105,7 @@ def everywhere(connection: Connection) -> list[Owned]:
 
 
 def put(connection: Connection, queue: QueueRecord, settings: PushSettings) -> str | None:
-    """Deliver a queue's tasks there; the secret, if there was none. Raises Conflict for the later of two first ones."""
+    """Set a queue's target, and return its secret if it is new. Raises Conflict if it is created concurrently."""
     if find(connection, queue.queue_id) is not None:
         where = push_targets.c.queue_id == queue.queue_id
         connection.execute(update(push_targets).where(where).values(settings=_text(settings), trouble=None))
@@ -124,7 +124,7 @@ def put(connection: Connection, queue: QueueRecord, settings: PushSettings) -> s
 
 
 def rotate(connection: Connection, target: Target, overlap: int) -> str:
-    """A new secret. The one before signs, too, for so many microseconds more; an older one does not any more."""
+    """Return a new secret. The previous one stays valid for ``overlap`` microseconds; older ones are dropped."""
     secret, until = new_secret(), SystemClock().now() + overlap
     secrets = [Secret(secret), *([Secret(target.secrets[0].secret, until)] if overlap else ())]
     where = push_targets.c.queue_id == target.queue_id
@@ -133,7 +133,7 @@ def rotate(connection: Connection, target: Target, overlap: int) -> str:
 
 
 def remove(connection: Connection, queue_id: str) -> bool:
-    """Deliver no more; whether there was a target."""
+    """Delete a queue's target, and return whether it had one."""
     return bool(connection.execute(delete(push_targets).where(push_targets.c.queue_id == queue_id)).rowcount)
 
 

@@ -1,4 +1,4 @@
-"""A queue's settings as the API shows them, and as the store has them."""
+"""A queue's settings in the API's format, and their conversion to the store's."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ class StartRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     burst: Count | msgspec.UnsetType = msgspec.UNSET
 
     def normal(self) -> StartRate:
-        """With its default filled in, so that equal rates are equal."""
+        """Return a copy with the default burst filled in, so that equivalent rates compare equal."""
         return StartRate(self.count, self.period_ms, self.burst or self.count)
 
     def rate(self) -> Rate:
-        """As the store has it."""
+        """Convert to the store's rate."""
         return Rate(count=self.count, per=self.period_ms / 1000, burst=self.burst or self.count)
 
 
@@ -38,18 +38,18 @@ class QueueRate(StartRate, frozen=True, forbid_unknown_fields=True):
             raise ValueError("window needs a period of less than a day, and no burst other than count")
 
     def normal(self) -> QueueRate:
-        """Return it with its default filled in, so that equal rates are equal."""
+        """Return a copy with the default burst filled in, so that equivalent rates compare equal."""
         return QueueRate(self.count, self.period_ms, self.burst or self.count, self.window)
 
     def rate(self) -> Rate:
-        """Return it as the store has it."""
+        """Convert to the store's rate."""
         return Rate.window(self.count, self.period_ms / 1000) if self.window is True else StartRate.rate(self)
 
 
 class QueueSettings(msgspec.Struct, frozen=True):
-    """What PATCH can change. Defaults are those of the API: ``aging``.
+    """The settings that PATCH can change. In the API, the default order is ``aging``.
 
-    A row may have settings of a newer server.
+    Unknown fields are ignored, because a newer server may have stored them.
     """
 
     order: Literal["aging", "strict"] = "aging"
@@ -63,16 +63,16 @@ class QueueSettings(msgspec.Struct, frozen=True):
     lease_ms: Annotated[int, Meta(ge=5000, le=3_600_000)] = 30_000
 
     def normal(self) -> QueueSettings:
-        """With every default filled in, so that equal settings are equal."""
+        """Return a copy with all defaults filled in, so that equivalent settings compare equal."""
         return msgspec.structs.replace(self, start_rate=self.start_rate and self.start_rate.normal())
 
     @property
     def aging_us(self) -> int:
-        """Microseconds that a level of priority is worth; 0: the order is strict."""
+        """The aging step in microseconds, or 0 if the order is strict."""
         return self.aging_step_ms * 1000 if self.order == "aging" else 0
 
     def config(self) -> QueueConfig:
-        """As the store has it. Workers of the library have a lease of their own, where nobody has set the queue's."""
+        """Convert to the store's settings. With the default ``lease_ms``, library workers use their own lease."""
         return QueueConfig(
             weight=self.weight,
             order=self.order,

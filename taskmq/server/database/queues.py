@@ -1,4 +1,4 @@
-"""Queues by id and name, with their settings and revisions."""
+"""Store queues with their ids, names, settings and revisions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from taskmq.server.database.tables import queues
 
 
 class QueueRecord(msgspec.Struct, frozen=True):
-    """A queue as its row has it. ``applied``: the revision that the store's queue has."""
+    """The stored record of a queue. ``applied`` is the revision whose settings have reached the store."""
 
     queue_id: str
     environment_id: str
@@ -28,7 +28,7 @@ _decode = msgspec.json.Decoder(QueueSettings).decode
 
 
 def _text(settings: QueueSettings) -> str:
-    """Settings as a row has them: without those that are not set, which an older server may not know."""
+    """Encode settings for storage, omitting unset ones, which an older server may not know."""
     known = msgspec.to_builtins(settings)
     return msgspec.json.encode({name: value for name, value in known.items() if value is not None}).decode()
 
@@ -48,21 +48,21 @@ def _record(row: Row[tuple[object, ...]]) -> QueueRecord:
 
 
 def by_name(connection: Connection, environment_id: str, name: str) -> QueueRecord | None:
-    """The living queue of this name."""
+    """Return the queue with this name, unless it is deleted."""
     query = select(queues).where(queues.c.environment_id == environment_id, queues.c.alias == name)
     row = connection.execute(query).one_or_none()
     return None if row is None else _record(row)
 
 
 def by_id(connection: Connection, environment_id: str, queue_id: str, *, lock: bool = False) -> QueueRecord | None:
-    """The queue of this id, also a deleted one. ``lock``: nobody else changes it before the end."""
+    """Return the queue with this id, even if deleted. ``lock`` locks its row until the transaction ends."""
     query = select(queues).where(queues.c.environment_id == environment_id, queues.c.queue_id == queue_id)
     row = connection.execute(query.with_for_update() if lock else query).one_or_none()
     return None if row is None else _record(row)
 
 
 def living(connection: Connection, queue_id: str) -> QueueRecord | None:
-    """The queue of this id in whatever environment, unless it is deleted."""
+    """Return the queue with this id in any environment, unless it is deleted."""
     row = connection.execute(
         select(queues).where(queues.c.queue_id == queue_id, queues.c.alias.is_not(None))
     ).one_or_none()
@@ -70,13 +70,13 @@ def living(connection: Connection, queue_id: str) -> QueueRecord | None:
 
 
 def of_environment(connection: Connection, environment_id: str) -> list[QueueRecord]:
-    """Every living queue, newest first."""
+    """Return an environment's queues that are not deleted, newest first."""
     query = select(queues).where(queues.c.environment_id == environment_id, queues.c.alias.is_not(None))
     return [_record(row) for row in connection.execute(query.order_by(queues.c.queue_id.desc()))]
 
 
 def create(connection: Connection, environment_id: str, name: str, settings: QueueSettings) -> QueueRecord:
-    """A new queue; its name must be free."""
+    """Create a queue. The name must be unused."""
     record = QueueRecord(new_id(), environment_id, name, settings.normal(), 1, 0, SystemClock().now())
     connection.execute(
         insert(queues).values(
@@ -94,7 +94,7 @@ def create(connection: Connection, environment_id: str, name: str, settings: Que
 
 
 def change(connection: Connection, record: QueueRecord, settings: QueueSettings) -> QueueRecord:
-    """New settings, and the next revision, of a record that was read with its lock."""
+    """Store new settings as the next revision. ``record`` must have been read with ``lock``."""
     changed = msgspec.structs.replace(record, settings=settings.normal(), revision=record.revision + 1)
     where = queues.c.queue_id == record.queue_id
     values = {"settings": _text(changed.settings), "revision": changed.revision}
@@ -103,24 +103,24 @@ def change(connection: Connection, record: QueueRecord, settings: QueueSettings)
 
 
 def mark_applied(connection: Connection, record: QueueRecord) -> None:
-    """The store's queue has this revision."""
+    """Record that this revision has reached the store."""
     where = (queues.c.queue_id == record.queue_id, queues.c.applied < record.revision)
     connection.execute(update(queues).where(*where).values(applied=record.revision))
 
 
 def unapplied(connection: Connection) -> list[QueueRecord]:
-    """Queues whose last change has not reached the store: a server ended between the two."""
+    """Return the queues whose last change has not reached the store, for example after a server crash."""
     query = select(queues).where(queues.c.applied < queues.c.revision, queues.c.alias.is_not(None))
     return [_record(row) for row in connection.execute(query)]
 
 
 def delete(connection: Connection, queue_id: str) -> None:
-    """Free its name; its records stay until their retention is over."""
+    """Mark a queue as deleted and free its name. Its task records stay until their retention expires."""
     values = {"alias": None, "deleted_at": SystemClock().now()}
     connection.execute(update(queues).where(queues.c.queue_id == queue_id).values(**values))
 
 
 def restore(connection: Connection, record: QueueRecord) -> None:
-    """Take a deletion back; the name must still be free."""
+    """Undo a queue's deletion. The name must still be unused."""
     values = {"alias": record.name, "deleted_at": None}
     connection.execute(update(queues).where(queues.c.queue_id == record.queue_id).values(**values))

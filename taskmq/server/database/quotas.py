@@ -1,7 +1,6 @@
-"""Quotas of applications as the API shows them, and as rows, which the store locks and counts by
-(operations/quotas.py).
+"""Convert applications' quotas between the API's format and the rows that the store locks (``operations/quotas.py``).
 
-Once an application has had any, it has a row for each, with ``most`` NULL for those that it has not.
+Once an application has had any quota, it has a row for every kind, with ``most`` NULL for those that are not set.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from taskmq.transport.server_store import ServingStore
 
 
 class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What an application may have and do, in all its environments together; null: as much as it likes."""
+    """An application's quotas, across all its environments. null means unlimited."""
 
     max_queued: Count | None = None
     max_running: Count | None = None
@@ -30,15 +29,15 @@ class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     start_rate: StartRate | None = None
 
     def normal(self) -> Quotas:
-        """With every default filled in, so that equal quotas are equal."""
+        """Return a copy with all defaults filled in, so that equivalent quotas compare equal."""
         rates = {"submit_rate": self.submit_rate, "start_rate": self.start_rate}
         return msgspec.structs.replace(self, **{name: rate and rate.normal() for name, rate in rates.items()})
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
-    """What an application has: tasks that wait or are due later, that workers hold, and connected workers.
+    """An application's current usage: waiting and delayed tasks, claimed tasks, and worker connections.
 
-    ``submits`` ``starts``  how much of a rate's burst is taken just now; null: there is no such rate
+    ``submits`` and ``starts`` are the used part of each rate's burst, or null if that rate is not set.
     """
 
     queued: int
@@ -49,7 +48,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def usage(database: Database, store: ServingStore, application_id: str) -> Usage:
-    """What the application has to which this store's environment belongs."""
+    """Return the usage of the application that owns this store's environment."""
     now, (submits, starts) = store.now(), store.allowances()
     with database.read() as connection:
         connections = worker_connections.count(connection, application_id, now)
@@ -63,15 +62,15 @@ def usage(database: Database, store: ServingStore, application_id: str) -> Usage
 
 
 def are_kept(connection: Connection) -> bool:
-    """Whether the database has the tables for them."""
+    """Return whether the database has the quota tables."""
     found = inspect(connection)
     return found.has_table(quotas.name) and found.has_table(connections.name)
 
 
 def read(connection: Connection, application_id: str, *, lock: bool = False) -> tuple[Quotas, int]:
-    """An application's quotas and their revision; 0: it never had any. ``lock``: nobody else changes them.
+    """Return an application's quotas and their revision, which is 0 if it never had any.
 
-    Raises ConfigError where an older database has no table for them.
+    ``lock`` locks the rows until the transaction ends. Raises ConfigError if the database has no quota tables.
     """
     if not are_kept(connection):
         raise ConfigError("the database has no tables for quotas yet: run taskmq migrate up")
@@ -86,7 +85,7 @@ def _shown(row: Any) -> int | StartRate:
 
 
 def write(connection: Connection, application_id: str, wanted: Quotas, revision: int) -> None:
-    """The next revision of quotas that were read with their lock. What a rate has booked stays booked."""
+    """Store the next revision of quotas that were read with ``lock``. Rate tokens already taken stay taken."""
     for name in sorted(wanted.__struct_fields__):
         value = getattr(wanted, name)
         columns = {"most": value, "per_us": None, "burst": None}
@@ -101,14 +100,14 @@ def write(connection: Connection, application_id: str, wanted: Quotas, revision:
 
 
 class InForce(msgspec.Struct, frozen=True):
-    """Those that bound an environment, by name, and of which application."""
+    """The names of the quotas that apply to an environment, and the application that they belong to."""
 
     application_id: str
     names: Collection[str]
 
 
 def in_force(connection: Connection, environment_id: str | None = None) -> dict[str, InForce]:
-    """Environment → what bounds it; only those, or the one, that anything bounds."""
+    """Return the quotas in force by environment, omitting environments that have none."""
     query = (
         select(environments.c.environment_id, quotas.c.application_id, quotas.c.name)
         .select_from(

@@ -1,4 +1,4 @@
-"""Sessions of workers, and requests to cancel what runs."""
+"""Store worker sessions and cancellation requests for running tasks."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from taskmq.server.database.tables import cancels, sessions
 
 
 class SessionRecord(msgspec.Struct, frozen=True):
-    """A session as its row has it."""
+    """The stored record of a session."""
 
     session_id: str
     environment_id: str
@@ -25,16 +25,16 @@ class SessionRecord(msgspec.Struct, frozen=True):
 
 
 def find(connection: Connection, session_ids: Sequence[str]) -> list[SessionRecord]:
-    """The sessions of these ids."""
+    """Return the sessions with these ids."""
     rows = connection.execute(select(sessions).where(sessions.c.session_id.in_(session_ids))).mappings()
     return [SessionRecord(**{**row, "info": msgspec.json.decode(row["info"])}) for row in rows]
 
 
 def put(connection: Connection, record: SessionRecord, *, new: bool) -> None:
-    """Write a session, new or resumed.
+    """Insert a new session or update a resumed one.
 
-    Not an update that becomes an insert where nothing is found: on MariaDB two of these, side by side, would each lock
-    the gap that the other one needs.
+    The caller chooses with ``new``, because two concurrent update-then-insert transactions would deadlock on MariaDB's
+    gap locks.
     """
     values = msgspec.structs.asdict(record) | {"info": msgspec.json.encode(record.info).decode()}
     if new:
@@ -44,17 +44,17 @@ def put(connection: Connection, record: SessionRecord, *, new: bool) -> None:
 
 
 def seen(connection: Connection, session_ids: Sequence[str], now: int) -> None:
-    """Note that these sessions are alive."""
+    """Record that these sessions are alive."""
     connection.execute(update(sessions).where(sessions.c.session_id.in_(session_ids)).values(last_seen_at=now))
 
 
 def end(connection: Connection, session_id: str, now: int) -> None:
-    """A session that holds nothing any more."""
+    """Mark a session as ended."""
     connection.execute(update(sessions).where(sessions.c.session_id == session_id).values(ended_at=now))
 
 
 def forget_old(connection: Connection, before: int, most: int) -> bool:
-    """Delete sessions not heard of since then, and requests to cancel as old as that; whether there may be more."""
+    """Delete sessions and cancellation requests older than ``before``. Return whether more may remain."""
     full = False
     for table, moment in ((sessions, sessions.c.last_seen_at), (cancels, cancels.c.requested_at)):
         (key,) = table.primary_key.columns
@@ -65,24 +65,24 @@ def forget_old(connection: Connection, before: int, most: int) -> bool:
 
 
 def request_cancel(connection: Connection, task_id: str, now: int, reason: str | None) -> None:
-    """Remember when and why; the first request stays. Raises Conflict for the later of two that come together."""
+    """Record a cancellation's time and reason, unless one exists. Raises Conflict on a concurrent insert."""
     if connection.execute(select(cancels.c.task_id).where(cancels.c.task_id == task_id)).first() is None:
         connection.execute(insert(cancels).values(task_id=task_id, requested_at=now, reason=reason))
 
 
 def forget_cancel(connection: Connection, task_id: str) -> None:
-    """It runs anew, and nobody has asked it to stop."""
+    """Delete the cancellation request of a task that will run again."""
     connection.execute(delete(cancels).where(cancels.c.task_id == task_id))
 
 
 def cancel_requests(connection: Connection, task_ids: Sequence[str]) -> dict[str, tuple[int, str | None]]:
-    """When and why these tasks were asked to stop."""
+    """Return the time and reason of each of these tasks' cancellation requests."""
     query = select(cancels.c.task_id, cancels.c.requested_at, cancels.c.reason).where(cancels.c.task_id.in_(task_ids))
     return {row.task_id: (row.requested_at, row.reason) for row in connection.execute(query)}
 
 
 def active(connection: Connection, environment_id: str, since: int) -> list[SessionRecord]:
-    """Sessions of an environment that were heard of since then and have not ended."""
+    """Return an environment's sessions that have not ended and were seen at or after ``since``."""
     where = (sessions.c.environment_id == environment_id, sessions.c.last_seen_at >= since)
     rows = connection.execute(select(sessions).where(*where, sessions.c.ended_at.is_(None))).mappings()
     return [SessionRecord(**{**row, "info": msgspec.json.decode(row["info"])}) for row in rows]

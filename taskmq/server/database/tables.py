@@ -1,13 +1,13 @@
-"""The server's tables. Tasks and lines are the store's (``transport/sql/schema/tables.py``); nothing of them is here.
+"""The server's tables. Tasks and ready lists are in the store's tables (``transport/sql/schema/tables.py``).
 
-An application (who pays) owns namespaces; a namespace has environments; an environment is a namespace of the store,
-named by its id, and has queues, named by theirs: so a queue that is deleted and made again under the same name is
-another queue, with neither the old one's records nor its keys.
+An application, the unit of quotas and fairness, owns namespaces, and a namespace has environments. Each environment is
+a namespace of the store, named by its id, and its queues are also named by their ids there. A queue that is deleted and
+created again under the same name is therefore a new queue, without the old one's records or keys.
 
-Databases are made from the SQL files beside this one: ``make schema`` writes them anew after a change here.
+Databases are created from the SQL files in this directory. Run ``make schema`` to regenerate them after a change here.
 
-Ids are 32 hex digits (UUIDv7), times microseconds since the epoch. No foreign keys. Text of users' names is compared
-as bytes.
+Ids are 32 hex digits (UUIDv7), and times are microseconds since the epoch. There are no foreign keys. User-supplied
+names are compared bytewise.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _Big = BigInteger().with_variant(Integer, "sqlite")
 
 
 def _bytes(length: int) -> TypeEngine[str]:
-    """Text compared as bytes on every engine."""
+    """Return a string type that is compared bytewise on every engine."""
     text: TypeEngine[str] = String(length)
     return text.with_variant(String(length, collation="C"), "postgresql").with_variant(
         String(length, collation="utf8mb4_bin"), "mysql", "mariadb"
@@ -29,7 +29,7 @@ def _bytes(length: int) -> TypeEngine[str]:
 
 
 def _text() -> TypeEngine[str]:
-    """Any text, also where the database's own character set is a smaller one."""
+    """Return a text type that holds any Unicode, regardless of the database's default character set."""
     text: TypeEngine[str] = Text()
     return text.with_variant(Text(collation="utf8mb4_bin"), "mysql", "mariadb")
 

@@ -1,4 +1,4 @@
-"""Who there is: applications, namespaces, environments, tokens. Everything that maps a token to what it opens."""
+"""Store applications, namespaces, environments, tokens and the audit log."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ _decode_grants = msgspec.json.Decoder(list[Grant]).decode
 
 
 class Taken(Conflict):
-    """A name belongs to somebody else."""
+    """The name belongs to another application."""
 
 
 class Ended(Conflict):
-    """A token opens nothing any more, so there is nothing to replace or to narrow."""
+    """The token is revoked or expired, so it cannot be replaced or narrowed."""
 
 
 class Wider(Conflict):
-    """A token would get a right that it does not have."""
+    """The change would give a token a permission that it does not have."""
 
 
 class NewToken(NamedTuple):
-    """A token that was just made; the only time that it is whole."""
+    """A newly created token. This is the only time that its secret is available."""
 
     token_id: str
     token: str
@@ -49,7 +49,7 @@ class NewToken(NamedTuple):
 
 
 class Scope(NamedTuple):
-    """An environment with all that it belongs to."""
+    """The ids of an environment, its namespace and its application."""
 
     application_id: str
     namespace_id: str
@@ -57,16 +57,16 @@ class Scope(NamedTuple):
 
 
 def identify(database: Database, token_id: str, secret: str | None) -> Identity | None:
-    """Who this token stands for; None if there is no such token, or it is revoked. Its expiry is the caller's.
+    """Return a token's identity, or None if the token is unknown or revoked or the secret is wrong.
 
-    ``secret``: None where the caller has seen it before.
+    The caller must check the expiry. ``secret`` may be None if the caller has verified it before.
     """
     with database.read() as connection:
         row = connection.execute(_IDENTITY, {"token_id": token_id}).one_or_none()
     stored = row.secret_sha256 if row is not None else "0" * 64
     right = secret is None or hmac.compare_digest(
         stored, hash_secret(secret)
-    )  # compared also where there is none: one timing
+    )  # also compared for unknown tokens, to keep the timing equal
     if row is None or not right or row.revoked_at is not None:
         return None
     return Identity(
@@ -104,14 +104,14 @@ _IDENTITY = (
 
 
 def hash_secret(secret: str) -> str:
-    """How a secret is stored. It is random and long, so a plain hash is enough."""
+    """Return the stored form of a secret. Secrets are long and random, so a plain hash is sufficient."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
 def make_scope(connection: Connection, application: str, namespace: str, environment: str) -> Scope:
-    """What is there of the three, and what is missing made; raises Taken for somebody else's namespace.
+    """Find or create an application, namespace and environment, and lock them until the transaction ends.
 
-    Nobody deletes any of them before the end of the transaction.
+    Raises Taken if the namespace belongs to another application.
     """
     application_id = _find(connection, applications, name=application) or _make(
         connection, applications, name=application
@@ -120,7 +120,7 @@ def make_scope(connection: Connection, application: str, namespace: str, environ
     found = connection.execute(query).one_or_none()
     if found is not None and found.application_id != application_id:
         raise Taken(
-            f"the namespace {namespace} belongs to another application, and no two have the same name: "
+            f"the namespace {namespace} belongs to another application, and namespace names are unique: "
             f"choose another, e.g. --namespace {application}"
         )
     namespace_id = (
@@ -134,32 +134,32 @@ def make_scope(connection: Connection, application: str, namespace: str, environ
 
 
 def find_application(connection: Connection, name: str) -> str | None:
-    """An application's id."""
+    """Return the id of the application with this name, if any."""
     return _find(connection, applications, name=name)
 
 
 def make_application(connection: Connection, name: str) -> str:
-    """A new application; its id."""
+    """Create an application and return its id."""
     return _make(connection, applications, name=name)
 
 
 def has_several(connection: Connection) -> bool:
-    """Whether there is more than one application."""
+    """Return whether there is more than one application."""
     return len(connection.execute(select(applications.c.application_id).limit(2)).all()) > 1
 
 
 def find_namespace(connection: Connection, name: str) -> str | None:
-    """A namespace's id, whoever owns it."""
+    """Return the id of the namespace with this name, in any application."""
     return _find(connection, namespaces, name=name)
 
 
 def make_namespace(connection: Connection, name: str, application_id: str) -> str:
-    """A new namespace; its id."""
+    """Create a namespace and return its id."""
     return _make(connection, namespaces, name=name, application_id=application_id)
 
 
 def find_scope(connection: Connection, application: str, namespace: str, environment: str) -> Scope | None:
-    """The environment of these names, if it is there."""
+    """Return the ids for these names, or None if the environment does not exist."""
     query = (
         select(applications.c.application_id, namespaces.c.namespace_id, environments.c.environment_id)
         .select_from(
@@ -176,7 +176,7 @@ def find_scope(connection: Connection, application: str, namespace: str, environ
 def list_environments(
     connection: Connection, application_id: str, environment_id: str | None = None
 ) -> list[dict[str, Any]]:
-    """The environments of an application, oldest first, or one of them; each with the name of its namespace."""
+    """Return an application's environments, or only the given one, oldest first and with their namespace names."""
     query = (
         select(
             environments.c.environment_id,
@@ -194,18 +194,18 @@ def list_environments(
 
 
 def find_environment(connection: Connection, namespace: str, name: str) -> str | None:
-    """An environment's id, whoever owns its namespace."""
+    """Return the id of the environment with these names, in any application."""
     namespace_id = _find(connection, namespaces, name=namespace)
     return None if namespace_id is None else _find(connection, environments, namespace_id=namespace_id, name=name)
 
 
 def hold_environment(connection: Connection, environment_id: str) -> bool:
-    """Whether it is there; if so, nobody deletes it before the end of the transaction."""
+    """Lock an environment until the transaction ends, and return whether it exists."""
     return _find(connection, environments, environment_id=environment_id) is not None
 
 
 def delete_environment(connection: Connection, environment_id: str) -> None:
-    """Forget an environment whose queues are deleted, and all that opens it."""
+    """Delete an environment with its tokens and push targets. Its queues must already be marked as deleted."""
     pushed = [push_targets] if inspect(connection).has_table(push_targets.name) else []  # an older database has none
     for table in (tokens, *pushed, queues, environments):
         connection.execute(delete(table).where(table.c.environment_id == environment_id))
@@ -214,7 +214,7 @@ def delete_environment(connection: Connection, environment_id: str) -> None:
 def list_namespaces(
     connection: Connection, application_id: str, namespace_id: str | None = None
 ) -> list[dict[str, Any]]:
-    """The namespaces of an application, oldest first, or one of them."""
+    """Return an application's namespaces, or only the given one, oldest first."""
     columns = (namespaces.c.namespace_id, namespaces.c.name.label("namespace"), namespaces.c.created_at)
     query = select(*columns).where(namespaces.c.application_id == application_id).order_by(namespaces.c.namespace_id)
     if namespace_id is not None:
@@ -223,7 +223,7 @@ def list_namespaces(
 
 
 def delete_namespace(connection: Connection, namespace_id: str) -> bool:
-    """Forget a namespace, and free its name; False: it has environments."""
+    """Delete a namespace. Return False, and delete nothing, if it still has environments."""
     _find(connection, namespaces, namespace_id=namespace_id)
     if connection.execute(select(environments).where(environments.c.namespace_id == namespace_id)).first() is not None:
         return False
@@ -232,7 +232,7 @@ def delete_namespace(connection: Connection, namespace_id: str) -> bool:
 
 
 def make_queue(connection: Connection, environment_id: str, name: str) -> queue_rows.QueueRecord:
-    """The queue of this name, made with default settings if it is missing."""
+    """Return the queue with this name, creating it with default settings if necessary."""
     return queue_rows.by_name(connection, environment_id, name) or queue_rows.create(
         connection, environment_id, name, QueueSettings()
     )
@@ -241,7 +241,7 @@ def make_queue(connection: Connection, environment_id: str, name: str) -> queue_
 def make_token(
     connection: Connection, environment_id: str, name: str, grants: Sequence[Grant], expires_at: int | None
 ) -> NewToken:
-    """A new token."""
+    """Create a token."""
     token_id = secrets.token_hex(8)
     secret = base64.urlsafe_b64encode(secrets.token_bytes(32)).rstrip(b"=").decode()
     created_at = SystemClock().now()
@@ -260,7 +260,7 @@ def make_token(
 
 
 class Token(NamedTuple):
-    """A token as its row has it, without its secret."""
+    """The stored record of a token, without its secret."""
 
     token_id: str
     environment_id: str
@@ -270,17 +270,17 @@ class Token(NamedTuple):
     revoked_at: int | None
 
     def ended(self, now: int) -> bool:
-        """Whether it opens nothing any more."""
+        """Return whether the token is revoked or expired."""
         return self.revoked_at is not None or (self.expires_at is not None and self.expires_at <= now)
 
     def check_lives(self, now: int) -> None:
-        """Raise Ended if it does not."""
+        """Raise Ended if the token is revoked or expired."""
         if self.ended(now):
-            raise Ended(f"the token {self.token_id} has ended: make a new one")
+            raise Ended(f"the token {self.token_id} is revoked or expired: create a new one")
 
 
 def find_token(connection: Connection, token_id: str) -> Token | None:
-    """The token of this id, which nobody else ends or replaces before the end of the transaction."""
+    """Return the token with this id, locking its row until the transaction ends."""
     row = connection.execute(select(tokens).where(tokens.c.token_id == token_id).with_for_update()).one_or_none()
     if row is None:
         return None
@@ -289,7 +289,7 @@ def find_token(connection: Connection, token_id: str) -> Token | None:
 
 
 def replace_token(connection: Connection, old: Token, expires_at: int | None, overlap: int) -> NewToken:
-    """A new token with the same rights; the old one ends when the overlap is over, or sooner. Raises Ended."""
+    """Create a token with the same permissions, and expire the old one within ``overlap``. Raises Ended."""
     now = SystemClock().now()
     old.check_lives(now)
     made = make_token(connection, old.environment_id, old.name, old.grants, expires_at)
@@ -300,7 +300,7 @@ def replace_token(connection: Connection, old: Token, expires_at: int | None, ov
 
 
 def narrow_token(connection: Connection, token: Token, grants: Sequence[Grant]) -> None:
-    """Leave a token only these of its rights; raises Ended, Wider."""
+    """Reduce a token's permissions to ``grants``. Raises Ended or Wider."""
     token.check_lives(SystemClock().now())
     more = beyond(grants, token.grants)
     if more is not None:
@@ -310,7 +310,7 @@ def narrow_token(connection: Connection, token: Token, grants: Sequence[Grant]) 
 
 
 def names_of(connection: Connection, environment_id: str) -> dict[str, str]:
-    """How an environment and what it belongs to are called."""
+    """Return the names of an environment, its namespace and its application."""
     row = connection.execute(_NAMES, {"environment_id": environment_id}).mappings().one()
     return dict(row)
 
@@ -331,7 +331,7 @@ _NAMES = (
 
 
 def revoke_token(connection: Connection, token_id: str) -> bool:
-    """End a token; False if there is none. Repeatable."""
+    """Revoke a token, and return whether it exists. Idempotent."""
     lives = (tokens.c.token_id == token_id, tokens.c.revoked_at.is_(None))
     connection.execute(update(tokens).where(*lives).values(revoked_at=SystemClock().now()))
     return connection.execute(select(tokens.c.token_id).where(tokens.c.token_id == token_id)).first() is not None
@@ -340,7 +340,7 @@ def revoke_token(connection: Connection, token_id: str) -> bool:
 def list_tokens(
     connection: Connection, environment_id: str | None = None, token_id: str | None = None
 ) -> list[dict[str, Any]]:
-    """Tokens without their secrets, newest last: all, or those of an environment, or one of them."""
+    """Return tokens without their secrets, oldest first, optionally filtered by environment or id."""
     query = select(tokens).order_by(tokens.c.created_at, tokens.c.token_id)
     if environment_id is not None:
         query = query.where(tokens.c.environment_id == environment_id)
@@ -361,16 +361,16 @@ def note(
     subject: str,
     detail: Mapping[str, Any] | None = None,
 ) -> None:
-    """A line in the audit. ``detail``: how the subject is called, and what it was changed to."""
+    """Add an audit log entry. ``detail`` holds the subject's name and its new values."""
     values = {"audit_id": new_id(), "at": SystemClock().now(), "environment_id": environment_id}
-    told = None if detail is None else msgspec.json.encode(detail).decode()
-    connection.execute(insert(audit).values(**values, actor=actor, action=action, subject=subject, detail=told))
+    encoded = None if detail is None else msgspec.json.encode(detail).decode()
+    connection.execute(insert(audit).values(**values, actor=actor, action=action, subject=subject, detail=encoded))
 
 
 def list_notes(
     connection: Connection, limit: int, environment_id: str | None = None, before: str | None = None
 ) -> list[dict[str, Any]]:
-    """Lines of the audit, newest first: all or those of an environment, and older than the line of this id."""
+    """Return audit log entries, newest first, optionally for one environment or older than the id ``before``."""
     query = select(audit).order_by(audit.c.audit_id.desc()).limit(limit)
     if environment_id is not None:
         query = query.where(audit.c.environment_id == environment_id)
@@ -383,7 +383,7 @@ def list_notes(
 
 
 def forget_notes(connection: Connection, before: int, most: int) -> bool:
-    """Delete lines of the audit that are older; whether there may be more. Ids go with time, so these are the first."""
+    """Delete up to ``most`` audit log entries older than ``before``. Return whether more may remain."""
     first = connection.execute(select(audit.c.audit_id, audit.c.at).order_by(audit.c.audit_id).limit(most)).all()
     old = [row.audit_id for row in first if row.at < before]
     if old:
@@ -396,7 +396,7 @@ def _key(table: Table) -> str:
 
 
 def _find(connection: Connection, table: Table, **where: str) -> str | None:
-    """The key of a row that nobody else changes before the end of a transaction that writes."""
+    """Return the primary key of the matching row. In a write transaction, the row stays locked."""
     query = select(table.c[_key(table)]).where(*(table.c[name] == value for name, value in where.items()))
     query = query.with_for_update()
     found: str | None = connection.execute(query).scalar_one_or_none()
@@ -411,7 +411,7 @@ def _make(connection: Connection, table: Table, **values: str) -> str:
 
 
 def shared_secret(database: Database, name: str) -> bytes:
-    """A secret that all servers of this database share, made by the first one."""
+    """Return a secret that all servers on this database share, creating it on first use."""
     for _ in range(2):
         with database.read() as connection:
             found = connection.execute(select(secrets_table.c.value).where(secrets_table.c.name == name)).scalar()

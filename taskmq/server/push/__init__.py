@@ -1,1 +1,1 @@
-"""Delivery of tasks to URLs: a push target is a worker that the server asks, in place of one that asks the server."""
+"""Deliver tasks to URLs. A push target is a worker that the server calls, instead of one that calls the server."""

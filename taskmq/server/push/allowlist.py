@@ -1,10 +1,10 @@
-"""Where a server may push to. Essay: a name is not enough.
+"""Restrict the hosts and addresses to which a server may push.
 
-Whoever may change queues names a URL, and the server, which stands where others cannot reach, sends requests to it. So
-it sends them only to hosts that its operator has listed. A listed name may still lead anywhere, to the server's own
-machine for one, for its DNS belongs to somebody else and may change between a check and a connection. Therefore the
-address is what is checked, and the connection is made to that very address: to a public one, or to one that the
-operator has listed with the name. An address that is listed by itself may be a private one.
+Anyone who may manage queues can set a URL, and the server may reach networks that they cannot. The server therefore
+sends requests only to hosts that its operator has listed. A listed name can still resolve to any address, including the
+server's own, and its DNS records can change between a check and a connection. So the resolved address is checked, and
+the connection is made to exactly that address. It must be public, or within the network that is listed with the name.
+An address that is listed literally may be private.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ _HOST = re.compile(
 )
 _UNICAST = IPv6Network("2000::/3")
 _NAT64 = IPv6Network("64:ff9b::/96")
-"""What a name of IPv4 alone leads to in a network of IPv6 alone."""
+"""The prefix under which an IPv4-only host appears in an IPv6-only network."""
 
 Address = IPv4Address | IPv6Address
 
 
 class Refused(Exception):
-    """The server does not push there."""
+    """The server does not push to this URL."""
 
 
 class Host(NamedTuple):
-    """An entry of the list. ``port`` None: any. ``within`` None: wherever the name leads, if that is public."""
+    """An allowlist entry. ``port=None`` allows any port, and ``within=None`` any public address."""
 
     scheme: str
     name: str
@@ -49,7 +49,7 @@ class Host(NamedTuple):
 
 
 class Place(NamedTuple):
-    """A URL, taken apart. ``path`` is what stands in a request's first line."""
+    """A parsed URL. ``path`` is the request target, including the query."""
 
     scheme: str
     name: str
@@ -58,7 +58,7 @@ class Place(NamedTuple):
 
     @property
     def host(self) -> str:
-        """As the header has it."""
+        """The value of the ``Host`` header."""
         name = f"[{self.name}]" if ":" in self.name else self.name
         return name if self.port == PORTS[self.scheme] else f"{name}:{self.port}"
 
@@ -67,7 +67,7 @@ class Place(NamedTuple):
 
 
 def read_host(text: str) -> Host:
-    """``[http://]NAME[:PORT][=NETWORK]``, where ``*`` is any port; raises ConfigError."""
+    """Parse ``[http://]NAME[:PORT][=NETWORK]``, where the port ``*`` means any. Raises ConfigError."""
     match = _HOST.match(text)
     try:
         if match is None:
@@ -79,12 +79,12 @@ def read_host(text: str) -> Host:
             raise ValueError
         return Host(scheme, name, number, within)
     except ValueError:
-        told = "hooks.example.com, http://10.0.0.7:8080 or http://hooks.internal=10.0.0.0/8"
-        raise ConfigError(f"{SETTING}: {short(text)} is no host like {told}") from None
+        hint = "hooks.example.com, http://10.0.0.7:8080 or http://hooks.internal=10.0.0.0/8"
+        raise ConfigError(f"{SETTING}: {short(text)} is not a host like {hint}") from None
 
 
 def _place(parts: SplitResult) -> Place:
-    """Raises ValueError."""
+    """Convert a split URL. Raises ValueError if it is not a valid push URL."""
     if parts.scheme not in PORTS or not parts.hostname or "@" in parts.netloc or parts.fragment:
         raise ValueError
     port = PORTS[parts.scheme] if parts.port is None else parts.port
@@ -100,38 +100,38 @@ def _literal(name: str) -> IPv4Network | IPv6Network | None:
 
 
 def meant(address: Address) -> Address:
-    """The address that a connection ends at: an IPv6 address may only wrap one of IPv4."""
+    """Return the IPv4 address that a mapped or NAT64 address wraps, or else the address itself."""
     if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64):
         return IPv4Address(int(address) & 0xFFFFFFFF)
     return address
 
 
 def is_public(address: Address) -> bool:
-    """Whether anybody could reach it, as far as the address says."""
+    """Return whether the address is a globally routable unicast address."""
     if isinstance(address, IPv6Address) and (
-        address not in _UNICAST or address.sixtofour or address.teredo  # these lead through a tunnel to any address
+        address not in _UNICAST or address.sixtofour or address.teredo  # tunnels can reach any address
     ):
         return False
     return address.is_global and not address.is_multicast
 
 
 class Hosts:
-    """The hosts that an operator has listed."""
+    """The operator's allowlist."""
 
     def __init__(self, listed: Iterable[str]) -> None:
         self._hosts = [read_host(text) for text in listed]
 
     def place(self, url: str) -> Place:
-        """A URL whose host is listed; raises Refused."""
+        """Parse a URL. Raises PushRejected if it is invalid or its host is not listed."""
         try:
             if not _URL.match(url):
                 raise ValueError
             place = _place(urlsplit(url))
         except ValueError:
-            told = "https://hooks.example.com/path, in ASCII, without a user or a fragment"
-            raise Refused(f"{short(origin_of(url))} is no URL like {told}") from None
+            hint = "https://hooks.example.com/path, in ASCII, without a user or a fragment"
+            raise Refused(f"{short(origin_of(url))} is not a URL like {hint}") from None
         if not self._listed(place):
-            raise Refused(f"{place} is not listed: the server's operator does that in {SETTING}")
+            raise Refused(f"{place} is not listed: ask the server's operator to add it to {SETTING}")
         return place
 
     def _listed(self, place: Place) -> list[Host]:
@@ -139,23 +139,23 @@ class Hosts:
         return [host for host in same if covers([host.name], place.name)]
 
     def permits(self, place: Place, address: Address) -> bool:
-        """Whether a connection for this URL may go to this address."""
+        """Return whether a connection for this URL may use this address."""
         address = meant(address)
         return any(
             is_public(address) if host.within is None else address in host.within for host in self._listed(place)
         )
 
     async def addresses(self, place: Place) -> list[str]:
-        """Where a URL leads now, as far as a connection may go there; raises Refused."""
+        """Resolve a URL's host and return the permitted addresses. Raises PushRejected if there are none."""
         try:
             async with asyncio.timeout(RESOLVING):
                 found = await asyncio.get_running_loop().getaddrinfo(place.name, place.port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError, TimeoutError) as error:
-            told = getattr(error, "strerror", None) or type(error).__name__
-            raise Refused(f"no address is found for {place.name}: {told}") from None
+            hint = getattr(error, "strerror", None) or type(error).__name__
+            raise Refused(f"cannot resolve {place.name}: {hint}") from None
         texts = [str(address[0]) for *_, address in found]
         permitted = [text for text in texts if self.permits(place, ip_address(text))]
         if not permitted:
-            told = f"list it as {place.scheme}://{place.host}={texts[0]} in {SETTING} if that is meant"
-            raise Refused(f"{place.name} leads to {texts[0]}, which is not public: {told}")
+            hint = f"list it as {place.scheme}://{place.host}={texts[0]} in {SETTING} to allow it"
+            raise Refused(f"{place.name} resolves to {texts[0]}, which is not public: {hint}")
         return permitted

@@ -1,11 +1,11 @@
-"""When a target that is down is tried again. Essay: a target that is down costs no attempts.
+"""Back off from a push target that is down, without using up its tasks' attempts.
 
-A task is started when a connection stands, and handed back where none can be made: so a target that is not there costs
-its tasks nothing, and claims rest for a second, then two, four and at last a minute. After a rest one task alone tries
-whether it is there again.
+A task is started only after a connection is established, and is handed back if none can be. An unreachable target
+therefore costs no attempts. Claims pause for one second, doubling up to a minute. After each pause, a single task
+probes the target.
 
-What is behind a proxy fails otherwise: the proxy answers 502, or nobody does. Such an attempt counts, for a task may
-itself be what ends its handler; but several in a row are taken for a target that is down.
+Behind a proxy, a failed target shows as a 502 or a missing response. Such an attempt counts, because the task itself
+may have crashed the handler, but several in a row also start a pause.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from __future__ import annotations
 import time
 
 IN_A_ROW = 5
-"""Attempts without a word of the target itself."""
+"""The number of consecutive attempts without a response from the target itself that starts a pause."""
 LONGEST = 60.0
 
 
 class Rest:
-    """The rests of one target, on the monotonic clock."""
+    """The backoff state of one target, on the monotonic clock."""
 
     def __init__(self) -> None:
         self._suspicions = 0
@@ -26,20 +26,20 @@ class Rest:
         self._until = 0.0
 
     def left(self) -> float:
-        """Seconds for which nothing is to be sent."""
+        """Return the seconds until requests may resume."""
         return max(0.0, self._until - time.monotonic())
 
     @property
     def trying(self) -> bool:
-        """Whether it is not known yet that the target is there again."""
+        """Whether the target has not responded since it was last considered down."""
         return self._rests > 0
 
     def well(self) -> None:
-        """The target has said something."""
+        """Record a response from the target, which resets the backoff."""
         self._suspicions = self._rests = 0
 
     def suspect(self) -> bool:
-        """There was no word of it; whether that begins a rest."""
+        """Record an attempt without a response from the target, and return whether that started a pause."""
         self._suspicions += 1
         return (self._suspicions >= IN_A_ROW or self.trying) and self.down()
 
@@ -52,5 +52,5 @@ class Rest:
         return True
 
     def asked(self, seconds: float) -> None:
-        """Send nothing for so long."""
+        """Pause requests for at least this many seconds."""
         self._until = max(self._until, time.monotonic() + seconds)

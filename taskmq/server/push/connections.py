@@ -1,6 +1,6 @@
-"""Connections to a target: made to an address that was checked, used again while they are fresh, never redirected.
+"""HTTP connections to a push target. They use only checked addresses, are reused, and never follow redirects.
 
-h11 speaks HTTP/1.1, as for the server's own answers. Each connection has one request at a time.
+HTTP/1.1 is implemented by h11, which the server also uses. Each connection handles one request at a time.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from taskmq import __version__
 from taskmq.server.push.allowlist import Hosts, Place
 
 CONNECTING = 5.0
-"""Seconds for the connection and its TLS; a reservation lasts twice as long."""
+"""Seconds for connecting, including TLS. A reservation lasts twice as long."""
 FRESH = 4.0
-"""Seconds for which an idle connection is used again. Many servers close one after five."""
+"""Seconds for which an idle connection is reused. Many servers close idle connections after five."""
 
 
 class Answer(NamedTuple):
-    """What a target said. ``body`` None: it is larger than it may be."""
+    """A target's response. ``body`` is None if it exceeded the size limit."""
 
     status: int
     headers: dict[str, str]
@@ -32,11 +32,11 @@ class Answer(NamedTuple):
 
 
 class NoAnswer(Exception):
-    """The connection ended, or what came was not HTTP."""
+    """The connection closed before a response, or the response was not valid HTTP."""
 
 
 class Line:
-    """One connection."""
+    """One HTTP connection to a target."""
 
     def __init__(self, place: Place, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.place = place
@@ -47,12 +47,12 @@ class Line:
         self.idle_since = 0.0
 
     async def post(self, headers: dict[str, str], body: bytes, most: int) -> Answer:
-        """Send a request and hear the answer, of its body at most so many bytes; raises NoAnswer."""
+        """Send a request and return the response, reading at most ``most`` bytes of its body. Raises NoAnswer."""
         own = {"host": self.place.host, "user-agent": f"taskmq/{__version__}", "content-length": str(len(body))}
         request = h11.Request(method="POST", target=self.place.path, headers=list((own | headers).items()))
         parts = (request, h11.Data(data=body), h11.EndOfMessage())
         self._writer.write(b"".join(self._http.send(part) or b"" for part in parts))
-        with suppress(OSError):  # who refuses a body may have answered before its end
+        with suppress(OSError):  # a target that rejects the body may respond before reading all of it
             await self._writer.drain()
         try:
             return await self._hear(most)
@@ -78,7 +78,7 @@ class Line:
                 raise h11.RemoteProtocolError("closed")
 
     def again(self) -> bool:
-        """Make it ready for the next request; False: it cannot be used again."""
+        """Prepare the connection for another request. Return False if it cannot be reused."""
         if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
             return False
         self._http.start_next_cycle()
@@ -86,22 +86,22 @@ class Line:
         return True
 
     def fresh(self) -> bool:
-        """Whether it is probably still open at the other end."""
+        """Return whether the target has probably kept the connection open."""
         return time.monotonic() - self.idle_since < FRESH and not self._reader.at_eof()
 
     def close(self) -> None:
-        """At once: nothing is left to be said."""
+        """Close the connection immediately."""
         self._writer.transport.abort()
 
 
 @cache
 def trust() -> ssl.SSLContext:
-    """The system's authorities, or those of SSL_CERT_FILE: read once, for that takes long."""
+    """Return the TLS context with the system's CAs or those of SSL_CERT_FILE. Cached because loading is slow."""
     return ssl.create_default_context()
 
 
 class Lines:
-    """The connections to one target."""
+    """The connection pool of one target."""
 
     def __init__(self, hosts: Hosts, url: str) -> None:
         self._hosts = hosts
@@ -109,11 +109,11 @@ class Lines:
         self._idle: list[Line] = []
 
     async def take(self, *, new: bool = False) -> Line:
-        """A connection that stands; raises Refused, OSError, TimeoutError."""
+        """Return an open connection. Raises PushRejected, OSError or TimeoutError."""
         place = self._hosts.place(self.url)
         while self._idle and not new:
             line = self._idle.pop()
-            if line.fresh() and line.place == place:  # the URL may have been changed while it was busy
+            if line.fresh() and line.place == place:  # the URL may have changed while it was in use
                 return line
             line.close()
         addresses = await self._hosts.addresses(place)
@@ -129,14 +129,14 @@ class Lines:
         return Line(place, *await asyncio.open_connection(addresses[-1], place.port, **tls))  # type: ignore[arg-type]
 
     def give_back(self, line: Line) -> None:
-        """It has answered."""
+        """Return a connection to the pool after its response, or close it if it cannot be reused."""
         if line.again():
             self._idle.append(line)
         else:
             line.close()
 
     def tidy(self) -> None:
-        """Close those that will not be used again."""
+        """Close the idle connections that are too old to reuse."""
         self._idle, idle = [], self._idle
         for line in idle:
             if line.fresh():
@@ -145,6 +145,6 @@ class Lines:
                 line.close()
 
     def close(self) -> None:
-        """Close those that are idle."""
+        """Close all idle connections."""
         while self._idle:
             self._idle.pop().close()

@@ -1,9 +1,9 @@
-"""Which targets this node delivers to. Essay: one node for an environment.
+"""Decide which push targets this node delivers to.
 
-A target's limit of requests holds if one node alone delivers to it. So a node takes a named lease of an environment's
-store, for a few seconds at a time, and has a ``Pusher`` for each target of that environment. When it dies, another
-node gets the lease, and what was under way comes back as from any worker that has died. When it is frozen and wakes up,
-there are two for a moment, and the store lets only one of them settle a task.
+A target's concurrency limit holds only if a single node delivers to it. A node therefore takes a short named lease in
+an environment's store, and runs a ``Pusher`` for each target of that environment. If the node dies, another takes the
+lease, and the tasks in flight are redelivered as after any worker crash. If a suspended node resumes, two nodes deliver
+briefly, and the store lets only one of them settle each task.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from taskmq.server.workers.hub import Hub
 log = logging.getLogger("taskmq.server")
 
 LOOK = 1.0
-"""Seconds between two looks at what targets there are."""
+"""Seconds between reads of the list of targets."""
 LOCK = "push"
 LEASE = 6_000_000
-"""Microseconds for which a node has an environment's targets, unless it asks again."""
+"""Microseconds for which a node holds an environment's targets without renewing."""
 RENEW = 2.0
 FORGOTTEN = 60_000_000
-"""Microseconds after which the target of a deleted queue goes, too: a deletion may be taken back."""
+"""Microseconds after a queue's deletion before its target is deleted, because the deletion may be rolled back."""
 
 Targets = dict[str, tuple[Target, Share]]
-"""Queue → its target, and the share of its application."""
+"""The target of each queue, with its application's share of the node."""
 
 
 class Pushes:
-    """The push targets of a node. Everything runs on the loop's thread."""
+    """The push targets of a node. Used only on the event loop's thread."""
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
@@ -49,18 +49,18 @@ class Pushes:
         self._looking: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to look for targets."""
+        """Start polling for targets."""
         self._looking = asyncio.create_task(self._look())
 
     async def stop(self, grace: float) -> None:
-        """Claim no more, let requests end, and let other nodes go on."""
+        """Stop claiming, wait for running requests, and release the targets to other nodes."""
         if self._looking is not None:
             self._looking.cancel()
             await asyncio.gather(self._looking, *(place.stop(grace) for place in self._places.values()),
                                  return_exceptions=True)  # fmt: skip
 
     async def _look(self) -> None:
-        told = False
+        warned = False
         while True:
             try:
                 found: dict[str, Targets] = {}
@@ -71,11 +71,11 @@ class Pushes:
                     self._places[environment_id] = _Place(self._hub, self._hosts, environment_id)
                 for environment_id, place in self._places.items():
                     place.targets = found.get(environment_id, {})
-                told = False
+                warned = False
             except (TaskMQError, TimeoutError) as error:
-                if self._node.settings.push_hosts and not told:
-                    log.warning("push targets cannot be read; taskmq migrate up makes their table: %s", error)
-                told = True
+                if self._node.settings.push_hosts and not warned:
+                    log.warning("cannot read push targets; run taskmq migrate up to create their table: %s", error)
+                warned = True
             await asyncio.sleep(LOOK)
 
     def _read(self) -> list[Owned]:
@@ -89,7 +89,7 @@ class Pushes:
 
 
 class _Place:
-    """The targets of an environment, which this node delivers to or not."""
+    """The targets of one environment. This node delivers to them while it holds the environment's lease."""
 
     def __init__(self, hub: Hub, hosts: Hosts, environment_id: str) -> None:
         self.targets: Targets = {}
@@ -105,7 +105,7 @@ class _Place:
         self._running = asyncio.create_task(self._run())
 
     async def stop(self, grace: float) -> None:
-        """Let others have it when the last request has ended."""
+        """Stop the pushers, and release the lease after their last request."""
         self._running.cancel()
         if self._listener is not None:
             self._listener.stop()
@@ -124,7 +124,7 @@ class _Place:
             await asyncio.sleep(LOOK)
 
     async def _ask(self) -> None:
-        """Whether this node is to deliver."""
+        """Acquire or renew the lease while the environment has targets, and release it otherwise."""
         if (self.targets or self._mine) and time.monotonic() - self._asked > RENEW:
             call = self._lock if self.targets else self._unlock
             self._mine = await self._node.on_behalf(self._environment_id, "vital", call)
@@ -156,7 +156,7 @@ class _Place:
             elif (known.target.settings, known.target.secrets) != (target.settings, target.secrets):
                 known.change(target)
 
-    # ── news ──
+    # ── notifications ──
 
     def _idle(self) -> dict[str, Pusher]:
         return {queue_id: pusher for queue_id, pusher in self._pushers.items() if pusher.idle}
@@ -173,7 +173,7 @@ class _Place:
         self._listener.listen(self._idle().keys())
 
     def _heard(self) -> None:
-        """Something may be there for one of those that wait."""
+        """Wake the idle pushers, because tasks may be available."""
         idle = self._idle()
         self._node.claims.wake(self._environment_id, *idle)
         for pusher in idle.values():

@@ -1,15 +1,15 @@
-"""A push target as a worker. Essay: connect, start, send.
+"""Deliver a queue's tasks to its push target.
 
-To the store a target is a worker like any other: it has a session, claims as many tasks as it may get requests at once,
-and starts, renews and finishes them by the messages of the protocol. So priorities, turns, partitions, limits, retries
-and timeouts are what they are for workers, and who delivers may change between any two steps.
+To the store, a target is an ordinary worker. It has a session, claims up to its concurrency limit, and starts, renews
+and finishes tasks with the messages of the worker protocol. Priorities, fairness, partitions, limits, retries and
+timeouts therefore behave as for any worker, and another node can take over between any two steps.
 
-A claimed task is an offer. It is started when a connection to the target stands, and goes back to its place where none
-can be made, which costs no attempt. From its start on nobody knows what the target has seen, as with any worker.
+A claimed task is started only once a connection to the target is open. If none can be opened, the task is handed back
+without using an attempt. After the start, the target may have received the task, as with any worker.
 
-A worker that finds nothing asks again every second. Hundreds of idle targets would be hundreds of statements a second,
-so a target that has found nothing waits until the store's listener hears of its queue (``manager.py``). Of an
-application's targets one claims at a time, so that they do not take the places of workers in the claim pool.
+An idle worker claims once a second, which for hundreds of idle targets would be hundreds of queries a second. An idle
+target instead waits until the store's listener reports its queue (``manager.py``). Only one target per application
+claims at a time, so that targets do not displace workers from the claim pool.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ from taskmq.server.workers.session import HeldTask, Session
 log = logging.getLogger("taskmq.server")
 
 AGAIN = 1.0
-"""Seconds after a claim that failed."""
+"""Seconds before a failed claim is retried."""
 REPEAT = 0.5
-"""Seconds after a finish that failed."""
+"""Seconds before a failed finish is retried."""
 ENDING = 1.0
 PAUSE_DELAY = 5.0
 """Seconds without requests after a 410. By then ``Pushes`` has read the stored pause and stopped the pusher."""
@@ -62,9 +62,9 @@ _OF_WORKERS = ("payload", "handler", "epoch", "reserve_ms")
 
 
 def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], bytes]:
-    """Headers and body of a task: an event of Standard Webhooks, with what workers are told beside it."""
+    """Return a task's request headers and body: a Standard Webhooks event, plus the task's dispatch fields."""
     task = _read(dispatched(delivery, queue, 0, None))
-    accepted = format_time(int(delivery.id[:12], 16) * 1000)  # an id begins with its time
+    accepted = format_time(int(delivery.id[:12], 16) * 1000)  # a task id begins with its creation time
     event = {"type": task["handler"], "timestamp": accepted, "data": task["payload"]}
     rest = {name: value for name, value in task.items() if name not in _OF_WORKERS}
     headers = {"content-type": "application/json", "accept": "application/json"}
@@ -74,7 +74,7 @@ def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], byt
 
 
 class Share:
-    """What the targets of an application have of a node: requests under way, and whose turn it is to claim."""
+    """An application's share of a node: its number of running requests, and the lock that serializes its claims."""
 
     def __init__(self, application_id: str) -> None:
         self.application_id = application_id
@@ -83,7 +83,7 @@ class Share:
 
 
 class Pusher:
-    """Delivers the tasks of one queue. ``idled``: told when it has begun or ceased to wait for news."""
+    """Delivers the tasks of one queue. ``idled`` is called when it starts or stops waiting for a notification."""
 
     def __init__(self, hub: Hub, lines: Lines, target: Target, share: Share, idled: Callable[[], None]) -> None:
         self.target = target
@@ -111,7 +111,7 @@ class Pusher:
         return f"{origin_of(self.target.settings.url)} (queue {self.target.queue_id})"
 
     def change(self, target: Target) -> None:
-        """The target as it is now; requests that are under way go on."""
+        """Apply a target's new settings. Running requests continue."""
         if target.settings.url != self.target.settings.url:
             self._lines.url, self._rest = target.settings.url, Rest()
             self._lines.close()
@@ -120,13 +120,13 @@ class Pusher:
         self.news.set()
 
     async def stop(self, grace: float) -> None:
-        """Claim no more; requests that are under way have so many seconds."""
+        """Stop claiming, and give running requests ``grace`` seconds to finish."""
         self._working.cancel()
         self._node.claims.gone(self._session.session_id)
         if self._requests:
             await asyncio.wait(self._requests, timeout=grace)
         ending = [self._working, self._keeping, *self._requests]
-        for _ in range(2):  # a request that is cut off says so first, if the store is there
+        for _ in range(2):  # a cancelled request first tries to report its outcome
             for task in ending:
                 task.cancel()
             await asyncio.wait(ending, timeout=ENDING)
@@ -150,25 +150,25 @@ class Pusher:
             self.news.clear()
 
     async def _patiently(self, ask: Callable[..., Any], *arguments: Any) -> Any:
-        """What a call returns, once it succeeds."""
+        """Retry a call until it succeeds, and return its result."""
         while True:
             try:
                 return await ask(*arguments)
             except Draining:
-                await asyncio.Event().wait()  # for the end
+                await asyncio.Event().wait()  # wait to be cancelled
             except (ApiError, ClaimRefused, TaskMQError, TimeoutError, RuntimeError) as error:
                 log.debug("push to %s: %s", self._name, error)
             await asyncio.sleep(AGAIN)
 
     def _places(self) -> int:
-        """How many more requests there may be; one in all while it is not known whether the target is there."""
+        """Return how many more requests may start. Only one may run while the target is being probed."""
         if self._rest.left():
             return 0
         room = min(self._session.room(), self._node.settings.push_requests - self._share.requests)
         return min(room, 1 - len(self._session.held)) if self._rest.trying else room
 
     async def _claim(self) -> bool:
-        """Whether there was something."""
+        """Claim tasks and start delivering them. Return whether there were any."""
         session, queue_id = self._session, self.target.queue_id
         queue = await self._node.queue(session.environment_id, queue_id=queue_id)
         claim = Claim(
@@ -191,7 +191,7 @@ class Pusher:
         self._share.requests -= 1
 
     async def _keep(self) -> None:
-        """Renew what is held, as a worker does, and close connections that are not used any more."""
+        """Periodically renew the leases of held tasks and close stale connections."""
         session, renewed = self._session, time.monotonic()
         while True:
             await asyncio.sleep(AGAIN)
@@ -204,7 +204,7 @@ class Pusher:
                 try:
                     await self._hub.renew(session, items, {})
                 except (TaskMQError, TimeoutError, RuntimeError) as error:
-                    log.warning("renewing what is pushed: %s", error)
+                    log.warning("could not renew the leases of pushed tasks: %s", error)
 
     # ── delivering ──
 
@@ -229,13 +229,13 @@ class Pusher:
             if url == self.target.settings.url:  # a response from the previous URL says nothing about the new one
                 await self._heed(verdict)
             await self._finish(item, verdict.finish)
-        except ApiError as error:  # its lease ends by itself, if it has not yet
+        except ApiError as error:  # the lease expires on its own, if it has not already
             log.info("push of %s: %s", delivery.id, error)
         finally:
             self._session.drop((delivery.id, delivery.epoch))
 
     async def _connect(self) -> Line | None:
-        """A connection that stands; None: there is none to be had."""
+        """Return an open connection, or None after recording the failure."""
         try:
             return await self._lines.take()
         except (Refused, OSError, TimeoutError) as error:
@@ -244,7 +244,7 @@ class Pusher:
             return None
 
     async def _send(self, line: Line, delivery: Delivery, queue: QueueRecord, held: HeldTask) -> Verdict:
-        """Send a started task, and wait for the answer as long as the attempt and the target's timeout last."""
+        """Send a started task, and wait for the response until the attempt or the target's timeout expires."""
         headers, body = message(delivery, queue)
         now = time.time_ns() // 1000
         headers |= signed(delivery.id, now // SECOND, body, self.target.signing(now))
@@ -262,7 +262,7 @@ class Pusher:
             except NoAnswer:
                 if not line.used:
                     raise
-                line.close()  # it was closed at the other end while nobody looked
+                line.close()  # the target closed it while it was idle
                 line = await self._lines.take(new=True)
                 answer = await line.post(headers, body, most)
         except BaseException:
@@ -291,7 +291,7 @@ class Pusher:
             await self._note(verdict.finish["error"]["message"])
 
     async def _finish(self, item: dict[str, Any], fields: dict[str, Any]) -> None:
-        """Say how it ended until that is stored, or somebody else has the task."""
+        """Report the outcome, retrying until it is stored or the lease is lost."""
         while True:
             try:
                 await self._say("finish", **item, **fields)
@@ -301,11 +301,11 @@ class Pusher:
                     await asyncio.sleep(REPEAT)
                 elif fields.get("result") is None:
                     raise
-                else:  # too much of a result; the task is done all the same
+                else:  # the result was rejected, but the task still succeeded
                     fields = {"outcome": "success"}
 
     async def _say(self, kind: str, **fields: Any) -> None:
-        """A message of a worker; raises ApiError."""
+        """Send a worker protocol message. Raises ApiError."""
         question = Question(self._hub, "", self._share.application_id, self._session)
         await question.ask(messages.read({"type": kind, "ref": 1, **fields}))
 
@@ -328,4 +328,4 @@ class Pusher:
         try:
             await self._node.on_behalf(self._session.environment_id, "http", work)
         except (TaskMQError, TimeoutError, RuntimeError) as failure:
-            log.warning("that is not noted: %s", failure)
+            log.warning("could not store the push target's status: %s", failure)

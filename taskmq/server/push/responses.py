@@ -1,4 +1,4 @@
-"""What a target's answer means for its task, and for the target."""
+"""Interpret a push target's response, for the task and for the target."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from taskmq.server.push.connections import Answer
 GONE = 410
 TOO_MANY_REQUESTS = 429
 LATER = (TOO_MANY_REQUESTS, 503)
-"""With ``Retry-After`` they ask the server to come back later, and are no failure."""
+"""With ``Retry-After``, these statuses defer the task instead of failing the attempt."""
 DOWN = (502, 503, 504)
-"""What stands in front of a target says when the target is not there."""
+"""The statuses that a proxy returns when the target behind it is down."""
 LONGEST_REST = 3600.0
 MOST_TOLD = 500
-"""Characters of a body in an error."""
+"""The maximum number of characters of a response body in an error message."""
 
 
 class Verdict(NamedTuple):
@@ -37,7 +37,7 @@ class Verdict(NamedTuple):
 
 
 def judge(answer: Answer) -> Verdict:
-    """What an answer means."""
+    """Return the verdict for a response."""
     if 200 <= answer.status < 300:
         return Verdict({"outcome": "success", "result": _result(answer)})
     error = {"type": f"HTTP {answer.status}", "message": (answer.body or b"").decode("utf-8", "replace")[:MOST_TOLD]}
@@ -53,14 +53,17 @@ def judge(answer: Answer) -> Verdict:
 
 
 def no_answer(error: BaseException) -> Verdict:
-    """A request that was sent, and of which nobody knows what became."""
+    """Return the verdict for a request that was sent but got no response."""
     timed_out = isinstance(error, TimeoutError)
-    told = {"type": "Timeout" if timed_out else "NoAnswer", "message": "no answer in time" if timed_out else str(error)}
-    return Verdict({"outcome": "retry", "error": told}, down=True)
+    failure = {
+        "type": "Timeout" if timed_out else "NoAnswer",
+        "message": "no answer in time" if timed_out else str(error),
+    }
+    return Verdict({"outcome": "retry", "error": failure}, down=True)
 
 
 def retry_after(text: str | None) -> float | None:
-    """Seconds, from a number of them or a date; at least one, at most an hour."""
+    """Parse ``Retry-After`` (seconds or a date) to seconds, clamped to between one second and one hour."""
     if text is None:
         return None
     if text.isascii() and text.isdigit():
@@ -74,7 +77,7 @@ def retry_after(text: str | None) -> float | None:
 
 
 def _result(answer: Answer) -> Any:
-    """The body, if it is JSON and no more than a result may be."""
+    """Return the decoded body if it is JSON within the limits of a result, otherwise None."""
     kind = answer.headers.get("content-type", "").partition(";")[0].strip().lower()
     if not answer.body or not (kind == "application/json" or kind.endswith("+json")):
         return None

@@ -24,16 +24,17 @@ from taskmq.server.push.allowlist import Hosts, Refused
 
 
 class PushTrouble(msgspec.Struct, kw_only=True):
-    """Why nothing is sent, and until when."""
+    """The error that has suspended deliveries, and when they are next attempted."""
 
     error: str
     until: Time
 
 
 class PushObject(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """Where a queue's tasks are delivered to. ``old_secret_until``: when the previous secret stops signing.
+    """A queue's push target.
 
-    ``paused``: the target answered 410. A PUT resumes deliveries.
+    ``old_secret_until`` is when the previous secret stops being used. ``paused`` means that the target responded with
+    410; a PUT resumes deliveries.
     """
 
     queue_id: Id
@@ -47,20 +48,20 @@ class PushObject(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class MadePush(PushObject, kw_only=True, omit_defaults=True):
-    """``secret`` is shown this once."""
+    """A push target with its new ``secret``, which is shown only once."""
 
     secret: str
 
 
 class PushRemoved(msgspec.Struct):
-    """Its tasks wait for workers again."""
+    """The push target was removed. The queue's tasks wait for workers again."""
 
     queue_id: Id
     deleted: bool
 
 
 class RotateSecret(msgspec.Struct, forbid_unknown_fields=True):
-    """``overlap_ms``: how long the old secret signs, too."""
+    """``overlap_ms`` is how long requests are also signed with the old secret."""
 
     overlap_ms: Annotated[int, Meta(ge=0, le=30 * DAY_MS)] = DAY_MS
 
@@ -85,7 +86,7 @@ async def put(call: Call) -> Reply:
 
 
 async def get(call: Call) -> Reply:
-    """A target without its secret."""
+    """Return a queue's push target, without its secret."""
     queue = await find(call, MANAGE)
 
     def work() -> Reply:
@@ -96,7 +97,7 @@ async def get(call: Call) -> Reply:
 
 
 async def rotate(call: Call) -> Reply:
-    """A new secret beside the old one."""
+    """Create a new secret. The old one stays in use during the overlap."""
     queue, overlap = await find(call, MANAGE), call.body.overlap_ms * 1000
 
     def work() -> Reply:
@@ -112,7 +113,7 @@ async def rotate(call: Call) -> Reply:
 
 
 async def delete(call: Call) -> Reply:
-    """Deliver no more; repeatable."""
+    """Remove a queue's push target. Idempotent."""
     queue = await find(call, MANAGE)
 
     def work() -> Reply:
@@ -130,12 +131,12 @@ async def _done(call: Call, work: Callable[[], Reply]) -> Reply:
     except TransportError:
         if not (await call.on_thread(migrations.status, call.node.database.url)).pending:
             raise
-        told = "the database has no table for this yet: its operator makes it with taskmq migrate up"
-        raise ApiError("FAILED_PRECONDITION", told, details={"state": "not_migrated"}) from None
+        message = "the database has no table for push targets: ask its operator to run taskmq migrate up"
+        raise ApiError("FAILED_PRECONDITION", message, details={"state": "not_migrated"}) from None
 
 
 def _none() -> Exception:
-    return not_found("the queue's tasks are delivered nowhere")
+    return not_found("the queue has no push target")
 
 
 def _shown(target: Target | None, secret: str | None = None) -> Reply:
@@ -166,12 +167,12 @@ ROUTES = (
     ),
     Route(
         operation_id="routes.get",
-        method="GET", path=_PATH, handler=get, summary="Where a queue's tasks are delivered to",
+        method="GET", path=_PATH, handler=get, summary="Get a queue's push target",
         answers={200: PushObject}, errors=(404,), conflicts=_STATE,
     ),
     Route(
         operation_id="routes.delete",
-        method="DELETE", path=_PATH, handler=delete, summary="Deliver a queue's tasks no more",
+        method="DELETE", path=_PATH, handler=delete, summary="Remove a queue's push target",
         answers={200: PushRemoved}, errors=(404,), conflicts=_STATE,
     ),
     Route(

@@ -1,6 +1,6 @@
-"""What a server does for programs of the library: the verbs of their store, as far as a token goes.
+"""Expose the store's operations to library clients, within the permissions of their token.
 
-Nothing is decided here that another route does not decide: queues are looked up and scopes asked as for any request, a
-claim stands in the claim pool. A worker holds what it has claimed for a lease, as in any store: it is none of those
-that have a session and a reservation first (``transport/server_store.py``).
+These routes follow the same rules as the others: queues are resolved, scopes are checked, and claims go through the
+claim pool. As with any store, a library worker holds its tasks under a lease from the claim on. It has no session and
+no reservation phase (``transport/server_store.py``).
 """

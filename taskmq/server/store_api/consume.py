@@ -1,7 +1,7 @@
-"""Claims, ends and renewals of the library's workers.
+"""Claim, settle and renew tasks for library workers.
 
-A claim takes its turn in the claim pool and is answered at once, also if there is nothing: the worker's outcomes came
-with it, and wait for the answer. So it waits for work by another request, ``wait``, which asks for nothing.
+A claim takes its turn in the claim pool but is never parked, because the same request carries the worker's outcomes,
+which need a prompt response. An idle worker instead calls ``wait``, which claims nothing.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ from taskmq.transport.base import Extend, Renewal, Renewed, Reserve, Reserved, S
 
 LONGEST_WAIT = 20.0
 MAX_ERROR_BYTES = 16_384
-"""Of an error or a traceback; more than the library's workers send."""
+"""The maximum size of an error or a traceback. Library workers send less than this."""
 MAX_REASON_BYTES = 256
 ENCODE_ON_LOOP = 1_048_576
 """Bytes of claimed tasks up to which the response is encoded on the event loop."""
 LOOK = 1.0
-"""Seconds between two looks of who waits, for what nobody tells of: a queue that somebody makes."""
+"""Seconds between polls in ``wait``, to detect changes that send no notification, such as a new queue."""
 
 _lines: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-"""One claim of a worker at a time: another thread of it, or one that asks again after a lost answer, waits."""
+"""Serializes each worker's claims, which can overlap across its threads or after a lost response."""
 
 
-# ── ends and claims ──
+# ── settling and claiming ──
 
 
 async def exchange(call: Call) -> Reply:
-    """End deliveries, then claim."""
+    """Settle deliveries, then claim tasks."""
     body: store_api.Exchange = call.body
     settled = await _settle(call, body.ended) if body.ended else []
     try:
@@ -96,7 +96,7 @@ def _all_held(call: Call, tokens: Sequence[str]) -> list[Held | None]:
 
 
 def _held(call: Call, token: str) -> Held | None:
-    """The delivery of a token; None where it is none of this environment, or in a queue that the caller lost."""
+    """Return a token's delivery, or None if it is not from this environment or the caller may not consume it."""
     found = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
     return found if found is not None and call.access.allows(CONSUME, found.queue_id) else None
 
@@ -106,11 +106,11 @@ def _checked(call: Call, outcome: Outcome) -> Outcome:
     if isinstance(outcome, Ack) and outcome.result is not None:
         size, most = len(outcome.result), call.node.settings.max_payload
         if size > most:
-            return Dead("result", f"PayloadTooLarge: the result is {size:,} bytes; the server takes {most:,}")
+            return Dead("result", f"PayloadTooLarge: the result is {size:,} bytes; the server's limit is {most:,}")
         try:
             strict_json.loads(outcome.result)
         except strict_json.NotStrict as error:
-            return Dead("result", f"InvalidArgument: the server does not take the result: {error}")
+            return Dead("result", f"InvalidArgument: the server rejected the result: {error}")
     if isinstance(outcome, (Retry, Dead)):
         message = outcome.error and cut(outcome.error, MAX_ERROR_BYTES)
         traceback = outcome.traceback and cut_front(outcome.traceback, MAX_ERROR_BYTES)
@@ -125,24 +125,26 @@ def _check_left(call: Call, held: Held, outcome: Leave, field: str) -> None:
         check_left_body(outcome.body, info, field)
 
 
-async def _claim(call: Call, wish: Reserve) -> Reserved:
-    worker = owner(call, wish.worker)
-    queues = await queues_of(call, wish.queues, CONSUME)
-    able = AllBut(wish.without) if wish.handlers is None else frozenset(wish.handlers).difference(wish.without)
-    if not queues or wish.limit < 1 or (wish.handlers is not None and not able):
+async def _claim(call: Call, request: Reserve) -> Reserved:
+    worker = owner(call, request.worker)
+    queues = await queues_of(call, request.queues, CONSUME)
+    able = (
+        AllBut(request.without) if request.handlers is None else frozenset(request.handlers).difference(request.without)
+    )
+    if not queues or request.limit < 1 or (request.handlers is not None and not able):
         return Reserved(deliveries=[])
-    limit = min(wish.limit, MAX_CLAIM)
+    limit = min(request.limit, MAX_CLAIM)
     claim = Claim(
         session=worker,
         application=call.identity.application_id,
         environment=call.identity.environment_id,
         queues=tuple(sorted(queues)),
         capabilities=able,
-        keys=wish.keys,
+        keys=request.keys,
         room=lambda: limit,
         waits=False,
-        runs=wish.runs,
-        lease=wish.lease,
+        runs=request.runs,
+        lease=request.lease,
     )
     began = time.monotonic()
     async with _lines.setdefault(worker, asyncio.Lock()):
@@ -150,7 +152,7 @@ async def _claim(call: Call, wish: Reserve) -> Reserved:
             found = await call.node.claims.claim(claim)
         except (Draining, ClaimRefused) as refusal:
             if isinstance(refusal, ClaimRefused) and str(refusal) != "SHUTTING_DOWN":
-                raise ApiError("RATE_LIMITED", f"the node takes no more claims now ({refusal})") from None
+                raise ApiError("RATE_LIMITED", f"the node has reached its claim limit ({refusal})") from None
             raise ApiError("UNAVAILABLE", "the server is shutting down", details={"outcome": "not_applied"}) from None
     if found and time.monotonic() - began > SLOW_REQUEST:
         try:
@@ -167,36 +169,36 @@ async def _claim(call: Call, wish: Reserve) -> Reserved:
         for delivery in found
     ]
     whole = claim.found or Reserved(deliveries=[])
-    return replace(whole, deliveries=named, more=whole.more or len(found) == limit < wish.limit)
+    return replace(whole, deliveries=named, more=whole.more or len(found) == limit < request.limit)
 
 
 async def extend(call: Call) -> Reply:
-    """Renew leases, and mark what is started."""
+    """Renew leases and mark tasks as started."""
     items: Sequence[store_api.Renewal] = call.body.items
     held = await call.by_size(_all_held, call, [item.token for item in items])
-    wishes = [
+    renewals = [
         Renewal(one.delivery(), item.started, item.progress)
         for one, item in zip(held, items, strict=True)
         if one is not None
     ]
     node, environment = call.node, call.identity.environment_id
-    extending = Extend(items=wishes)
+    extending = Extend(items=renewals)
     renewed = iter(await node.on_behalf(environment, "vital", node.store_of(call.identity).extend, extending))
     return answer([Renewed(None) if one is None else next(renewed) for one in held])
 
 
-# ── waiting, and being there ──
+# ── waiting and heartbeats ──
 
 
 async def wait(call: Call) -> Reply:
-    """Answer when there may be work, or the time is over."""
+    """Wait until tasks may be available or the timeout expires."""
     body: store_api.Wait = call.body
     store, clock = call.node.store_of(call.identity), asyncio.get_running_loop().time
     end = clock() + min(max(0.0, body.timeout), LONGEST_WAIT)
     while True:
         await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
-        with call.node.claims.hoping(call.identity.environment_id, queues) as news:  # before the look
+        with call.node.claims.hoping(call.identity.environment_id, queues) as news:  # subscribe first
             look = Wait(queues=queues, timeout=0.0, without=body.without)
             found = bool(queues) and await call.on_thread(store.wait, look)
             left = end - clock()
@@ -206,7 +208,7 @@ async def wait(call: Call) -> Reply:
 
 
 async def heartbeat(call: Call) -> Reply:
-    """Write a worker's row."""
+    """Record a worker's heartbeat."""
     worker, access = call.body.worker, call.access
     records = await call.node.queues(call.identity.environment_id)
 
@@ -222,7 +224,7 @@ async def heartbeat(call: Call) -> Reply:
 
 
 async def forget(call: Call) -> Reply:
-    """Remove workers' rows."""
+    """Unregister workers."""
     store = call.node.store_of(call.identity)
     for name in call.body.names:
         await call.on_thread(store.forget, owner(call, name))

@@ -1,8 +1,8 @@
-"""Deliveries that leave the server carry a token, and whoever ends or renews one shows it.
+"""Sign and verify the tokens that library workers present to settle or renew a delivery.
 
-In it, signed, is what the store has to know of the delivery. So that needs no look at the database, any server of the
-database can read it, and nobody speaks for a delivery that was not given to him. Whether it still holds is decided by
-the store, by the epoch, as everywhere.
+A token contains everything that the store needs to know about the delivery. Any server on the same database can verify
+it without a query, and no client can act on a delivery that it did not receive. The store still decides by the epoch
+whether the delivery is current.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _SIGNATURE = 16
 
 
 class Held(msgspec.Struct, array_like=True, frozen=True):
-    """A delivery as its token has it. ``plain``: it has neither partition nor limit."""
+    """The contents of a delivery token. ``plain`` means that the task has neither a partition nor a limit."""
 
     task_id: str
     epoch: int
@@ -28,7 +28,7 @@ class Held(msgspec.Struct, array_like=True, frozen=True):
     plain: bool
 
     def delivery(self) -> Delivery:
-        """As the store knows it."""
+        """Return a delivery with the fields that the store needs to settle or renew it."""
         return Delivery(
             id=self.task_id, queue=self.queue_id, handler="", body=b"", priority=0, attempt=1, max_attempts=1,
             epoch=self.epoch, lease_until=0, lease=self.lease, partition=None if self.plain else "", token=self.seq,
@@ -36,7 +36,7 @@ class Held(msgspec.Struct, array_like=True, frozen=True):
 
 
 def sign(key: bytes, environment_id: str, delivery: Delivery) -> str:
-    """The token of a delivery as the store has given it."""
+    """Return the signed token for a delivery from the store."""
     plain = delivery.partition is None and delivery.limit_key is None
     held = Held(delivery.id, delivery.epoch, delivery.token, delivery.queue, delivery.lease, plain)
     content = msgspec.msgpack.encode(held)
@@ -44,7 +44,7 @@ def sign(key: bytes, environment_id: str, delivery: Delivery) -> str:
 
 
 def read(key: bytes, environment_id: str, token: str) -> Held | None:
-    """The delivery of a token; None for what is no token of this environment."""
+    """Return a token's contents, or None if it is not a valid token of this environment."""
     try:
         data = base64.b64decode(token, validate=True)
     except ValueError:
@@ -56,5 +56,5 @@ def read(key: bytes, environment_id: str, token: str) -> Held | None:
 
 
 def _signature(key: bytes, environment_id: str, content: bytes) -> bytes:
-    """The servers' key signs other things, too."""
+    """Return the signature. The prefix separates it from other uses of the servers' key."""
     return hmac.digest(key, b"delivery:%b:%b" % (environment_id.encode(), content), "sha256")[:_SIGNATURE]

@@ -1,4 +1,4 @@
-"""What programs of the library see of an environment, and what they do to tasks."""
+"""Inspect an environment, and cancel or replay its tasks, for library clients."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | N
 
 
 async def get(call: Call) -> Reply:
-    """Tasks by id."""
+    """Return tasks by id."""
     return await call.on_thread(lambda: answer(_named(call, call.access.get(READ, call.body.ids))))
 
 
 async def find(call: Call) -> Reply:
-    """A page of tasks."""
+    """Return one page of matching tasks."""
     wanted = call.body.find
     names = [] if wanted.queue is None else [wanted.queue]
     queues: list[str] | None = list(await queues_of(call, names, READ)) if names else None
@@ -78,7 +78,7 @@ async def find(call: Call) -> Reply:
 
 
 def _position(call: Call, cursor: str | None) -> str | None:
-    """Return the id behind which a search continues; raise ApiError."""
+    """Return the id after which a search continues. Raises ApiError."""
     if cursor is None or ID.match(cursor):
         return cursor
     try:
@@ -88,7 +88,7 @@ def _position(call: Call, cursor: str | None) -> str | None:
 
 
 async def line(call: Call) -> Reply:
-    """A page of a queue's tasks in one state."""
+    """Return one page of a queue's tasks in one state."""
     wanted: Line = call.body.line
     queues = await queues_of(call, [wanted.queue], READ)
     if not queues:
@@ -104,7 +104,7 @@ async def line(call: Call) -> Reply:
 
 
 async def cancel(call: Call) -> Reply:
-    """Cancel what waits, ask what runs to stop."""
+    """Cancel waiting tasks, and ask running tasks to stop."""
     store, ids = call.node.store_of(call.identity), call.body.ids
 
     def work() -> tuple[list[TaskInfo | None], list[TaskState | None]]:
@@ -127,7 +127,7 @@ async def cancel(call: Call) -> Reply:
 
 
 async def replay(call: Call) -> Reply:
-    """Queue dead letters again."""
+    """Enqueue dead letters again."""
     body, store = call.body, call.node.store_of(call.identity)
     infos = await call.on_thread(call.access.get, REPLAY, body.ids)
     if not any(info is not None and info.state is TaskState.FAILED for info in infos):
@@ -144,7 +144,7 @@ async def replay(call: Call) -> Reply:
 
 
 def _changed(call: Call, infos: Sequence[TaskInfo | None]) -> None:
-    """Tell those who wait for these tasks, or for room that they leave."""
+    """Notify the waiters of these tasks, and the claims on their queues."""
     there = [info for info in infos if info is not None]
     call.node.changes.tell(info.id for info in there)
     call.node.claims.wake(call.identity.environment_id, *{info.queue for info in there})
@@ -156,7 +156,7 @@ def _changed(call: Call, infos: Sequence[TaskInfo | None]) -> None:
 
 
 async def stats(call: Call) -> Reply:
-    """Queues as they stand."""
+    """Return queue statistics."""
     queues = await visible_queues(call, call.body.names, ANY)
 
     def work() -> Reply:
@@ -168,7 +168,7 @@ async def stats(call: Call) -> Reply:
 
 
 async def partitions(call: Call) -> Reply:
-    """Live partitions of a queue."""
+    """Return the active partitions of a queue."""
     body: store_api.Partitions = call.body
     queues = await queues_of(call, [body.queue], READ)
 
@@ -187,14 +187,14 @@ async def partitions(call: Call) -> Reply:
 
 
 async def limits(call: Call) -> Reply:
-    """Limits by key. They are of the whole environment: to see which there are takes the right to read all of it."""
+    """Return limits by key. Listing all keys requires read access to every queue of the environment."""
     if not call.body.names and not call.access.allows_all(READ):
         raise denied("the token's scope does not cover every queue, and limits belong to all of them: name their keys")
     return await call.on_thread(lambda: answer(call.node.store_of(call.identity).limits(call.body.names)))
 
 
 async def workers(call: Call) -> Reply:
-    """Live workers of queues that the caller may read."""
+    """Return the live workers of the queues that the caller may read."""
     records = await call.node.queues(call.identity.environment_id)
     names = {record.queue_id: record.name for record in records}
     access = call.access
@@ -219,7 +219,7 @@ async def workers(call: Call) -> Reply:
 
 
 async def now(call: Call) -> Reply:
-    """The store's clock."""
+    """Return the store's time."""
     return answer(await call.on_thread(call.node.store_of(call.identity).now))
 
 

@@ -1,4 +1,4 @@
-"""Names of queues and workers: programs of the library know no ids."""
+"""Translate between the queue and worker names that library clients use and the ids in the store."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MAX_SINGLE_LOOKUPS = 64
 
 
 async def queue_of(call: Call, name: str, scopes: Scopes) -> QueueRecord:
-    """The queue of this name, if the caller may touch it; raises NOT_FOUND, PERMISSION_DENIED."""
+    """Return the queue with this name. Raises NOT_FOUND or PERMISSION_DENIED."""
     try:
         record = await call.node.queue(call.identity.environment_id, name=name)
     except ApiError as error:
@@ -27,7 +27,7 @@ async def queue_of(call: Call, name: str, scopes: Scopes) -> QueueRecord:
 
 
 async def queues_of(call: Call, names: Iterable[str], scopes: Scopes) -> dict[str, QueueRecord]:
-    """Those of these queues that are there, by id; raises PERMISSION_DENIED."""
+    """Return the named queues that exist, by id. Raises PERMISSION_DENIED."""
     found = {}
     names = list(dict.fromkeys(names))
     if len(names) > MAX_SINGLE_LOOKUPS:
@@ -45,7 +45,7 @@ async def queues_of(call: Call, names: Iterable[str], scopes: Scopes) -> dict[st
 
 
 async def visible_queues(call: Call, names: Sequence[str], scopes: Scopes) -> dict[str, QueueRecord]:
-    """The queues of these names, or all that the caller may see, by id."""
+    """Return the named queues, or all that the caller may see, by id."""
     if names:
         return await queues_of(call, names, scopes)
     access = call.access
@@ -54,12 +54,12 @@ async def visible_queues(call: Call, names: Sequence[str], scopes: Scopes) -> di
 
 
 def owner(call: Call, worker: str) -> str:
-    """What the store calls a worker: so none can pass for one that has another token."""
+    """Return a worker's name in the store. The token id prefix prevents impersonating another token's worker."""
     return f"{call.identity.token_id}{SEPARATOR}{worker}"
 
 
 def as_stored(queues: Sequence[str], records: Iterable[QueueRecord]) -> list[str]:
-    """A worker's queues by id. Patterns stay, beside what they cover; so does what is not there yet."""
+    """Convert a worker's queue names to ids, keeping patterns and unknown names and adding the patterns' matches."""
     ids = {record.name: record.queue_id for record in records}
     patterns = [name for name in queues if "*" in name]
     named = set(queues)
@@ -68,7 +68,7 @@ def as_stored(queues: Sequence[str], records: Iterable[QueueRecord]) -> list[str
 
 
 def as_named(queues: Sequence[str], names: Mapping[str, str]) -> list[str]:
-    """The other way round: a worker's queues as it has named them."""
+    """Convert a worker's stored queues back to the names and patterns that it sent."""
     found = [names.get(queue, queue) for queue in queues]
     patterns = [name for name in found if "*" in name]
     return [name for name in found if name in patterns or not covers(patterns, name)]

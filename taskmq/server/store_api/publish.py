@@ -1,4 +1,4 @@
-"""Publishing for programs of the library, whose messages the store would take as they are."""
+"""Enqueue tasks for library clients, whose messages are already in the store's format."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from taskmq.transport.server_store import QuotaReached, ServingStore
 
 
 async def publish(call: Call) -> Reply:
-    """Store messages, all or none."""
+    """Store a batch of messages atomically."""
     messages: Sequence[Message] = call.body.messages
     queues = {name: await queue_of(call, name, SUBMIT) for name in {message.queue for message in messages}}
     return await call.submit(len(messages), _publish, call, messages, queues)
@@ -35,10 +35,10 @@ def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRec
     names = {record.queue_id: name for name, record in queues.items()}
     try:
         receipts = _store(call, store, stored)
-    except QuotaReached:  # the application's, and of no queue
+    except QuotaReached:  # an application's quota, which names no queue
         raise
     except QueueFull as full:
-        if not full.max_queued:  # one was deleted a moment ago; its name may be another's by now
+        if not full.max_queued:  # a queue was just deleted, and its name may have been reused
             for record in queues.values():
                 node.forget(record)
         refusal = as_api_error(full)
@@ -90,7 +90,7 @@ def _tell(call: Call, stored: Sequence[Message], receipts: Iterable[Receipt]) ->
 
 
 def _named(refusal: ApiError, error: Exception, names: dict[str, str], details: dict[str, Any]) -> ApiError:
-    """The store's refusal in the library's words, with the names of queues, which have ids there."""
+    """Give an API error the library's message, with queue ids replaced by their names."""
     refusal.message = str(error)
     for queue_id, name in names.items():
         refusal.message = refusal.message.replace(queue_id, name)

@@ -1,4 +1,4 @@
-"""How the library is answered: with the values of ``transport/base.py`` as they are."""
+"""Build responses for library clients, which receive the types of ``transport/base.py`` unchanged."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from taskmq.server.http.endpoint import Reply
 
 
 def answer(value: Any) -> Reply:
-    """Any value as the data of an answer."""
+    """Return a response with ``value`` as its ``data``."""
     return Reply(raw=strict_json.pack({"data": value}))

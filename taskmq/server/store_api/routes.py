@@ -1,4 +1,4 @@
-"""The routes of the library's verbs. They are for programs of taskmq, and described by its types alone."""
+"""The routes of the store operations. They are meant for the taskmq library and documented only by its types."""
 
 from __future__ import annotations
 

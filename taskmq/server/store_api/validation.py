@@ -233,7 +233,7 @@ def _ended(ended: store_api.Ended, max_payload: int) -> None:
     outcome = ended.outcome
     _integer("started_ago", ended.started_ago, 0, MAX_DURATION)
     if isinstance(outcome, Await):
-        raise invalid("a server takes no steps from handlers", "outcome")
+        raise invalid("a server does not accept workflow steps from handlers", "outcome")
     if isinstance(outcome, (Retry, Defer)):
         _integer("outcome.delay", outcome.delay, 0, MAX_DURATION)
     if isinstance(outcome, Leave):
