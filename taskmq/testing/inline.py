@@ -282,7 +282,7 @@ class _Executor(Executor):
 
         loop = asyncio.get_running_loop  # the worker's loop is whichever one is running
         super().__init__(app, loop, Random(0), report, Waits(INLINE, (), loop))
-        self._patience = 0
+        self._misfit_wait = 0
         self.raised: dict[str, BaseException] = {}
 
     def _raised(self, attempt: Execution, error: BaseException) -> Outcome:
