@@ -146,4 +146,4 @@ def test_an_app_can_be_chosen_by_a_fixture(pytester: pytest.Pytester) -> None:
     pytester.makeini("[pytest]\npythonpath = .")
     result = pytester.runpytest_inprocess("-Werror")
     result.assert_outcomes(passed=1, errors=1)
-    result.stdout.fnmatch_lines(['*Write taskmq_app = "module:name"*'])
+    result.stdout.fnmatch_lines(['*set taskmq_app = "module:name"*'])

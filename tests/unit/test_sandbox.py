@@ -485,7 +485,7 @@ def test_what_is_no_app_and_no_task_is_refused(app: App) -> None:
             for what in ("send", print):
                 with pytest.raises(InvalidArgument, match="is not a task"):
                     ask(what)  # type: ignore[operator]
-    with pytest.raises(TaskMQError, match="make another one"):
+    with pytest.raises(TaskMQError, match="entered only once"):
         tasks.__enter__()
 
 
