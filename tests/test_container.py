@@ -124,7 +124,7 @@ def answer(address: str) -> int:
     raise TimeoutError(address)
 
 
-def test_the_services_of_compose_work(services: dict[str, str], image: Path) -> None:
+def test_compose_services_work(services: dict[str, str], image: Path) -> None:
     """The worker runs the example's tasks, the server is ready, the dashboard asks who somebody is."""
     with App(services["url"]) as app:
         report = app.ref("examples.reports.app.import_sales", queue="reports").enqueue().result(timeout=60)

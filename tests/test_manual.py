@@ -51,7 +51,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.xdist_group("site")
-def test_the_manual_needs_nobody_else(site: Path) -> None:
+def test_manual_is_self_contained(site: Path) -> None:
     """No link of a page leads nowhere, each page is in the contents, and none loads anything from elsewhere."""
     for page in site.glob("*.html"):
         loaded = re.findall(r"<(?:script|img|link)\b[^>]*(?:src|href)=\"([^\"]+)", page.read_text())
@@ -245,7 +245,7 @@ def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         assert "shop.report" in say(commands[5], task)
 
 
-def test_the_server_of_the_page_serves(tmp_path: Path) -> None:
+def test_documented_server_commands_work(tmp_path: Path) -> None:
     """The commands of the page on the server, pasted in their order, print what it shows."""
     start, *others = blocks("server", "sh")
     ready = "until curl -sf http://127.0.0.1:8080/readyz; do sleep 0.1; done >/dev/null"

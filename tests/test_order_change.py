@@ -28,7 +28,7 @@ def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
 
 @both_ways
 @pytest.mark.parametrize("partition", [None, "p", "!x"])
-def test_waiting_tasks_stand_by_the_new_order(kit: Kit, old: str, new: str, partition: str | None) -> None:
+def test_waiting_tasks_follow_new_order(kit: Kit, old: str, new: str, partition: str | None) -> None:
     """Tasks from before the change are listed, cancelled and claimed like those published after it."""
     kit.configure(order=old)
     kit.publish("old", "gone", partition=partition)
@@ -68,7 +68,7 @@ def test_parked_tasks_return_by_the_new_order(kit: Kit, old: str, new: str) -> N
     assert kit.work_off() == FIRST[new]
 
 
-def test_another_step_counts_for_waiting_tasks(kit: Kit) -> None:
+def test_aging_step_change_applies_to_waiting_tasks(kit: Kit) -> None:
     """With a shorter step an urgent task loses the lead that it was published with."""
     kit.configure(order="aging")
     kit.publish("old")
@@ -90,13 +90,13 @@ def test_tasks_compete_by_priority_once_strict(kit: Kit) -> None:
     assert kit.work_off("a", "q") == ["retried", "waiting", "other"]
 
 
-def test_an_aging_key_in_a_strict_queue_is_band_0() -> None:
+def test_aging_key_in_strict_queue_has_priority_0() -> None:
     """A task whose publish overlapped the change does not put its queue below all others."""
     flow = claim.Flow("", keys=[sort_key(30_000_000, 5, 10**15, 1)], read=None)
     assert claim.Queue("q", flows=[], plain=flow).band() == 0
 
 
-def test_the_turns_of_partitions_begin_anew(kit: Kit) -> None:
+def test_order_change_resets_partition_turns(kit: Kit) -> None:
     """A partition that has just had its turn is level with the others after a change and its reversal."""
     kit.publish("a1", "a2", "a3", partition="a")
     kit.publish("b1", "b2", partition="b")

@@ -99,7 +99,7 @@ def test_the_quick_start_runs_from_each_package(
     assert run(tmp_path, tmp_path / "installed/bin/taskmq", "--version", **paths) == f"taskmq {__version__}\n"
 
 
-def test_messages_name_what_the_extras_bring() -> None:
+def test_install_hints_match_extras() -> None:
     """What messages say to install is what pyproject.toml has for the extra."""
     extras = {
         name: {what for what in brings if not what.startswith(NAME)}
@@ -108,7 +108,7 @@ def test_messages_name_what_the_extras_bring() -> None:
     assert {name: set(brings) for name, brings in EXTRAS.items()} == {name: extras[name] for name in EXTRAS}
 
 
-def test_nothing_recommends_a_stranger() -> None:
+def test_no_file_recommends_unrelated_distribution() -> None:
     """No file says to install a distribution called taskmq, or this one from an index."""
     wrong = re.compile(rf"pip install [^\n]*(?<![\w./-])(taskmq|{NAME})(?!\S*( @ |\.git))[\[\s`'\"]")
     told = [

@@ -26,7 +26,7 @@ EXAMPLES = os.environ.get("TASKMQ_EXAMPLES")
 """How many programs to try; unset, the same every time, so that a failure is the change's and not the day's."""
 
 
-def test_sqlite_answers_like_the_memory_model() -> None:
+def test_sqlite_matches_memory_model() -> None:
     """Whatever happens to a queue, SQLite and memory agree about every answer, task, queue and partition."""
     _compare_sqlite(200)
 
@@ -46,7 +46,7 @@ def _compare_sqlite(examples: int) -> None:
 
 
 @pytest.mark.parametrize(("name", "examples"), [("postgresql", 30), ("mariadb", 10)])
-def test_a_sql_server_answers_like_the_memory_model(name: str, examples: int) -> None:
+def test_sql_server_matches_memory_model(name: str, examples: int) -> None:
     """Whatever happens to a queue, the server and memory agree about every answer, task, queue and partition."""
     count = iter(range(10**9))
     _compare(lambda clock: STORES[name](clock, Path(f"program{next(count)}")), examples)
@@ -59,7 +59,7 @@ def test_a_sql_server_answers_like_the_memory_model(name: str, examples: int) ->
         *(("redis-cluster", 30), ("redis-cluster-nolua", 10)),
     ],
 )
-def test_redis_answers_like_the_memory_model(name: str, examples: int) -> None:
+def test_redis_matches_memory_model(name: str, examples: int) -> None:
     """Whatever happens to a queue, the scripts and memory agree about every answer, task, queue and partition."""
 
     def fresh(clock: FakeClock) -> Store:
@@ -70,10 +70,10 @@ def test_redis_answers_like_the_memory_model(name: str, examples: int) -> None:
     _compare(fresh, examples, apart="cluster" in name)
 
 
-def test_claims_from_many_queues_answer_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_queue_claims_match_full_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     """Claims and housekeeping that open only queues which have something find what those find that ask all."""
     monkeypatch.setattr(RedisTransport, "many", 1)
-    test_redis_answers_like_the_memory_model("redis", 40)
+    test_redis_matches_memory_model("redis", 40)
     monkeypatch.setattr(Crowd, "many", 1)
     monkeypatch.setattr(due, "FEW", 1)
     _compare_sqlite(40)

@@ -39,7 +39,7 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     assert [line for line in lines if line.startswith("order")] == [f"order 7: {s}" for s in ("pack", "label", "send")]
 
 
-def test_the_shell_lines_work(shop: Path) -> None:
+def test_shell_commands_work(shop: Path) -> None:
     """The README's commands that publish and look work in the folder of its Python."""
     (writes,) = re.findall(r"^    (printf .*)$", README, re.MULTILINE)
     subprocess.run(writes, shell=True, cwd=shop, check=True)
@@ -59,7 +59,7 @@ def test_the_make_targets_exist() -> None:
     assert all(re.search(rf"^{target}:", makefile, re.MULTILINE) for target in targets)
 
 
-def test_the_links_lead_somewhere() -> None:
+def test_links_resolve() -> None:
     """Whatever the README links to is in the repository."""
     links = re.findall(r"\]\(([^)#]+)", README)
     assert len(links) > 30

@@ -85,7 +85,7 @@ def settle(store: Store, deliveries: list[Any], outcome: Any = None) -> list[boo
 # ── where keys live ──
 
 
-def test_slots_are_what_the_server_says() -> None:
+def test_slot_calculation_matches_server() -> None:
     """Our arithmetic of slots is CLUSTER KEYSLOT's, braces of all kinds included."""
     client = redis_cluster().nodes[0].client
     for key in (b"a", b"{a}b", b"a{}b", b"{}", b"a{b", b"a}b{c}", b"{a}{b}", "é{ü}".encode(), b"x" * 500, b"{{a}}"):
@@ -172,7 +172,7 @@ def test_expired_leases_come_back_on_every_master(store: RedisClusterTransport, 
     assert sorted(delivery.id for delivery in claim(store, 12, *QUEUES)) == sorted(ids)
 
 
-def test_what_falls_due_is_found_without_maintenance(store: RedisClusterTransport, clock: FakeClock) -> None:
+def test_due_tasks_are_found_without_maintenance(store: RedisClusterTransport, clock: FakeClock) -> None:
     """A delayed task and a blocked partition are claimed when they are due."""
     publish(store, "q1", partition=Partition("!x"))
     (delivery,) = claim(store, 1, "q0", "q1")
@@ -201,7 +201,7 @@ def test_priority_still_beats_weights(store: RedisClusterTransport) -> None:
     assert claim(store, 1, "heavy", "light")[0].id == urgent
 
 
-def test_a_look_that_takes_tasks_back_sees_each_of_them_once(store: RedisClusterTransport, clock: FakeClock) -> None:
+def test_scan_counts_reclaimed_tasks_once(store: RedisClusterTransport, clock: FakeClock) -> None:
     """A task whose lease has ended stands before others of its partition again; what follows is not counted twice."""
     (first,) = publish(store, "q0", priority=9, partition=Partition("p"))
     assert [delivery.id for delivery in claim(store, 1, "q0")] == [first]
@@ -324,7 +324,7 @@ def test_a_move_that_was_interrupted_leaves_one_deliverable_task(store: RedisClu
     assert store.replay([task_id]) == [False]
 
 
-def test_what_a_move_left_behind_is_replayed_from_where_the_task_died_last(store: RedisClusterTransport) -> None:
+def test_replay_after_interrupted_move_uses_latest_record(store: RedisClusterTransport) -> None:
     """After an interrupted move the task died again: the replay takes that life, with all its attempts."""
     task_id = _dead(store, "q0")
     _interrupted(store, task_id, "q1", "leave")
@@ -336,7 +336,7 @@ def test_what_a_move_left_behind_is_replayed_from_where_the_task_died_last(store
     assert settle(store, claim(store, 9, "q0", "q1")) == [True]
 
 
-def test_a_late_step_of_a_move_deletes_no_later_life(store: RedisClusterTransport) -> None:
+def test_late_move_cleanup_keeps_newer_record(store: RedisClusterTransport) -> None:
     """One operator moves a dead letter there and is slow to clear up; another moves it back meanwhile: it stays."""
     task_id = _dead(store, "q0")
     _interrupted(store, task_id, "q1", "leave")
@@ -358,9 +358,7 @@ def test_a_moved_task_that_has_ended_does_not_run_again(store: RedisClusterTrans
     assert claim(store, 9, "q0", "q1") == []
 
 
-def test_what_is_known_of_moved_tasks_lasts_as_long_as_it_is_needed(
-    store: RedisClusterTransport, clock: FakeClock
-) -> None:
+def test_move_markers_persist_until_cleanup(store: RedisClusterTransport, clock: FakeClock) -> None:
     """No full server can evict it, because it has no lifetime; tidying deletes it, or the end of its queue."""
 
     def move() -> bytes:
@@ -436,7 +434,7 @@ def test_a_waiter_is_woken_by_another_process(url: str) -> None:
     publisher.close()
 
 
-def test_an_app_runs_twenty_tasks_and_one_that_jumps_the_line(url: str) -> None:
+def test_app_runs_tasks_with_urgent_one_first(url: str) -> None:
     """The whole way round, on a cluster."""
     ran: list[int] = []
     with App(url) as app:
@@ -456,7 +454,7 @@ def test_an_app_runs_twenty_tasks_and_one_that_jumps_the_line(url: str) -> None:
     assert ran == [99, *range(20)]
 
 
-def test_the_rules_of_the_operators_page_are_enough() -> None:
+def test_documented_acl_rules_are_sufficient() -> None:
     """A user with exactly these rules on every node works, waits for results, looks, and flushes."""
     cluster = redis_cluster()
     for node in cluster.nodes:
@@ -493,7 +491,7 @@ def test_a_wrong_url_is_refused(change: tuple[str, str], says: str) -> None:
         open_store(redis_cluster().url().replace(*change))
 
 
-def test_a_socket_is_no_cluster() -> None:
+def test_unix_socket_is_rejected_for_cluster() -> None:
     """A unix socket leads to one node only."""
     with pytest.raises(ConfigError, match="by host and port"):
         open_store("unix:///run/redis.sock?cluster=1")
@@ -606,7 +604,7 @@ def test_a_dead_master_stops_only_its_own_queues(
     store.close()
 
 
-def test_what_was_claimed_is_given_out_although_another_master_fails(store: RedisClusterTransport) -> None:
+def test_claim_returns_tasks_despite_one_failed_master(store: RedisClusterTransport) -> None:
     """A claim that fails on one master between looking and claiming does not lose what the others gave."""
     for queue in QUEUES:
         publish(store, queue)
@@ -623,7 +621,7 @@ def test_what_was_claimed_is_given_out_although_another_master_fails(store: Redi
 
 
 @pytest.mark.parametrize("lua", ["on", "off"])
-def test_min_replicas_is_asked_of_every_way(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_min_replicas_applies_to_every_write_path(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without replicas nothing is confirmed, and no call says it was."""
     monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.1)
     store = open_store(redis_cluster().url(f"min-{lua}:", lua=lua, min_replicas=1))
@@ -642,9 +640,7 @@ def lagging() -> Iterator[RedisCluster]:
 
 
 @pytest.mark.parametrize("lua", ["on", "off"])
-def test_what_writes_nothing_is_confirmed_like_all_else(
-    lagging: RedisCluster, lua: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_duplicate_write_waits_for_replicas(lagging: RedisCluster, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A publish or an outcome that is there already is acknowledged only when a replica has it, whoever sent it."""
     url = lagging.url(f"lag-{lua}:", lua=lua, min_replicas=1)
     first, again = open_store(url), open_store(url)
@@ -675,7 +671,7 @@ def test_what_writes_nothing_is_confirmed_like_all_else(
     again.close()
 
 
-def test_a_node_that_was_taken_out_of_the_cluster_is_not_believed(tmp_path: Path) -> None:
+def test_removed_node_is_skipped(tmp_path: Path) -> None:
     """It answers, but knows no slots; the next node of the URL is asked."""
     stray = RedisCluster(1)
     stray.nodes[0].client.execute_command("CLUSTER RESET")
@@ -688,9 +684,7 @@ def test_a_node_that_was_taken_out_of_the_cluster_is_not_believed(tmp_path: Path
     stray.stop()
 
 
-def test_a_queue_that_begins_anew_while_it_is_deleted_stays_listed(
-    url: str, store: RedisClusterTransport, clock: FakeClock
-) -> None:
+def test_queue_recreated_during_deletion_stays_listed(url: str, store: RedisClusterTransport, clock: FakeClock) -> None:
     """A publish between the deletion of a queue and that of its entry in the index."""
     other = open_store(url, clock=clock)
     publish(other, "q0")
@@ -708,7 +702,7 @@ def test_a_queue_that_begins_anew_while_it_is_deleted_stays_listed(
     other.close()
 
 
-def test_dead_letters_are_found_without_a_look_into_every_queue(store: RedisClusterTransport) -> None:
+def test_dead_letter_lookup_does_not_scan_all_queues(store: RedisClusterTransport) -> None:
     """Only a task that is moving may be in two queues."""
     for queue in QUEUES:
         publish(store, queue)
@@ -725,7 +719,7 @@ def test_dead_letters_are_found_without_a_look_into_every_queue(store: RedisClus
     assert looked == [5]
 
 
-def test_remembering_does_not_get_slower(store: RedisClusterTransport, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_cache_is_bounded(store: RedisClusterTransport, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is remembered of tasks is bounded, and the latest are."""
     monkeypatch.setattr("taskmq.transport.redis.cluster.transport.REMEMBERED", 10)
     for number in range(100):
@@ -734,7 +728,7 @@ def test_remembering_does_not_get_slower(store: RedisClusterTransport, monkeypat
     assert {str(number) for number in range(90, 100)} <= {*store._queue_of, *store._before}
 
 
-def test_a_slot_that_moved_is_noted_only_in_a_table_that_is_there() -> None:
+def test_moved_slot_is_recorded_only_if_table_exists() -> None:
     """Of two replies the first may have the table forgotten, and the second tells where a slot is now."""
     cluster = Cluster(Settings("redis://127.0.0.1:1?cluster=1"))
     cluster._loaded_at = time.monotonic()
@@ -771,7 +765,9 @@ def die_with_an_end(store: Any, most: int) -> list[str]:
     return begun
 
 
-def test_a_worker_that_dies_on_the_way_to_a_workflow(store: RedisClusterTransport, url: str, clock: FakeClock) -> None:
+def test_workflow_continues_after_worker_dies_between_steps(
+    store: RedisClusterTransport, url: str, clock: FakeClock
+) -> None:
     """Wherever that is between the end of a step and the turn of the next one, it runs once, by maintenance."""
     app = App("memory://")
     for most in range(20):

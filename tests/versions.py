@@ -25,7 +25,7 @@ FOLDER = HOME / ".servers"
 MAKERS = ("micromamba", "mamba", "conda")
 
 _ACCESS = "tests/integration/test_redis_access.py"
-_NO_SCRIPTS = "test_a_server_that_knows_no_scripts_is_told_of_lua_off"
+_NO_SCRIPTS = "test_server_without_scripting_suggests_lua_off"
 _OLD_REDIS = (
     *("tests/conformance/test_redis.py", "tests/conformance/test_redis_nolua.py"),
     "tests/integration/test_redis_app.py",

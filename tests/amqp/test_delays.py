@@ -32,7 +32,7 @@ def test_reserve_waits_for_the_due_time(kit: RealTime) -> None:
     assert early == []
 
 
-def test_reserve_takes_a_time_in_the_past_for_now(kit: RealTime) -> None:
+def test_reserve_treats_past_due_time_as_now(kit: RealTime) -> None:
     """A start time in the past means now."""
     kit.publish("A", run_after=Moment(kit.now - 3600 * SECOND, relative=False))
     assert kit.claim() == ["A"]
@@ -59,7 +59,7 @@ def test_reserve_keeps_delayed_tasks_of_every_queue(kit: RealTime) -> None:
     assert (kit.soon(1, "one"), kit.soon(1, "two")) == (["A"], ["B"])
 
 
-def test_reserve_tells_when_a_blocked_partition_goes_on(kit: RealTime) -> None:
+def test_reserve_reports_when_partition_unblocks(kit: RealTime) -> None:
     """A partition that waits for a retry is something to wake up for."""
     kit.publish("A", partition="!x")
     assert kit.soon(1) == ["A"]
@@ -138,7 +138,7 @@ def test_retry_delays_its_own_task_only(kit: RealTime) -> None:
     assert kit.work_off() == ["B"]
 
 
-def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
+def test_partition_retry_of_unpartitioned_task_delays_only_it(kit: RealTime) -> None:
     """``RetryLater(delay, partition=True)`` of an unpartitioned task delays that task only."""
     kit.publish("A", "B")
     kit.claim()
@@ -190,7 +190,7 @@ def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
     assert time.monotonic() - begun > 0.28
 
 
-def test_a_delay_may_be_longer_than_the_ladder(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delay_can_exceed_longest_delay_queue(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is due after more than the broker can keep climbs down the ladder again, and is not claimed before."""
     monkeypatch.setattr(delay_queues, "LONGEST", 200_000)
     kit.publish("A", delay=0.7)

@@ -46,9 +46,7 @@ def app() -> Iterator[App]:
     ],
     ids=("key", "limit", "parallel partition", "delay in an ordered partition"),
 )
-def test_a_task_that_cannot_be_kept_is_refused_when_it_is_published(
-    app: App, options: dict[str, Any], words: str
-) -> None:
+def test_unsupported_task_option_is_rejected_at_publish(app: App, options: dict[str, Any], words: str) -> None:
     """Nothing is stored that would be treated otherwise than it asks for."""
     with pytest.raises(InvalidArgument, match=words):
         app.ref("send", queue="mail").using(**options).enqueue()
@@ -66,14 +64,14 @@ def test_a_task_that_cannot_be_kept_is_refused_when_it_is_published(
     ],
     ids=("order", "rate", "max_running", "max_queued", "on_dead"),
 )
-def test_a_setting_that_cannot_hold_is_refused_when_the_app_starts(config: QueueConfig, field: str) -> None:
+def test_unsupported_queue_setting_is_rejected_at_startup(config: QueueConfig, field: str) -> None:
     """The message names queue and field."""
     app = App(rabbitmq_server().url(), namespace="refused", queues={"mail": config})
     with pytest.raises(ConfigError, match=f"queue 'mail': amqp:// does not support {field}; redis://"):
         app.store  # noqa: B018  # opens it
 
 
-def test_what_a_broker_does_not_know_is_refused_when_it_is_asked(app: App) -> None:
+def test_unsupported_features_are_rejected(app: App) -> None:
     """Results, cancels, workflows and schedules name the stores that have them."""
     handle = app.ref("send", queue="mail").enqueue()
     with pytest.raises(ConfigError, match=r"amqp:// keeps no results, only dead letters: add \?state="):
@@ -89,7 +87,7 @@ def test_what_a_broker_does_not_know_is_refused_when_it_is_asked(app: App) -> No
         app.run_worker()
 
 
-def test_a_user_who_may_not_is_told_what_to_grant() -> None:
+def test_permission_error_lists_required_grants() -> None:
     """A refusal of the broker names the user, what it wanted, and the permissions that it needs."""
     with pytest.raises(
         ConfigError, match=r'user "stranger" may not access taskmq\..*: grant .* on \^\(taskmq'
@@ -135,7 +133,7 @@ def test_a_queue_with_other_arguments_is_named(app: App) -> None:
     app.ref("send", queue="mail").enqueue()
 
 
-def test_a_broker_that_is_away_is_told_at_once() -> None:
+def test_unreachable_broker_fails_immediately() -> None:
     """A refused connection says where, why, and that nothing was sent."""
     port = free_port()
     with pytest.raises(
@@ -144,7 +142,7 @@ def test_a_broker_that_is_away_is_told_at_once() -> None:
         open_store(f"amqp://127.0.0.1:{port}")
 
 
-def test_a_broker_that_does_not_answer_leaves_the_outcome_open(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_broker_leaves_outcome_unknown(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """A frozen broker: the publish says after its time that nobody knows; it does not hang, and may have been done."""
     send = app.ref("send", queue="mail")
     send.enqueue()
@@ -164,9 +162,7 @@ def test_a_broker_that_does_not_answer_leaves_the_outcome_open(app: App, monkeyp
 
 
 @pytest.mark.parametrize("what", get_args(Alarm))
-def test_a_broker_under_an_alarm_takes_no_tasks_and_gives_out_those_it_has(
-    app: App, monkeypatch: pytest.MonkeyPatch, what: Alarm
-) -> None:
+def test_broker_alarm_blocks_publishes_but_not_claims(app: App, monkeypatch: pytest.MonkeyPatch, what: Alarm) -> None:
     """``doctor`` says so. The first publish is left open, the next refused; claims and acknowledgements go on."""
     ran = threading.Event()
     send = app.task(name="first", queue="mail")(ran.set)

@@ -44,7 +44,7 @@ def _stream(channel: int) -> bytes:
     return b"".join(frame.marshal() for frame in frames)
 
 
-def test_deliveries_are_the_same_wherever_they_are_cut() -> None:
+def test_deliveries_parse_at_any_chunk_boundary() -> None:
     """In pieces of any size each comes once and in order; of whole ones the driver reads only the unusual."""
     heard: list[Any] = []
     by_the_driver: list[bool] = []
@@ -69,7 +69,7 @@ def test_deliveries_are_the_same_wherever_they_are_cut() -> None:
     assert by_the_driver[-5:] == [False, True, True, True, False]
 
 
-def test_hand_backs_count_in_the_headers_of_every_version() -> None:
+def test_requeue_count_is_read_from_headers_of_every_version() -> None:
     """RabbitMQ 4.3 has a header of its own for all returns; an epoch is made of their number."""
     for headers in ({"x-delivery-count": 3}, {"x-acquired-count": 3, "x-delivery-count": 1}):
         assert Held(0, 1, BasicProperties(headers=headers), received(b"", "q"), "q").returns == 3

@@ -46,7 +46,7 @@ def _lost(*_: object) -> None:
     raise OutcomeUnknown("it went away")
 
 
-def test_a_claim_that_fails_hides_no_settle(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_claim_still_returns_settle_results(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever settles and claims in one call learns what was settled; a claim alone fails."""
     kit.publish("A")
     kit.claim()
@@ -114,7 +114,7 @@ def test_ordered_partitions_of_different_queues_take_turns(kit: RealTime) -> Non
     assert sorted(order) == ["a0", "a1", "b0", "b1"]
 
 
-def test_what_nobody_was_told_of_is_not_acknowledged_with_others(kit: RealTime) -> None:
+def test_dropped_delivery_is_not_batch_acknowledged(kit: RealTime) -> None:
     """A task that the driver has dropped on its way comes back when the connection ends."""
     kit.publish("A", "B")
     store = kit.store
@@ -132,7 +132,7 @@ def test_what_nobody_was_told_of_is_not_acknowledged_with_others(kit: RealTime) 
     assert kit.soon(1, store=heir) == ["A"]
 
 
-def test_a_will_is_of_this_connection(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """What had arrived over an earlier connection for the same task is forgotten, and costs no other task."""
     kit.publish("A", "B", max_attempts=1)
     kit.claim(2)
@@ -163,7 +163,7 @@ def test_a_pause_takes_no_task_of_an_ordered_partition_from_its_worker(kit: Real
 
 
 @pytest.mark.parametrize("partition", [None, "!a"])
-def test_a_message_that_is_no_task_becomes_a_dead_letter(kit: RealTime, partition: str | None) -> None:
+def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | None) -> None:
     """What another program has put among our tasks stops none of them, and its bytes are kept."""
     store = kit.store
     assert isinstance(store, AmqpTransport)
@@ -179,7 +179,7 @@ def test_a_message_that_is_no_task_becomes_a_dead_letter(kit: RealTime, partitio
     assert (letter.reason, letter.args) == ("unreadable", ["aGVsbG8="])
 
 
-def test_workers_that_stop_make_no_task_of_an_ordered_partition_poison(kit: RealTime) -> None:
+def test_clean_stops_do_not_poison_ordered_task(kit: RealTime) -> None:
     """However many workers have handed it back and gone, it is still the first of its partition."""
     kit.publish("A", "B", partition="!a")
     for _ in range(MAX_BLAMED + 2):
@@ -196,7 +196,7 @@ def _deaths(kit: RealTime) -> int:
     return sum(counts(kit.store._working, [kit.store._names.deaths("q")]).values())
 
 
-def test_deaths_make_a_task_of_an_ordered_partition_poison(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_crashes_poison_ordered_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """It keeps its place while they are counted; then the next one goes, and a replay counts anew."""
     monkeypatch.setattr("taskmq.transport.amqp.transport.MAX_BLAMED", 2)
     monkeypatch.setattr("taskmq.transport.amqp.transport.SUSPECT_IN_LANE", 0)

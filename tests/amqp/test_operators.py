@@ -51,7 +51,7 @@ def _delete_line(kit: RealTime) -> None:
     store._sending.ask(delete)
 
 
-def test_a_queue_that_was_deleted_is_made_again(kit: RealTime) -> None:
+def test_deleted_queue_is_recreated(kit: RealTime) -> None:
     """Whoever listens to it hears of its next task, and a worker that comes later finds it and all others."""
     kit.publish("A")
     assert kit.soon(1) == ["A"]
@@ -108,7 +108,7 @@ def test_a_dead_letter_that_the_broker_refuses_stays(full: RealTime) -> None:
     assert full.find(states=[TaskState.FAILED]) == ["A"]
 
 
-def test_a_queue_shows_its_dead_letters_alone(kit: RealTime) -> None:
+def test_queue_listing_shows_only_dead_letters(kit: RealTime) -> None:
     """They come page by page, the latest death first, or from the other end; of what waits a broker shows nothing."""
     _die(kit, "A", "B", "C")
     for backwards, order in ((False, "CBA"), (True, "ABC")):
@@ -122,7 +122,7 @@ def test_a_queue_shows_its_dead_letters_alone(kit: RealTime) -> None:
     assert kit.store.samples([1, 2]) == [None, None]
 
 
-def test_a_dashboard_shows_how_queues_stand() -> None:
+def test_dashboard_shows_queue_state() -> None:
     """Its first page asks nothing that a broker has no answer to."""
     with App(rabbitmq_server().url(), namespace=uuid.uuid4().hex) as app:
         app.ref("send", queue="mail").enqueue()

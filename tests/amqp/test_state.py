@@ -45,7 +45,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
 
 
 @pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
-def test_results_keys_and_what_runs_are_remembered(app: App) -> None:
+def test_state_database_stores_results_keys_and_running_tasks(app: App) -> None:
     """In each kind of database: a result of any text, a key, a failure, and a task while it runs."""
     over = threading.Event()
     echo = app.task(name="echo", queue="q")(lambda text: text)
@@ -65,7 +65,7 @@ def test_results_keys_and_what_runs_are_remembered(app: App) -> None:
         assert {task.state for task in app.tasks()} == {TaskState.SUCCEEDED, TaskState.FAILED}
 
 
-def test_a_keyed_publish_that_broke_off_is_made_good(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the publisher dies between key and broker, the next publish with the key sends the task, and it runs once."""
     ran: list[int] = []
     work = app.task(name="work", queue="q")(ran.append)
@@ -131,7 +131,7 @@ def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
         assert second.result(20) == {task_id}
 
 
-def test_a_redis_is_no_place_for_the_state() -> None:
+def test_redis_is_rejected_as_state_database() -> None:
     """Who has a Redis should use it as the store; what is no database is refused, too."""
     with pytest.raises(ConfigError, match="use this Redis as the store itself: it does everything amqp:// does, and"):
         open_store(rabbitmq_server().url(state="redis://127.0.0.1"))

@@ -14,7 +14,7 @@ def _tests(*modules: ModuleType) -> set[str]:
     return {name.removeprefix("test_") for module in modules for name in vars(module) if name.startswith("test_")}
 
 
-def test_what_turns_a_clock_is_asked_in_real_time() -> None:
+def test_clock_dependent_scenarios_have_real_time_variants() -> None:
     """Whatever is limited because of the clock has a test of its name or a reason, and no reason is left over."""
     named = {name for table in (ALONE, REMEMBERING) for name, why in table.items() if why == CLOCK}
     limited = {name for name in named if name not in FAMILIES}

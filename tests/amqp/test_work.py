@@ -129,9 +129,7 @@ def test_a_worker_that_stops_leaves_its_partitions_in_order(two: tuple[App, App]
     assert ran == list(range(150))
 
 
-def test_a_task_may_take_longer_than_the_broker_s_patience(
-    two: tuple[App, App], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
     """The queue's own limit holds; a broker that does not know such gives the task out again, and the work goes on.
 
     That is said when a worker starts, and by ``doctor``.

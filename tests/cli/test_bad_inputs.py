@@ -108,7 +108,7 @@ ROWS = [
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
-def test_a_bad_input_is_one_line(taskmq: Taskmq, shop: Path, row: Refused) -> None:
+def test_invalid_input_prints_one_line_error(taskmq: Taskmq, shop: Path, row: Refused) -> None:
     """A bad input is one line that a terminal can take, with the right exit code; nothing is stored or shown."""
     ran = taskmq(*row.words)
     assert (ran.code, ran.out) == (row.code, "")
@@ -120,7 +120,7 @@ def test_a_bad_input_is_one_line(taskmq: Taskmq, shop: Path, row: Refused) -> No
     assert not Path("shop.db").exists() or tasks() == []
 
 
-def test_a_file_with_a_line_nested_without_end_is_told(taskmq: Taskmq, shop: Path) -> None:
+def test_deeply_nested_json_line_is_reported(taskmq: Taskmq, shop: Path) -> None:
     """B3: a line of JSON Lines that is nested too deeply is named, and nothing is published."""
     Path("rows.jsonl").write_text('{"text": "a"}\n{"text": ' + "[" * 100_000 + "\n")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--from", "rows.jsonl")
@@ -171,7 +171,7 @@ def no_database() -> None:
 @pytest.mark.parametrize(
     ("make", "told"), [(newer_schema, "made by a newer taskmq"), (no_database, "not a SQLite database")]
 )
-def test_a_store_of_another_kind_is_left_alone(taskmq: Taskmq, shop: Path, make: Callable[[], None], told: str) -> None:
+def test_incompatible_database_is_not_modified(taskmq: Taskmq, shop: Path, make: Callable[[], None], told: str) -> None:
     """B39: a database of a newer version, or a file that is none, is refused in one line and not changed."""
     make()
     before = Path("shop.db").read_bytes()
@@ -183,7 +183,7 @@ def test_a_store_of_another_kind_is_left_alone(taskmq: Taskmq, shop: Path, make:
 
 
 @pytest.mark.parametrize("name", ["TASKMQ_URI", "TASKMQ_ULR", "TASKMQ_APPS"])
-def test_a_misspelled_variable_is_told(
+def test_misspelled_variable_is_reported(
     taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     """B40: a misspelled variable is told before another store is used, or made, instead."""
@@ -195,7 +195,7 @@ def test_a_misspelled_variable_is_told(
     assert os.listdir() == []
 
 
-def test_a_misspelled_setting_is_told(taskmq: Taskmq, project: Path) -> None:
+def test_misspelled_setting_is_reported(taskmq: Taskmq, project: Path) -> None:
     """B40: an unknown name in [tool.taskmq] is told, not passed over."""
     (project / "pyproject.toml").write_text('[tool.taskmq]\nulr = "sqlite:///x.db"\n')
     ran = taskmq("enqueue", "h")

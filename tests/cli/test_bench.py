@@ -19,7 +19,7 @@ def rows() -> dict[str, int]:
         return {table: connection.execute(f"SELECT count(*) FROM taskmq_{table}").fetchone()[0] for table in TABLES}
 
 
-def test_every_figure_is_there_and_nothing_else_is_left(taskmq: Taskmq, shop: Path) -> None:
+def test_bench_reports_all_metrics_and_cleans_up(taskmq: Taskmq, shop: Path) -> None:
     """All measures give a figure above nothing; the store has exactly what it had before."""
     taskmq("enqueue", "shop.note", "--app", "shop", "--args", '["mine"]')
     before = rows()
@@ -34,14 +34,14 @@ def test_every_figure_is_there_and_nothing_else_is_left(taskmq: Taskmq, shop: Pa
     assert [task.args for task in tasks()] == [["mine"]]
 
 
-def test_it_prints_a_table(taskmq: Taskmq, project: Path) -> None:
+def test_bench_prints_table(taskmq: Taskmq, project: Path) -> None:
     """Without --json the figures are a table with their units."""
     ran = taskmq("bench", "--url", "memory://", "--tasks", "5")
     assert (ran.code, ran.err) == (0, "")
     assert [row[2] for row in ran.table] == ["tasks/s"] * 4 + ["ms"] * 2
 
 
-def test_an_interrupted_one_leaves_nothing(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_bench_cleans_up(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ctrl-C in the middle is exit code 130, and what was published for it is gone."""
     taskmq("enqueue", "shop.note", "--app", "shop", "--args", '["mine"]')
     before = rows()
@@ -55,9 +55,7 @@ def test_an_interrupted_one_leaves_nothing(taskmq: Taskmq, shop: Path, monkeypat
     assert rows() == before
 
 
-def test_a_worker_that_does_not_start_tasks_is_told(
-    taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_bench_reports_stalled_worker(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where a published task is never started, bench says so instead of hanging."""
     monkeypatch.setattr(bench_runner, "PATIENCE", 0.0)
     ran = taskmq("bench", "--url", "memory://", "--tasks", "1")
@@ -73,7 +71,7 @@ def test_a_worker_that_does_not_start_tasks_is_told(
         ((), "no store is configured"),
     ],
 )
-def test_a_wrong_line_measures_nothing(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
+def test_invalid_arguments_are_usage_errors(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
     """A number outside its range, or no store, is one line and exit code 2."""
     ran = taskmq("bench", *words)
     assert (ran.code, ran.out, ran.err.count("\n")) == (2, "", 1)

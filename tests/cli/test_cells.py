@@ -28,7 +28,7 @@ CELLS = Cells("book", book, order="month-first")
         ("1772582400", "2026-03-04T00:00:00+00:00"),
     ],
 )
-def test_moments_are_read_as_americans_write_them(cell: str, meant: str) -> None:
+def test_us_date_and_time_formats_are_parsed(cell: str, meant: str) -> None:
     """The month comes first where the user says so, between dots, too, and a clock may have twelve hours."""
     assert CELLS.convert(1, {"at": cell})["at"].isoformat() == meant
 
@@ -40,12 +40,12 @@ def test_moments_are_read_as_americans_write_them(cell: str, meant: str) -> None
         ("at", "20260304", "without hyphens.*a valid example is 2026-03-04T09:30:00"),
     ],
 )
-def test_what_would_be_another_value_is_refused(name: str, cell: str, told: str) -> None:
+def test_lossy_cell_conversion_is_rejected(name: str, cell: str, told: str) -> None:
     """A long number that Excel has shortened is not filled with zeros, and a date is no second of 1970."""
     with pytest.raises(RowFault, match=told):
         CELLS.convert(1, {name: cell})
 
 
-def test_json_stays_as_it_is_where_no_type_is_named() -> None:
+def test_untyped_json_value_is_unchanged() -> None:
     """3.0 stays a number for a parameter without an annotation."""
     assert CELLS.mend(1, {"plain": 3.0, "other": 2.0}) == {"plain": 3.0, "other": 2.0}

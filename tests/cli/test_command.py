@@ -37,13 +37,13 @@ def test_help_loads_nothing_heavy(project: Path, words: tuple[str, ...]) -> None
     assert loaded_by(*words) == set()
 
 
-def test_looking_does_not_load_the_worker(taskmq: Taskmq, shop: Path) -> None:
+def test_status_does_not_import_worker(taskmq: Taskmq, shop: Path) -> None:
     """``status`` loads the store that it looks at, and neither the worker nor, off a terminal, rich."""
     taskmq("enqueue", "shop.note", "--app", "shop", "--args", '["t"]')
     assert not loaded_by("status", "--url", "sqlite:///shop.db") & {"taskmq.worker", "rich", "asyncio"}
 
 
-def test_a_worker_runs_tasks_and_ends_well_on_sigterm(taskmq: Taskmq, shop: Path) -> None:
+def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Path) -> None:
     """``taskmq worker`` runs what is published, and SIGTERM ends it with exit code 0."""
     (shop / "shop.py").write_text(
         "import pathlib\nfrom taskmq import App\napp = App('sqlite:///shop.db')\n"
@@ -75,7 +75,7 @@ def test_a_worker_runs_tasks_and_ends_well_on_sigterm(taskmq: Taskmq, shop: Path
         ((), "no app is configured"),
     ],
 )
-def test_a_wrong_worker_option_is_one_line(shop: Path, words: tuple[str, ...], told: str) -> None:
+def test_invalid_worker_option_prints_one_line_error(shop: Path, words: tuple[str, ...], told: str) -> None:
     """A worker that cannot be what it is asked to be does not start: one line after its log, and exit code 2."""
     (shop / "bare.py").write_text("from taskmq import App\napp = App('memory://')\n")
     ran = subprocess.run([*RUN, "worker", *words], capture_output=True, text=True, timeout=60, check=False)
@@ -84,7 +84,7 @@ def test_a_wrong_worker_option_is_one_line(shop: Path, words: tuple[str, ...], t
     assert "Traceback" not in ran.stderr
 
 
-def test_the_root_tells_commands_and_exit_codes(taskmq: Taskmq) -> None:
+def test_root_help_lists_commands_and_exit_codes(taskmq: Taskmq) -> None:
     """``taskmq`` alone and ``taskmq --help`` print the commands and what each exit code means."""
     bare, told = taskmq(), taskmq("--help")
     assert (bare.code, told.code) == (0, 0)
@@ -93,7 +93,7 @@ def test_the_root_tells_commands_and_exit_codes(taskmq: Taskmq) -> None:
         assert word in told.out
 
 
-def test_an_unknown_command_is_one_line(taskmq: Taskmq) -> None:
+def test_unknown_command_prints_one_line_error(taskmq: Taskmq) -> None:
     """A command that does not exist is one line with a hint, and exit code 2."""
     ran = taskmq("stats")
     assert ran.code == 2
@@ -114,7 +114,7 @@ def test_a_closed_pipe_is_no_error(taskmq: Taskmq, shop: Path) -> None:
         assert process.stderr.read() == b""
 
 
-def test_a_bug_is_told_as_one(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_exception_exits_with_70(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An exception that nobody expected is one line with its type, and exit code 70."""
 
     def broken(url: str, **_: object) -> None:

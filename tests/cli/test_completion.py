@@ -35,7 +35,7 @@ def test_each_shell_gets_its_script(taskmq: Taskmq, project: Path, shell: str) -
     assert f"_TASKMQ_COMPLETE={shell}_complete" in ran.out
 
 
-def test_the_script_of_bash_is_bash(taskmq: Taskmq, project: Path) -> None:
+def test_bash_script_has_valid_syntax(taskmq: Taskmq, project: Path) -> None:
     """The printed script is one that bash accepts."""
     script = taskmq("completion", "bash").out
     subprocess.run(["bash", "-n"], input=script, text=True, check=True, capture_output=True)
@@ -59,7 +59,7 @@ def test_commands_queues_and_handlers_are_proposed(taskmq: Taskmq, shop: Path, m
     assert proposed("partition", "list", "map") == ["maps"]
 
 
-def test_a_tab_never_prints_an_error(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_completion_never_prints_errors(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a store, or with an app that prints and fails, there is nothing to propose, and nothing is made."""
     assert proposed("queue", "pause", "ma") == []
     assert os.listdir() == []

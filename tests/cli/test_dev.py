@@ -82,7 +82,7 @@ def test_code_that_cannot_be_imported_waits_for_the_next_change(
     assert told.count("the worker has ended with exit code 2; waiting for the next change") == 1
 
 
-def test_a_worker_that_does_not_end_is_killed(
+def test_unresponsive_worker_is_killed(
     project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A worker that cannot be stopped does not hold up the next one."""
@@ -136,9 +136,7 @@ def line_with(lines: Iterator[str], words: str) -> str:
     return next(line for line in lines if words in line)
 
 
-def test_without_the_watching_library_it_says_how_to_get_it(
-    taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_watchfiles_prints_install_hint(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where watchfiles is not installed, dev says how to install it, and starts nothing."""
     monkeypatch.setitem(sys.modules, "watchfiles", None)
     ran = taskmq("dev", "shop:app")
@@ -175,7 +173,7 @@ def test_other_options_go_to_the_worker(
         (("shop", "--grace", "soon"), "--grace 'soon' is not a duration"),
     ],
 )
-def test_a_wrong_line_starts_nothing(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
+def test_invalid_arguments_start_no_worker(taskmq: Taskmq, project: Path, words: tuple[str, ...], told: str) -> None:
     """A line that cannot be understood is one line of error and exit code 2."""
     ran = taskmq("dev", *words)
     assert (ran.code, ran.err.count("\n")) == (2, 1)

@@ -490,7 +490,7 @@ FAULTS = [
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: f"{fault.make.__name__}-{fault.check}")
-def test_a_made_fault_is_found(taskmq: Taskmq, place: Place, fault: Fault) -> None:
+def test_injected_fault_is_detected(taskmq: Taskmq, place: Place, fault: Fault) -> None:
     """Each made fault is found by ``app.doctor()`` and by ``taskmq doctor``, which fails exactly for errors."""
     Path("shop.py").write_text(SHOP)
     fault.make(place)
@@ -519,7 +519,7 @@ def in_library(words: tuple[str, ...]) -> list[Finding]:
         return app.doctor()
 
 
-def test_nothing_is_found_where_nothing_is_wrong(taskmq: Taskmq, place: Place) -> None:
+def test_healthy_store_has_no_findings(taskmq: Taskmq, place: Place) -> None:
     """A store with a live worker and a task or two is well: a line that says so, no JSON, exit code 0."""
     Path("shop.py").write_text(SHOP)
     store = place.store()
@@ -538,7 +538,7 @@ def test_errors_come_first(place: Place, taskmq: Taskmq) -> None:
     assert ran.code == 1
 
 
-def test_it_leaves_nothing_behind(place: Place, taskmq: Taskmq) -> None:
+def test_doctor_does_not_modify_store(place: Place, taskmq: Taskmq) -> None:
     """Examining a store changes nothing in it."""
     place.store()
     taskmq("doctor", "--url", URL)
@@ -547,7 +547,7 @@ def test_it_leaves_nothing_behind(place: Place, taskmq: Taskmq) -> None:
             assert connection.execute(f"SELECT count(*) FROM taskmq_{table}").fetchone() == (0,)
 
 
-def test_without_a_store_it_makes_none(taskmq: Taskmq, project: Path) -> None:
+def test_doctor_does_not_create_store(taskmq: Taskmq, project: Path) -> None:
     """Where nothing names a store and there is none, doctor says so and makes no database."""
     ran = taskmq("doctor")
     assert (ran.code, ran.out) == (2, "")
@@ -567,7 +567,7 @@ def test_a_short_lease_of_the_app_is_found() -> None:
         assert [(one.check, one.level) for one in examine(app)][1:] == [("lease", "warning")]
 
 
-def test_a_late_moment_is_published_as_it_is(place: Place) -> None:
+def test_delayed_task_is_not_clock_skew(place: Place) -> None:
     """A delayed task is no sign of a wrong clock."""
     store = place.store()
     place.work(store)
@@ -583,7 +583,7 @@ def test_a_late_moment_is_published_as_it_is(place: Place) -> None:
         assert app.doctor() == []
 
 
-def test_a_broken_start_is_found_behind_many_steps(place: Place) -> None:
+def test_incomplete_workflow_start_is_found_past_first_page(place: Place) -> None:
     """Doctor finds a start that broke off behind more waiting steps than a page has; the quick look stops before."""
     step = App("memory://").ref("shop.send", queue="mail").step
     first = step()

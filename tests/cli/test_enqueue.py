@@ -10,7 +10,7 @@ from taskmq.state import TaskState
 from tests.cli.project import URL, Taskmq, tasks
 
 
-def test_prints_the_id(taskmq: Taskmq, shop: Path) -> None:
+def test_enqueue_prints_task_id(taskmq: Taskmq, shop: Path) -> None:
     """The only word on stdout is the new task's id, so that a script can keep it."""
     ran = taskmq("enqueue", "shop.send", "--app", "shop:app", "--args", '["a@example.org"]', "--kwargs", '{"n": 2}')
     (task,) = tasks()
@@ -44,7 +44,7 @@ def test_a_key_published_twice_is_one_task(taskmq: Taskmq, shop: Path) -> None:
     assert len(tasks()) == 1
 
 
-def test_json_tells_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> None:
+def test_json_output_has_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> None:
     """--json prints one object with the id, the queue, and whether the key had been published before."""
     words = ("enqueue", "shop.note", "--app", "shop", "--args", '["t"]', "--key", "k", "--json")
     (first,), (second,) = taskmq(*words).json, taskmq(*words).json
@@ -52,7 +52,7 @@ def test_json_tells_id_queue_and_duplicate(taskmq: Taskmq, shop: Path) -> None:
     assert second["duplicate"] is True
 
 
-def test_with_a_url_alone_any_name_is_published(taskmq: Taskmq, project: Path) -> None:
+def test_url_without_app_accepts_any_handler_name(taskmq: Taskmq, project: Path) -> None:
     """--url publishes by the handler's name, with arguments that nobody checks."""
     ran = taskmq("enqueue", "else.where", "--url", URL, "--args", "[1, null]", "--queue", "q")
     (task,) = tasks()
@@ -86,7 +86,7 @@ def test_without_app_and_url_the_default_store_is_made(taskmq: Taskmq, project: 
         (3, ("xyz",), "it has shop.note, shop.record, shop.send"),
     ],
 )
-def test_a_wrong_word_is_one_line_and_publishes_nothing(
+def test_invalid_argument_enqueues_nothing(
     taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str
 ) -> None:
     """Whatever is wrong with the words, nothing is published and one line on stderr says what."""
@@ -97,7 +97,7 @@ def test_a_wrong_word_is_one_line_and_publishes_nothing(
     assert not tasks()
 
 
-def test_a_key_of_other_content_fails(taskmq: Taskmq, shop: Path) -> None:
+def test_key_conflict_exits_with_1(taskmq: Taskmq, shop: Path) -> None:
     """The same key with other arguments is refused with exit code 1."""
     words = ("enqueue", "shop.note", "--app", "shop", "--key", "k", "--args")
     taskmq(*words, '["one"]')

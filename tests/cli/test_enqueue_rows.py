@@ -39,7 +39,7 @@ def test_each_row_is_a_task_in_the_files_order(taskmq: Taskmq, shop: Path) -> No
     assert kwargs() == [{"to": "a", "n": 1}, {"to": "b", "n": 2}]
 
 
-def test_cells_become_what_the_annotations_say(taskmq: Taskmq, shop: Path) -> None:
+def test_cells_are_converted_to_annotated_types(taskmq: Taskmq, shop: Path) -> None:
     """Text stays text; other types are read from their usual spelling, and an empty cell counts as not given."""
     table = "case,activity,at,cost\n007,x,2026-03-01,1.5\n8,y,,\n"
     assert taskmq("enqueue", "shop.record", "--app", "shop", "--from", write("c.csv", table)).code == 0
@@ -79,7 +79,7 @@ def test_a_header_is_found_by_the_handlers_parameters(
         ("4/3/2026", "1.234", ("--dates=day-first", "--decimal=point"), ("2026-03-04", 1.234)),
     ],
 )
-def test_dates_and_numbers_are_read_as_people_spell_them(
+def test_localized_dates_and_numbers_are_parsed(
     taskmq: Taskmq, shop: Path, at: str, cost: str, words: tuple[str, ...], expected: tuple[str, float]
 ) -> None:
     """What has one meaning is read; for what has two, an option says which."""
@@ -98,7 +98,7 @@ def test_dates_and_numbers_are_read_as_people_spell_them(
         ("3/4/26", "", "a valid example is 2026-03-04"),
     ],
 )
-def test_a_value_with_two_meanings_is_a_question(taskmq: Taskmq, shop: Path, at: str, cost: str, told: str) -> None:
+def test_ambiguous_cell_is_rejected(taskmq: Taskmq, shop: Path, at: str, cost: str, told: str) -> None:
     """An ambiguous cell publishes nothing; one line names it and the option, or the right form."""
     write("c.csv", f"case;activity;at;cost\n1;x;{at};{cost}\n")
     ran = taskmq("enqueue", "shop.record", "--app", "shop", "--from", "c.csv")
@@ -108,7 +108,7 @@ def test_a_value_with_two_meanings_is_a_question(taskmq: Taskmq, shop: Path, at:
 
 
 @pytest.mark.parametrize(("text", "count"), [("to,n\na,1\nb,2\nTotal,3\n", 3), ("to;n;\n;1;\nSumme:;;\nb;2;\n", 3)])
-def test_a_total_is_a_row_only_if_the_user_says_so(taskmq: Taskmq, shop: Path, text: str, count: int) -> None:
+def test_totals_row_requires_totals_option(taskmq: Taskmq, shop: Path, text: str, count: int) -> None:
     """A sum of the rows is left out or published as --totals says; without it nothing is published."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", text))
     assert "may be a sum of the rows above; pass --totals skip or --totals publish" in taskmq(*words).err
@@ -165,7 +165,7 @@ def test_standard_input_is_a_source(taskmq: Taskmq, shop: Path) -> None:
 @pytest.mark.parametrize(
     ("option", "codes"), [("--partition-column", ["c1", "c2"]), ("--ordered-by-column", ["!c1", "!c2"])]
 )
-def test_a_column_says_the_partition(taskmq: Taskmq, shop: Path, option: str, codes: list[str]) -> None:
+def test_partition_column_sets_partition(taskmq: Taskmq, shop: Path, option: str, codes: list[str]) -> None:
     """--partition-column takes the code as it is, --ordered-by-column makes it ordered; both remain arguments."""
     write("e.csv", "case,activity\nc1,x\nc2,y\n")
     taskmq("enqueue", "shop.record", "--app", "shop", "--from", "e.csv", option, "case")
@@ -180,7 +180,7 @@ def test_a_code_with_an_exclamation_mark_is_ordered(taskmq: Taskmq, shop: Path) 
     assert [task.partition for task in tasks()] == ["!c"]
 
 
-def test_a_column_says_the_priority_and_is_no_argument(taskmq: Taskmq, shop: Path) -> None:
+def test_priority_column_is_not_passed_as_argument(taskmq: Taskmq, shop: Path) -> None:
     """The priority column only steers; an empty cell leaves the handler's own priority."""
     write("e.csv", EVENTS)
     taskmq("enqueue", "shop.record", "--app", "shop", "--from", "e.csv", "--priority-column", "urgency")
@@ -203,7 +203,7 @@ def test_column_args_choose_and_rename(taskmq: Taskmq, shop: Path) -> None:
     assert kwargs() == [{"text": "x"}]
 
 
-def test_options_hold_for_every_row(taskmq: Taskmq, shop: Path) -> None:
+def test_options_apply_to_every_row(taskmq: Taskmq, shop: Path) -> None:
     """Queue and priority given as options are those of all rows."""
     words = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE))
     taskmq(*words, "--queue", "bulk", "--priority", "1")
@@ -270,7 +270,7 @@ def test_more_than_a_batch_is_published_once(taskmq: Taskmq, shop: Path) -> None
     assert taskmq(*words, "n.csv").json == [{"published": 0, "duplicates": 2500}]
 
 
-def test_an_interrupted_import_says_how_far_it_came_and_goes_on(
+def test_interrupted_import_reports_progress_and_resumes(
     taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C tells how many rows are in; the same command publishes the others, and none of those twice."""
@@ -293,7 +293,7 @@ def test_an_interrupted_import_says_how_far_it_came_and_goes_on(
     assert taskmq(*words).out == "published 1,500, duplicates 1,000\n"
 
 
-def test_checked_tasks_are_published_as_they_were() -> None:
+def test_spooled_tasks_keep_options_and_order() -> None:
     """What the temporary file gives back has all options of what went in, in its order."""
     task = App("memory://").ref("shop.send", queue="bulk", priority=3, key="k", key_ttl="30d", delay="5m", tags=["x"])
     limits = [Limit("user:7", 2), Limit("stripe", rate="100/m")]
@@ -375,7 +375,7 @@ def test_a_faulty_file_publishes_nothing(
     assert not tasks()
 
 
-def test_faults_that_are_only_counted_are_not_kept(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counted_errors_are_not_kept_in_memory(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A file whose rows are all wrong takes no more memory than a good one."""
     kept = []
 
@@ -396,7 +396,7 @@ def test_a_missing_file_is_a_usage_error(taskmq: Taskmq, shop: Path) -> None:
     assert "'nothing.csv' does not exist" in ran.err
 
 
-def test_a_faulty_stream_says_how_far_it_came_and_continues(taskmq: Taskmq, shop: Path) -> None:
+def test_invalid_stream_reports_progress_and_resumes(taskmq: Taskmq, shop: Path) -> None:
     """A pipe is published batch by batch; at a fault the count is told, and the corrected stream continues there."""
     words = ("enqueue", "shop.note", "--app", "shop", "--from", "-", "--format", "jsonl", "--source-id", "night")
     good = "".join(json.dumps({"text": str(n)}) + "\n" for n in range(1500))
@@ -428,7 +428,7 @@ def test_skip_conflicts_leaves_published_rows_as_they_are(taskmq: Taskmq, shop: 
     assert [(task.kwargs["to"], task.priority) for task in tasks()] == [("a", 0), ("b", 0), ("c", 9)]
 
 
-def test_a_key_used_for_two_rows_is_told_with_its_line(taskmq: Taskmq, shop: Path) -> None:
+def test_duplicate_key_error_names_both_lines(taskmq: Taskmq, shop: Path) -> None:
     """Two different rows with one key are refused, and both lines are named."""
     write("n.csv", "text,id\nx,1\ny,1\n")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--from", "n.csv", "--key-column", "id")

@@ -29,7 +29,9 @@ def leaves_a_fork() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="workers are found on Linux only")
-def test_a_probe_tells_a_worker_from_its_store(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_probe_distinguishes_liveness_from_readiness(
+    taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Alive: also while the store is away. Ready: only with it. A frozen worker does not answer; a killed one is gone,
     whatever its handlers have forked.
     """

@@ -92,7 +92,7 @@ def test_status_as_json(taskmq: Taskmq, publish: Any) -> None:
     assert status["workers"] == []
 
 
-def test_status_is_shown_anew_until_interrupted(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_watch_refreshes_until_interrupted(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """--watch shows it every --interval seconds until Ctrl-C, which is exit code 130."""
     pauses: list[float] = []
 
@@ -151,7 +151,7 @@ def test_task_list_takes_conditions(
     assert [task["args"][0] for task in listed] == found
 
 
-def test_task_show_tells_everything(taskmq: Taskmq, publish: Any) -> None:
+def test_task_show_prints_details_and_attempts(taskmq: Taskmq, publish: Any) -> None:
     """``task show`` prints what the task is, when it happened, and each attempt with its error."""
     task_id = publish("hello", "--priority", "5", "--key", "k")
     kill()
@@ -182,7 +182,7 @@ def test_task_cancel(taskmq: Taskmq, publish: Any) -> None:
     assert [task.state for task in tasks()] == ["RUNNING", "CANCELLED"]
 
 
-def test_cancelling_what_is_not_there_or_has_ended_fails(taskmq: Taskmq, publish: Any) -> None:
+def test_cancel_fails_for_missing_or_finished_task(taskmq: Taskmq, publish: Any) -> None:
     """The exit code is the worst of the tasks': 3 for one that is not there, 1 for one that has ended."""
     done = publish()
     with opened() as store:
@@ -227,7 +227,7 @@ def test_dead_list_shows_only_the_dead_and_why(taskmq: Taskmq, publish: Any) -> 
     assert not taskmq("dead", "list", *IN_SHOP, "--queue", "other").table
 
 
-def test_dead_show_is_for_the_dead(taskmq: Taskmq, publish: Any) -> None:
+def test_dead_show_accepts_only_dead_letters(taskmq: Taskmq, publish: Any) -> None:
     """``dead show`` tells everything about a dead letter, and of another task that it is none."""
     dead = publish("a")
     kill()
@@ -267,7 +267,7 @@ def test_dead_all_takes_filters(taskmq: Taskmq, publish: Any, command: str, coun
     assert not taskmq("dead", "list", *IN_SHOP).table
 
 
-def test_dead_purge_of_ids_leaves_the_living(taskmq: Taskmq, publish: Any) -> None:
+def test_dead_purge_rejects_tasks_in_other_states(taskmq: Taskmq, publish: Any) -> None:
     """``dead purge`` deletes the named dead letters and refuses tasks in any other state."""
     dead = publish("a")
     kill()
@@ -278,7 +278,7 @@ def test_dead_purge_of_ids_leaves_the_living(taskmq: Taskmq, publish: Any) -> No
 
 
 @pytest.mark.parametrize(("answer", "code", "left"), [("y\n", 0, 0), ("n\n", 1, 1), ("", 1, 1)])
-def test_dead_purge_all_asks(taskmq: Taskmq, publish: Any, answer: str, code: int, left: int) -> None:
+def test_dead_purge_all_requires_confirmation(taskmq: Taskmq, publish: Any, answer: str, code: int, left: int) -> None:
     """``dead purge`` --all without --yes asks first, and no answer is a no."""
     publish()
     kill()
@@ -305,7 +305,9 @@ def test_dead_purge_all_asks(taskmq: Taskmq, publish: Any, answer: str, code: in
         (3, ("dead", "show", NOBODY, *IN_SHOP), f"no task {NOBODY}"),
     ],
 )
-def test_a_wrong_word_is_one_line(taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str) -> None:
+def test_invalid_argument_prints_one_line_error(
+    taskmq: Taskmq, shop: Path, code: int, words: tuple[str, ...], told: str
+) -> None:
     """Whatever is wrong is one line on stderr, with the documented exit code."""
     ran = taskmq(*words)
     assert (ran.code, ran.out) == (code, "")

@@ -42,7 +42,7 @@ def claim(app: App, limit: int = 1, queue: str = "default") -> list[Settlement]:
     return [Settlement(one, Ack(), 0) for one in held]
 
 
-def test_tasks_and_schedules_are_at_one_store_only(taskmq: Taskmq, old: App, new: App) -> None:
+def test_moved_tasks_and_schedules_exist_in_one_store(taskmq: Taskmq, old: App, new: App) -> None:
     """What has moved waits at the new store, is told as moved at the old one, and a second move finds nothing."""
     ids = [send(old, n) for n in range(3)]
     old.schedule("yearly", old.ref("send").message(), at=datetime.now(UTC) + timedelta(days=9))
@@ -90,7 +90,7 @@ def test_dead_tasks_move_when_they_are_replayed(taskmq: Taskmq, old: App, new: A
     assert (taskmq(*MOVE).err, [one.delivery.id for one in claim(new, 5)]) == ("", [task_id])
 
 
-def test_workflows_end_where_they_began(taskmq: Taskmq, old: App, new: App) -> None:
+def test_workflows_finish_in_source_store(taskmq: Taskmq, old: App, new: App) -> None:
     """Neither steps nor a task that waits for its own move, and all end when their queue goes on."""
 
     @old.task(name="add")
@@ -167,7 +167,7 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
         (("--from", OLD, "--to", NEW, "--queue", "small"), 1, "queue 'small' has 1 task waiting at the new store and"),
     ],
 )
-def test_what_cannot_move_is_told_in_one_line(
+def test_invalid_move_prints_one_line_error(
     taskmq: Taskmq, old: App, new: App, words: tuple[str, ...], code: int, told: str
 ) -> None:
     """Each bad input has its own error, and nothing has moved."""

@@ -55,7 +55,7 @@ def test_queue_settings_change_and_stay(shell: Shell) -> None:
     assert shell("queue", "configure", "q", "--order", "sideways").exit_code == 2
 
 
-def test_a_queue_that_was_not_there_is_told(shell: Shell) -> None:
+def test_unknown_queue_warning_suggests_closest_name(shell: Shell) -> None:
     """A queue may be paused ahead of its first task; but the name may be mistyped, so the nearest one is named."""
     shell.app.ref("h", queue="mail").enqueue()
     assert shell("queue", "pause", "mail").stderr == ""
@@ -65,7 +65,7 @@ def test_a_queue_that_was_not_there_is_told(shell: Shell) -> None:
 
 
 @pytest.mark.parametrize(("option", "value"), [("--rate", "100/s"), ("--max-queued", "5")])
-def test_a_setting_is_taken_or_refused(shell: Shell, option: str, value: str) -> None:
+def test_unsupported_setting_is_rejected(shell: Shell, option: str, value: str) -> None:
     """A store that does not enforce a setting refuses it in one line; lifting one that is not there changes nothing."""
     ran = shell("queue", "configure", "q", option, value)
     setting = option.removeprefix("--").replace("-", "_")

@@ -74,7 +74,7 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
         ("jsonl", b'{"a": 1}\n\n{"a": "\xc3"}\n', "line 3: not UTF-8"),
     ],
 )
-def test_a_fault_names_its_line(form: Format, data: bytes, told: str) -> None:
+def test_parse_error_names_line(form: Format, data: bytes, told: str) -> None:
     """What cannot be read is told with the line it is on."""
     with pytest.raises(RowFault) as fault:
         rows(data, form)
@@ -82,7 +82,7 @@ def test_a_fault_names_its_line(form: Format, data: bytes, told: str) -> None:
 
 
 @pytest.mark.parametrize("escaped", [True, False])
-def test_an_array_in_one_line_may_be_cut_anywhere(monkeypatch: pytest.MonkeyPatch, escaped: bool) -> None:
+def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.MonkeyPatch, escaped: bool) -> None:
     """Wherever a piece of the line ends, the rows are the same, and so is what is said of a fault."""
     values = [{"a": 'a rather long "🦉" ż', "b": [False, None, -1.5e-30]}] * 2
     data = json.dumps(values, ensure_ascii=escaped).encode()
@@ -96,7 +96,7 @@ def test_an_array_in_one_line_may_be_cut_anywhere(monkeypatch: pytest.MonkeyPatc
             rows(data[:-1] + b"\xff", "json")
 
 
-def test_an_array_in_one_line_is_not_read_at_once() -> None:
+def test_single_line_array_is_streamed() -> None:
     """Its first row comes when a small part of the file has been read."""
     source = io.BytesIO(b"[" + b'{"a": 1}, ' * 200_000 + b"{}]")
     _, found = read_rows(source, Reading("json"))
@@ -124,7 +124,7 @@ def test_a_table_is_the_same_however_it_is_saved(data: bytes) -> None:
     assert [row.values for row in rows(data)] == TABLE
 
 
-def test_two_separators_that_both_fit_are_a_question() -> None:
+def test_ambiguous_separator_is_rejected() -> None:
     """A header that is a table by commas and by semicolons is refused unless the user says which one counts."""
     data = b"a;b,c\n1;2,3\n"
     with pytest.raises(RowFault, match="commas and semicolons both split the header into columns"):

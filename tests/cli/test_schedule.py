@@ -48,7 +48,7 @@ def test_schedules_are_listed_and_shown(nightly: Path, taskmq: Taskmq) -> None:
     ]
 
 
-def test_schedules_are_steered(nightly: Path, taskmq: Taskmq) -> None:
+def test_schedules_can_be_paused_resumed_run_and_deleted(nightly: Path, taskmq: Taskmq) -> None:
     """Paused, resumed, run, run for a past tick, deleted; with a URL alone, too."""
     by_url = ("--url", URL)
     assert taskmq("schedule", "pause", "minutely", *by_url).out == "schedule minutely is paused\n"
@@ -78,7 +78,9 @@ def test_schedules_are_steered(nightly: Path, taskmq: Taskmq) -> None:
         (("show", "a b"), 2, "schedule 'a b' is not 1 to 128 characters"),
     ],
 )
-def test_a_wrong_word_is_one_line(nightly: Path, taskmq: Taskmq, words: tuple[str, ...], code: int, text: str) -> None:
+def test_invalid_argument_prints_one_line_error(
+    nightly: Path, taskmq: Taskmq, words: tuple[str, ...], code: int, text: str
+) -> None:
     """With the exit code that says what kind of fault it is."""
     ran = taskmq("schedule", *words, *IN_SHOP)
     assert (ran.code, ran.out) == (code, "")

@@ -45,7 +45,7 @@ def name_in(place: str, what: str, monkeypatch: pytest.MonkeyPatch) -> None:
         (["environment app", "environment url", "project app"], GIVEN_URL, "given_url"),
     ],
 )
-def test_the_nearest_place_wins(
+def test_arguments_override_environment_and_pyproject(
     taskmq: Taskmq, apps: None, monkeypatch: pytest.MonkeyPatch, named: list[str], words: tuple[str, ...], used: str
 ) -> None:
     """Words go before the environment, that before pyproject.toml; an app before a URL, which only --url overrules."""
@@ -73,7 +73,7 @@ def test_the_working_directory_is_on_the_path(taskmq: Taskmq, project: Path) -> 
     assert taskmq("enqueue", "pkg.tasks.f", "--app", "pkg.tasks:Apps.main").code == 0
 
 
-def test_looking_at_nothing_makes_nothing(taskmq: Taskmq, project: Path) -> None:
+def test_read_only_command_does_not_create_database(taskmq: Taskmq, project: Path) -> None:
     """Where nothing names a store and there is no taskmq.db, a command that looks says so and makes no database."""
     ran = taskmq("status")
     assert (ran.code, ran.out) == (2, "")
@@ -105,7 +105,7 @@ BROKEN = {
         (".x:app", "write module:name"),
     ],
 )
-def test_an_app_that_cannot_be_used_is_told_in_one_line(taskmq: Taskmq, project: Path, app: str, told: str) -> None:
+def test_unusable_app_prints_one_line_error(taskmq: Taskmq, project: Path, app: str, told: str) -> None:
     """What is wrong with the named app is one line and exit code 2, for every command that needs it."""
     for name, source in BROKEN.items():
         (project / name).write_text(source)
@@ -133,7 +133,7 @@ def test_debug_shows_the_traceback(taskmq: Taskmq, project: Path) -> None:
         ("[tool]\ntaskmq = 3\n", "pyproject.toml cannot be read"),
     ],
 )
-def test_a_broken_pyproject_is_told(taskmq: Taskmq, project: Path, text: str, told: str) -> None:
+def test_invalid_pyproject_is_reported(taskmq: Taskmq, project: Path, text: str, told: str) -> None:
     """A pyproject.toml that cannot be understood is named, not passed over."""
     (project / "pyproject.toml").write_text(text)
     ran = taskmq("status")
@@ -150,9 +150,7 @@ def test_a_broken_pyproject_is_told(taskmq: Taskmq, project: Path, text: str, to
         (2, "sqlite:////proc/nowhere/x.db", "/proc/nowhere"),
     ],
 )
-def test_a_url_that_cannot_be_opened_is_told_in_one_line(
-    taskmq: Taskmq, project: Path, code: int, url: str, told: str
-) -> None:
+def test_unusable_url_prints_one_line_error(taskmq: Taskmq, project: Path, code: int, url: str, told: str) -> None:
     """A wrong URL, a file that is no database and a path that cannot be written are one line each."""
     (project / "notes.txt").write_text("Dear diary, " * 100)
     for words in (("status",), ("enqueue", "h")):
@@ -162,7 +160,7 @@ def test_a_url_that_cannot_be_opened_is_told_in_one_line(
         assert ran.err.count("\n") == 1
 
 
-def test_a_new_file_is_told(taskmq: Taskmq, project: Path) -> None:
+def test_new_database_path_is_reported(taskmq: Taskmq, project: Path) -> None:
     """Who looks into a file that was not there learns its full path: another folder's may have been meant."""
     first, again = (taskmq("status", "--url", "sqlite:///typo.db") for _ in range(2))
     assert (first.code, first.err) == (0, f"taskmq: {project / 'typo.db'} is new: there was no such file\n")

@@ -32,7 +32,9 @@ FILE = "sqlite:///shop.db"
         (["--add-user", "kim:x", "--password-file", "team"], "invalid user name 'kim:x'"),
     ],
 )
-def test_nobody_gets_in_by_mistake(taskmq: Taskmq, project: Path, words: list[str], said: str) -> None:
+def test_unsafe_or_invalid_auth_options_are_rejected(
+    taskmq: Taskmq, project: Path, words: list[str], said: str
+) -> None:
     """Where it is not clear who may come in, or a word is wrong, it ends with exit code 2 and says what to give."""
     (project / "team").write_text("kim:scrypt:x:y\n")
     ran = taskmq("web", "--url", FILE, *words, stdin="secret\nsecret\n")
@@ -40,7 +42,7 @@ def test_nobody_gets_in_by_mistake(taskmq: Taskmq, project: Path, words: list[st
     assert said in ran.err
 
 
-def test_a_port_that_is_taken(taskmq: Taskmq) -> None:
+def test_port_in_use_is_reported(taskmq: Taskmq) -> None:
     """A port at which something listens is named."""
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]

@@ -80,7 +80,7 @@ def test_log_lines_of_a_handler_name_its_task(project: Path, pool: str) -> None:
 
 
 @pytest.mark.parametrize("pool", ["threads", "processes"])
-def test_logging_that_the_app_sets_up_holds(project: Path, pool: str) -> None:
+def test_app_logging_config_is_respected(project: Path, pool: str) -> None:
     """Where the app's module sets up logging, all lines go there, in its format, those of the worker too."""
     setup = 'logging.basicConfig(filename="shop.log", level="INFO", format="MINE %(name)s %(message)s")'
     with working(project, "--pool", pool, setup=setup) as (app, _):
@@ -91,7 +91,7 @@ def test_logging_that_the_app_sets_up_holds(project: Path, pool: str) -> None:
     assert Path("worker.log").read_text() == ""
 
 
-def test_the_first_line_says_what_the_worker_is(project: Path) -> None:
+def test_first_log_line_describes_worker(project: Path) -> None:
     """Store, queues, pool and version stand in the first line of a worker's log, a password does not."""
     with working(project, "--queues", "a,b=2") as (app, _):
         assert app.ref("shop.pack").using(queue="a").enqueue(1).result(timeout=60) == 1
@@ -99,7 +99,7 @@ def test_the_first_line_says_what_the_worker_is(project: Path) -> None:
     assert all(word in first for word in ("sqlite:///shop.db", "queues a,b", "pool threads", "taskmq 0."))
 
 
-def test_nohup_and_pipes(project: Path) -> None:
+def test_worker_survives_nohup_and_flushes_output(project: Path) -> None:
     """A worker that was started to ignore a closed terminal goes on; what handlers print is in the pipe at once."""
     with working(project, by=("nohup",)) as (app, process):
         assert process.stdout is not None

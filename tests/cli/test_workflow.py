@@ -70,7 +70,7 @@ def test_task_show_says_which_results_a_step_takes(shell: Shell) -> None:
     assert '[{"$result":"step 14"},{"$result":"steps 2-13"}]' in shell("task", "show", ship.id).output
 
 
-def test_a_step_leads_to_its_workflow(shell: Shell) -> None:
+def test_step_id_resolves_to_workflow(shell: Shell) -> None:
     """The id of any step shows the whole; with --json each step is an object."""
     step = next(shell.run.steps())
     assert shell("workflow", "show", step.id).output.startswith(shell.run.id)
@@ -79,7 +79,7 @@ def test_a_step_leads_to_its_workflow(shell: Shell) -> None:
     assert shown[-1]["available_at"] is None
 
 
-def test_retry_lets_a_workflow_go_on(shell: Shell) -> None:
+def test_retry_resumes_workflow(shell: Shell) -> None:
     """``workflow retry`` queues what failed again, and ``list`` shows how the workflow stands."""
     shell.work()
     assert "FAILED" in shell("workflow", "list").output
@@ -103,7 +103,7 @@ def test_a_task_without_steps_is_no_workflow(shell: Shell) -> None:
     assert f"task {task.id} has no steps; use taskmq task show" in shown.output
 
 
-def test_steps_that_a_handler_returned_lead_to_its_task(shell: Shell) -> None:
+def test_returned_step_id_resolves_to_parent_task(shell: Shell) -> None:
     """The id of such a step shows the task whose handler has returned it, and a retry names that task."""
 
     @shell.app.task(name="several", retry=Retry(max_attempts=1))

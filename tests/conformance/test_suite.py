@@ -91,7 +91,7 @@ def test_a_store_that_is_not_shared_is_not_opened_twice(tmp_path: Path) -> None:
     assert len(opened) == 1
 
 
-def test_each_test_has_a_place_of_its_own(tmp_path: Path) -> None:
+def test_each_test_gets_own_directory(tmp_path: Path) -> None:
     """Each place is a new, empty directory whose name can serve as a namespace."""
     places: list[Path] = []
 
@@ -115,7 +115,7 @@ def test_supports_chooses_families() -> None:
         conformance(memory, supports=["odrer"])
 
 
-def test_every_family_is_asked() -> None:
+def test_every_scenario_family_is_collected() -> None:
     """No module of the package is forgotten, and each has scenarios."""
     modules = {module.name for module in pkgutil.iter_modules(package.__path__)} - {"crowd", "kit", "places", "suite"}
     assert modules == set(FAMILIES)
@@ -140,7 +140,7 @@ def test_every_scenario_states_its_promise() -> None:
         assert list(inspect.signature(scenario).parameters) == ["kit"], name
 
 
-def test_the_suite_asks_no_store_for_its_name() -> None:
+def test_suite_never_checks_store_name() -> None:
     """Capabilities and limitations are asked, never the name."""
     sources = [path.read_text() for path in Path(package.__path__[0]).glob("*.py")]
     assert not any("store.name" in source or ".name ==" in source for source in sources)

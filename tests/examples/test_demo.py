@@ -39,7 +39,7 @@ def orders(order: str, lane: int, begin: float) -> list[Bar]:
     ]
 
 
-def test_the_demo_tells_and_draws(tmp_path: Path) -> None:
+def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
     """The demo ends well, and the commands that it recommends work on what it has left behind."""
     command = [sys.executable, "-m", "examples.demo.demo", "--out", str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
@@ -80,7 +80,7 @@ def check_picture(picture: str, bars: int) -> None:
         assert 0 < float(text.attrib["y"]) < height, text.text
 
 
-def test_a_good_story_has_no_faults() -> None:
+def test_correct_run_reports_no_errors() -> None:
     """What went as promised is not blamed, and is drawn."""
     good = story()
     assert good.faults == []
@@ -88,7 +88,7 @@ def test_a_good_story_has_no_faults() -> None:
     check_picture(draw(good), bars=len(good.bars))
 
 
-def test_a_bad_story_says_what_is_wrong() -> None:
+def test_incorrect_run_reports_errors() -> None:
     """Steps out of order or at once, and a card that was not given up, are faults."""
     good = story()
     swapped = [

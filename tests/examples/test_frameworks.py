@@ -51,7 +51,7 @@ def worker(*command: str) -> Iterator[None]:
     assert code == 0
 
 
-def test_fastapi(load: Load) -> None:
+def test_fastapi_example_runs_task(load: Load) -> None:
     """A route enqueues, a worker works, the status route tells how it ended, and what is no task is not found."""
     example = load("examples.with_fastapi")
     with TestClient(example.api) as client:
@@ -74,7 +74,7 @@ def test_fastapi_with_its_worker_inside(load: Load, monkeypatch: pytest.MonkeyPa
         wait(example, place)
 
 
-def test_flask(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flask_example_runs_task(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     """A handler finds the settings of the application, and Flask's command line has the worker."""
     monkeypatch.setenv("FLASK_SHOP", "Ada's shop")
     example = load("examples.with_flask")

@@ -62,7 +62,7 @@ def judged(journal: Entries, tasks: Tasks | None = None) -> str:
     return "\n".join(verify(EVENTS, journal, tasks or [task(event) for event in (1, 2, 3, 4)]))
 
 
-def test_the_whole_example_on_its_sample(tmp_path: Path) -> None:
+def test_example_runs_on_sample_data(tmp_path: Path) -> None:
     """Two workers, one of them killed while at work: the script says ok, and its report says the same."""
     command = [sys.executable, "-m", "examples.permits", str(SAMPLE), "--out", str(tmp_path)]
     ran = subprocess.run(
@@ -97,7 +97,7 @@ def check_page(page: str) -> None:
         assert word not in page
 
 
-def test_a_file_that_is_none_is_told_in_one_line(tmp_path: Path) -> None:
+def test_invalid_file_prints_one_line_error(tmp_path: Path) -> None:
     """A file without the columns is refused before anything is started."""
     wrong = tmp_path / "wrong.csv"
     wrong.write_text("a,b\n1,2\n")
@@ -108,7 +108,7 @@ def test_a_file_that_is_none_is_told_in_one_line(tmp_path: Path) -> None:
     assert len(ran.stderr.splitlines()) == 1
 
 
-def test_a_store_of_one_process_is_refused(tmp_path: Path) -> None:
+def test_memory_store_is_rejected(tmp_path: Path) -> None:
     """Two worker processes cannot meet in ``memory://``: the run says so instead of waiting for them."""
     command = [sys.executable, "-m", "examples.permits", "--url", "memory://", "--out", str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)

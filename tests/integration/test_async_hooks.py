@@ -17,7 +17,7 @@ MakeSite = Callable[..., Any]
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
-def test_hooks_of_the_worker_prepare_what_its_handlers_use(site: MakeSite, pool: str) -> None:
+def test_worker_hooks_share_loop_with_handlers(site: MakeSite, pool: str) -> None:
     """What worker_start opens on the loop is there for every handler, and open until worker_stop has closed it."""
     app: App = site().app
     said: list[str] = []
@@ -103,7 +103,7 @@ def test_an_async_hook_that_fails_changes_nothing(
     assert f"a hook of {event} failed" in caplog.text
 
 
-def test_a_blocked_loop_does_not_hold_up_the_end(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
+def test_blocked_loop_does_not_delay_shutdown(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     """A worker whose loop is blocked for good stops all the same, and its hooks are awaited on another loop."""
     app: App = site().app
     blocked, over, closed = threading.Event(), threading.Event(), list[bool]()

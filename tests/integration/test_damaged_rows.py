@@ -28,7 +28,7 @@ def tamper(path: Path, statement: str, *values: object) -> None:
     ["max_attempts='many'", "attempts='few'", "available_at='soon'", "expires_at='x'", "state=9", "state='x'"]
     + [f"{column}=x'ff'" for column in ("body", "code", "handler", "tags")],
 )
-def test_a_value_of_the_wrong_kind_is_refused_by_the_table(tmp_path: Path, change: str) -> None:
+def test_table_rejects_wrong_value_type(tmp_path: Path, change: str) -> None:
     """Not even the database's own shell can store it."""
     path = tmp_path / "q.db"
     with App(f"sqlite:///{path}") as app:
@@ -73,7 +73,7 @@ def test_a_damaged_body_is_dead_at_once_and_listed_with_the_reason(tmp_path: Pat
         assert app.get(ids[2]).state is TaskState.SUCCEEDED
 
 
-def test_damaged_settings_of_one_queue_count_as_none(tmp_path: Path) -> None:
+def test_damaged_queue_settings_are_ignored(tmp_path: Path) -> None:
     """The statistics of all others stay visible, and the queue works."""
     path = tmp_path / "q.db"
     with App(f"sqlite:///{path}") as app:

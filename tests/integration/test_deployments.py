@@ -35,7 +35,7 @@ def ended(handles: list[Handle[Any]]) -> list[Any]:
 
 
 @pytest.mark.parametrize("two", KINDS, indirect=True)
-def test_each_worker_runs_what_it_knows(two: tuple[App, App]) -> None:
+def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
     """On every store: other handlers and other signatures, in partitions and out, all run once, in order, unblamed."""
     old, new = two
     order: list[int] = []
@@ -66,7 +66,7 @@ def test_each_worker_runs_what_it_knows(two: tuple[App, App]) -> None:
     assert {old.get(handle.id).attempt for handle in handles} == {1}
 
 
-def test_what_a_worker_has_left_it_does_not_claim_again(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
     """It claims around it as long as it waits, and then whatever comes, as before."""
     monkeypatch.setattr(unhandled, "REVIEW", 0.02)
     app, other = two
@@ -85,7 +85,7 @@ def test_what_a_worker_has_left_it_does_not_claim_again(two: tuple[App, App], mo
         until(lambda: worker._left.pairs == ())
 
 
-def test_misfits_wait_and_then_are_dead(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
+def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
     """Where nobody comes whose signature they fit; meanwhile ``why``, log and ``doctor`` tell worker and misfit."""
     old = App("memory://", misfit_wait=1.5)
     old._store = two[0].store
@@ -109,7 +109,7 @@ def test_misfits_wait_and_then_are_dead(two: tuple[App, App], caplog: pytest.Log
 
 
 @pytest.mark.parametrize("two", ["memory", "sqlite"], indirect=True)
-def test_a_task_for_others_keeps_no_idle_worker_awake(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unhandled_task_does_not_wake_idle_worker(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
     """It sleeps as if the task were not there, and wakes for one that it can run."""
     app, _ = two
     known = app.task(name="known")(lambda: None)

@@ -83,7 +83,7 @@ def work_off(app: App) -> None:
         assert worker.drain(60)
 
 
-def test_the_example(site: Any) -> None:
+def test_example_project_runs(site: Any) -> None:
     """Who signs up is checked by a worker, in a child process that sets Django up anew, and it ends well on SIGTERM."""
     from django.test import Client
 
@@ -156,7 +156,7 @@ def test_a_task_is_a_part_of_the_transaction(
     connection.close()
 
 
-def test_databases_that_cannot_keep_tasks(site: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where the address or the driver is not to be had, the error says which database it is and what to do."""
     from django.core.exceptions import ImproperlyConfigured
 
@@ -197,7 +197,7 @@ def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings) -> 
         assert app.store.name == "memory"
 
 
-def test_results(tasks: Any, backend: Settings) -> None:
+def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
     """A result has what Django promises of it, and a decorator may have options of taskmq's, before those of TASKS."""
     from asgiref.sync import async_to_sync
 
@@ -238,7 +238,7 @@ def test_results(tasks: Any, backend: Settings) -> None:
                 tasks.add.get_result(unknown)
 
 
-def test_signals_and_connections(tasks: Any, backend: Settings) -> None:
+def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings) -> None:
     """Each task is announced three times, the last time when it has ended; its thread keeps no stale connection."""
     from django.db import connection
 
@@ -262,7 +262,7 @@ def test_signals_and_connections(tasks: Any, backend: Settings) -> None:
     assert open_after == [None]
 
 
-def test_priorities(site: Any) -> None:
+def test_django_priority_order_is_preserved(site: Any) -> None:
     """The order of Django's priorities is kept, and 0 has a level of its own above; each level leads back to itself."""
     from taskmq.django.mapping import from_priority, to_priority
 
@@ -277,7 +277,9 @@ def test_priorities(site: Any) -> None:
     ("options", "said"),
     [({"leese": 3}, "did you mean 'lease'"), ({"url": "nowhere"}, "is not a store's URL"), ({"retry": 3}, "retry 3")],
 )
-def test_wrong_options(tasks: Any, backend: Settings, options: dict[str, Any], said: str) -> None:
+def test_system_check_reports_invalid_options(
+    tasks: Any, backend: Settings, options: dict[str, Any], said: str
+) -> None:
     """``manage.py check`` says what is wrong in OPTIONS."""
     from django.core.checks import run_checks
     from django.test import override_settings

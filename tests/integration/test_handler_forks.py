@@ -60,7 +60,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
-def test_a_handler_s_own_processes_end_when_told_and_so_does_the_worker(tmp_path: Path, pool: str) -> None:
+def test_signals_to_forked_children_and_worker_are_independent(tmp_path: Path, pool: str) -> None:
     """SIGTERM ends what a handler has forked, SIGINT does not, and neither is taken from or given to the worker."""
     program = tmp_path / "shop.py"
     program.write_text(PROGRAM.format(patience=PATIENCE))
@@ -99,7 +99,7 @@ def say_and_wait():
 """
 
 
-def test_what_a_handler_has_left_behind_does_not_keep_the_process(tmp_path: Path) -> None:
+def test_leftover_threads_and_processes_do_not_block_exit(tmp_path: Path) -> None:
     """A worker that is told to stop ends after its grace, and takes a handler's threads and processes along."""
     (tmp_path / "shop.py").write_text(LEFT_BEHIND)
     command = [sys.executable, "-m", "taskmq", "worker", "shop:app", "--grace", "0"]

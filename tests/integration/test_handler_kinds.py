@@ -46,7 +46,7 @@ def ran(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 
 
 @pytest.mark.parametrize("kind", ["plain", "short", "waits", "decorated", "partial", "lambda", "object", "nested"])
-def test_a_handler_of_any_kind_runs_to_its_end_in_a_context_of_its_own(ran: Ran, kind: str) -> None:
+def test_every_handler_kind_runs_in_isolated_context(ran: Ran, kind: str) -> None:
     """What before_run binds the handler and after_run see, what the handler sets after_run sees, and nobody else."""
     for task in ran.tasks[kind]:
         assert (task.state, task.error) == (TaskState.SUCCEEDED, None)
@@ -69,7 +69,7 @@ def test_a_policy_can_refuse_to_try_a_cancelled_error_again(ran: Ran) -> None:
         assert ["dead", task.id, task.id] in ran.said
 
 
-def test_a_coroutine_that_would_block_its_loop_is_told_at_once(ran: Ran) -> None:
+def test_blocking_result_call_in_coroutine_raises(ran: Ran) -> None:
     """``result()`` without await raises instead of waiting, and the error says what to write."""
     for task in ran.tasks["careless"]:
         assert (task.error or "").startswith("TaskMQError: result() in a coroutine would stop the worker's event loop")
@@ -77,7 +77,7 @@ def test_a_coroutine_that_would_block_its_loop_is_told_at_once(ran: Ran) -> None
 
 
 @pytest.mark.parametrize("handler", ["endless", "decorated_endless"])
-def test_what_is_awaited_ends_with_its_timeout(ran: Ran, handler: str) -> None:
+def test_returned_awaitable_is_cancelled_at_timeout(ran: Ran, handler: str) -> None:
     """Also a coroutine that an ordinary function has returned is ended at its next await."""
     for task in ran.tasks[handler]:
         assert task.error == "TimeoutError: the attempt took longer than its timeout of 0.02 s"

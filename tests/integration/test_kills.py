@@ -68,7 +68,7 @@ LAST_ATTEMPT = ("before mark", "after mark")
     ("point", "budget"),
     [(point, 1) for point in (*ANYTIME, *LAST_ATTEMPT)] + [(point, 3) for point in ANYTIME],
 )
-def test_a_worker_killed_at_a_named_point(tmp_path: Path, point: str, budget: int) -> None:
+def test_worker_kill_respects_max_attempts(tmp_path: Path, point: str, budget: int) -> None:
     """With ``max_attempts=1`` no handler starts twice; with more, all succeed and neighbours keep their attempts."""
     url, log = f"sqlite:///{tmp_path / 'q.db'}", tmp_path / "log"
     log.touch()

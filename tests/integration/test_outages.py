@@ -180,7 +180,7 @@ def _until(process: Any, words: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", PLACES)
-def test_a_worker_outlives_what_an_operator_can_mend(name: str, tmp_path: Path) -> None:
+def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) -> None:
     """Refused from the start, it waits, and ends at once when it is told to. While its server is down, it is alive and
     not ready. Whatever is wrong later it says once, and that it is over; then it works.
     """
@@ -214,7 +214,7 @@ def test_a_worker_outlives_what_an_operator_can_mend(name: str, tmp_path: Path) 
 
 
 @pytest.mark.parametrize(("option", "version", "words"), [("?colour=red", 2, "colour"), ("", 99, "upgrade taskmq")])
-def test_what_nobody_can_mend_meanwhile_ends_the_start(option: str, version: int, words: str, tmp_path: Path) -> None:
+def test_unrecoverable_error_aborts_startup(option: str, version: int, words: str, tmp_path: Path) -> None:
     """An unknown option of the URL, and a newer schema: one line and exit code 2."""
     file = tmp_path / "q.db"
     with App(f"sqlite:///{file}") as app:
@@ -228,7 +228,7 @@ def test_what_nobody_can_mend_meanwhile_ends_the_start(option: str, version: int
     assert words in said.splitlines()[-1]
 
 
-def test_a_file_with_a_foreign_table_of_tasks_names_it(tmp_path: Path) -> None:
+def test_foreign_tasks_table_is_rejected(tmp_path: Path) -> None:
     """Another program's ``taskmq_tasks`` is refused by name, and no table is added beside it."""
     file = tmp_path / "q.db"
     with closing(sqlite3.connect(file)) as connection:

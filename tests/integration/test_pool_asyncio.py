@@ -96,7 +96,7 @@ async def _marked() -> str:
     return mark.get()
 
 
-def test_an_inner_timeout_is_the_coroutine_s_own(site: MakeSite) -> None:
+def test_inner_timeout_does_not_end_task(site: MakeSite) -> None:
     """``asyncio.timeout`` around the first wait of a handler ends that wait and nothing else."""
     app: App = site().app
 
@@ -277,7 +277,7 @@ def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, ca
     assert isinstance(left[0].exception(), SystemExit)
 
 
-def test_what_is_left_on_the_loop_is_cancelled_at_the_end(site: MakeSite) -> None:
+def test_background_tasks_are_cancelled_at_shutdown(site: MakeSite) -> None:
     """A background task of a handler gets CancelledError when the worker stops, as under ``asyncio.run``."""
     app: App = site().app
     ended = Record[str]()

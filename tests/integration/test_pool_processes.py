@@ -146,7 +146,7 @@ def test_children_run_at_the_same_time(crew: MakeCrew) -> None:
     assert len({handle.result(timeout=1) for handle in handles}) == 2
 
 
-def test_a_result_larger_than_the_black_box_arrives(crew: MakeCrew) -> None:
+def test_result_larger_than_shared_memory_is_delivered(crew: MakeCrew) -> None:
     """Results up to the limit of the app come back whole, in whatever company."""
     one = crew()
     sizes = [10, 200_000, 255_000, 10, 255_000]
@@ -187,7 +187,7 @@ def test_a_failing_head_runs_again_before_its_followers(crew: MakeCrew) -> None:
     assert one.wire.drained() == [["A", "1"], ["A", "2"], ["A", "3"], ["B", "1"], ["C", "1"]]
 
 
-def test_a_follower_starts_when_the_end_ahead_of_it_is_stored(crew: MakeCrew) -> None:
+def test_next_ordered_task_waits_for_stored_outcome(crew: MakeCrew) -> None:
     """While the store does not take the end of an ordered partition's task, the next one does not start."""
     one = crew()
     one.app.enqueue_many([one.tasks.note.using(ordered_by="x").message(number) for number in range(2)])
@@ -200,7 +200,7 @@ def test_a_follower_starts_when_the_end_ahead_of_it_is_stored(crew: MakeCrew) ->
     assert [number for _, number, _ in one.wire.drained()] == ["0", "1"]
 
 
-def test_a_blocked_partition_stands_still(crew: MakeCrew) -> None:
+def test_blocked_partition_starts_no_tasks(crew: MakeCrew) -> None:
     """When a handler blocks its partition, what its child has of it and has not started goes back."""
     one = crew()
     call = one.tasks.call.using(partition="api")
@@ -210,7 +210,7 @@ def test_a_blocked_partition_stands_still(crew: MakeCrew) -> None:
     assert [int(number) for _, number in one.wire.drained()] == list(range(21))
 
 
-def test_what_was_on_its_way_to_a_child_does_not_start_in_a_blocked_partition(crew: MakeCrew) -> None:
+def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> None:
     """The worker may have sent it before it knew; what it sends afterwards starts."""
     one = crew()
     call = one.tasks.call.using(partition="api")
@@ -244,7 +244,7 @@ def test_last_attempts_are_marked_before_they_start(crew: MakeCrew) -> None:
     assert [handle.result(timeout=1) for handle in handles] == [True] * 20
 
 
-def test_heartbeats_keep_the_lease_and_name_the_started_one(crew: MakeCrew) -> None:
+def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew) -> None:
     """A task that runs for several leases keeps its lease, and the store learns that it has started."""
     one = crew(LEASE="0.3")
     handle = one.tasks.wait.enqueue("long")
@@ -319,7 +319,7 @@ def test_a_kill_from_outside_is_not_taken_for_the_timeout(crew: MakeCrew, monkey
     assert one.app.get(handle.id).error == "ProcessDied: the process that ran it was killed by SIGKILL"
 
 
-def test_a_child_that_is_gone_leaves_no_descriptor_behind(crew: MakeCrew) -> None:
+def test_dead_child_leaks_no_descriptors(crew: MakeCrew) -> None:
     """Socket, pidfd and shared memory of a child are given back when it has died, and of all when the worker stops."""
     one = crew()
     before = of_children()
@@ -437,7 +437,7 @@ def test_a_child_is_replaced_after_its_number_of_tasks(crew: MakeCrew) -> None:
     assert len(pids) >= 3
 
 
-def test_a_child_is_replaced_when_it_has_grown(crew: MakeCrew) -> None:
+def test_child_is_replaced_above_memory_limit(crew: MakeCrew) -> None:
     """A child above max_memory_per_child works on until its successor is there; then it leaves."""
     one = crew()
     with one.worker(1, max_memory_per_child=150) as worker:
@@ -452,7 +452,7 @@ def test_a_child_is_replaced_when_it_has_grown(crew: MakeCrew) -> None:
 # ── shutdown ──
 
 
-def test_stopping_hands_back_what_children_hold(crew: MakeCrew) -> None:
+def test_shutdown_releases_tasks_prefetched_by_children(crew: MakeCrew) -> None:
     """While one task still runs, the unstarted ones behind it in the child are with others already, in order."""
     one = crew()
     first = one.tasks.wait.enqueue("first")
@@ -470,7 +470,7 @@ def test_stopping_hands_back_what_children_hold(crew: MakeCrew) -> None:
     assert one.app.get(first.id).state is TaskState.SUCCEEDED
 
 
-def test_what_outlasts_the_grace_is_killed_and_given_back(crew: MakeCrew) -> None:
+def test_task_exceeding_grace_is_killed_and_released(crew: MakeCrew) -> None:
     """Grace over: the child is ended, then its task goes back, and can run elsewhere at once."""
     one = crew()
     handle = one.tasks.patient.enqueue(False)
@@ -531,7 +531,7 @@ def test_progress_of_a_child_reaches_the_store(crew: MakeCrew) -> None:
     assert one.app.get(handle.id).state is TaskState.SUCCEEDED
 
 
-def test_the_last_word_of_each_task_of_a_child_is_kept(crew: MakeCrew) -> None:
+def test_final_progress_is_stored_per_task(crew: MakeCrew) -> None:
     """Tasks that one child runs one after another keep each its own, though all of them are told at once."""
     one = crew()
     handles = one.app.enqueue_many([one.tasks.tell.message(number) for number in range(50)])
@@ -559,7 +559,7 @@ def test_hooks_fire_where_handlers_run(crew: MakeCrew) -> None:
 # ── from the command line ──
 
 
-def test_the_command_runs_processes(tmp_path: Path) -> None:
+def test_worker_command_runs_process_pool(tmp_path: Path) -> None:
     """``taskmq worker --pool processes`` with its options runs what is published and ends well on SIGTERM."""
     (tmp_path / "shop.py").write_text(
         "import os\nfrom taskmq import App\napp = App('sqlite:///q.db')\n"
@@ -592,7 +592,7 @@ def test_the_command_runs_processes(tmp_path: Path) -> None:
 # ── what cannot work ──
 
 
-def test_an_app_that_no_module_has_is_refused() -> None:
+def test_non_importable_app_is_rejected() -> None:
     """Children could not import it: the error says what to do."""
     app = App("memory://")
 
@@ -604,7 +604,7 @@ def test_an_app_that_no_module_has_is_refused() -> None:
 
 
 @pytest.mark.parametrize("option", ["max_tasks_per_child", "max_memory_per_child"])
-def test_recycling_is_for_processes(option: str) -> None:
+def test_recycling_options_require_process_pool(option: str) -> None:
     """The options are refused where nothing can be recycled, and outside their range."""
     app = App("memory://")
     with app:
@@ -679,7 +679,7 @@ def test_a_worker_whose_children_never_come_up_ends(tmp_path: Path, start: str, 
     assert "no child process comes up" in ended.stderr
 
 
-def test_a_store_of_one_process_is_warned_about(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
+def test_memory_store_logs_warning(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
     """On a memory store handlers in children work, but what they publish goes nowhere; the log says so."""
     one = crew()
     one.app.close()

@@ -93,7 +93,7 @@ def doors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Doors]:
         ("unix://:default-pw@{socket}?prefix=p:", 0),
     ],
 )
-def test_every_door_leads_to_the_database_and_prefix_of_the_url(doors: Doors, pattern: str, db: int, lua: str) -> None:
+def test_every_connection_type_uses_url_database_and_prefix(doors: Doors, pattern: str, db: int, lua: str) -> None:
     """Tasks go round by TCP, TLS and socket, as the user of the URL, and every key is in its database and prefix."""
     doors.admin("FLUSHALL")
     store = open_store(f"{doors.url(pattern)}&lua={lua}")
@@ -118,7 +118,7 @@ def test_every_door_leads_to_the_database_and_prefix_of_the_url(doors: Doors, pa
         ("rediss://:default-pw@{elsewhere}?ssl_ca_certs={ca}", r"another host.*\?ssl_check_hostname=off"),
     ],
 )
-def test_a_closed_door_says_what_to_write(doors: Doors, pattern: str, words: str) -> None:
+def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, words: str) -> None:
     """What the server refuses is one ConfigError that names the server and the way out, and no password."""
     doors.admin("FLUSHALL")
     store = open_store(doors.url(pattern))
@@ -137,7 +137,7 @@ def test_a_closed_door_says_what_to_write(doors: Doors, pattern: str, words: str
         ("rediss://:default-pw@{tcp}", "without TLS answers at 127.0.0.1"),
     ],
 )
-def test_tls_on_one_side_only_is_told(doors: Doors, pattern: str, words: str) -> None:
+def test_tls_mismatch_is_reported(doors: Doors, pattern: str, words: str) -> None:
     """Plain talk to a TLS port, or TLS to a plain one, is a mistake in the URL."""
     store = open_store(doors.url(pattern) + "?socket_connect_timeout=0.2")
     with pytest.raises(ConfigError, match=words):
@@ -158,13 +158,13 @@ def test_tls_on_one_side_only_is_told(doors: Doors, pattern: str, words: str) ->
         ("redis://h/?socket_timeout=-1", "more than 0 seconds"),
     ],
 )
-def test_a_url_that_cannot_be_meant_is_refused(url: str, words: str) -> None:
+def test_invalid_url_is_rejected(url: str, words: str) -> None:
     """The message names the URL and what is wrong with it."""
     with pytest.raises(ConfigError, match=words):
         open_store(url)
 
 
-def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
+def test_unreachable_server_raises_unavailable(tmp_path: Path) -> None:
     """Nothing has happened then, and the same call may succeed later."""
     store = open_store(f"unix://{tmp_path}/nobody.sock")
     with pytest.raises(TransportUnavailable, match="cannot be reached") as caught:
@@ -228,7 +228,7 @@ def test_a_reading_command_that_is_denied_is_named(guarded: RedisServer, denied:
 
 
 @both_modes
-def test_who_may_not_block_is_told_instead_of_looking_without_pause(guarded: RedisServer, lua: str) -> None:
+def test_denied_blpop_raises_instead_of_busy_polling(guarded: RedisServer, lua: str) -> None:
     """A wait without BLPOP would ask the server again and again, as fast as it answers."""
     store = open_store(_as_app(guarded, lua, "-blpop"))
     with pytest.raises(ConfigError, match="blpop"):
@@ -237,7 +237,7 @@ def test_who_may_not_block_is_told_instead_of_looking_without_pause(guarded: Red
 
 
 @both_modes
-def test_keys_that_are_out_of_reach_are_a_config_error(guarded: RedisServer, lua: str) -> None:
+def test_denied_key_prefix_raises_config_error(guarded: RedisServer, lua: str) -> None:
     """A user of other keys is told, and nothing is written; with taskmq's prefix it works."""
     admin_rules = ("resetkeys", "~other:*")
     store = open_store(_as_app(guarded, lua, *admin_rules))
@@ -274,7 +274,7 @@ def test_where_scripts_are_forbidden_the_error_names_lua_off(guarded: RedisServe
 
 
 @pytest.mark.parametrize("rules", [("-function", "-fcall"), ("-fcall",), ("-function",), ("-function", "-info")])
-def test_who_may_not_use_functions_uses_plain_scripts(guarded: RedisServer, rules: tuple[str, ...]) -> None:
+def test_denied_functions_fall_back_to_evalsha(guarded: RedisServer, rules: tuple[str, ...]) -> None:
     """Without the right to load a library, or to call one, all verbs work by EVALSHA."""
     store = open_store(_as_app(guarded, "on", *rules))
     messages = publish(store, 3)
@@ -298,7 +298,7 @@ def test_libraries_of_many_other_versions_are_deleted(guarded: RedisServer) -> N
 
 
 @both_modes
-def test_the_rules_of_the_operators_page_are_enough(guarded: RedisServer, lua: str) -> None:
+def test_documented_acl_rules_are_sufficient(guarded: RedisServer, lua: str) -> None:
     """A user with exactly these rules can do everything: work, wait for results, look, and flush."""
     url = _as_app(guarded, lua, "-@all", "resetkeys", "resetchannels", *documented_rules())
     with App(url) as app:
@@ -321,7 +321,7 @@ def test_the_rules_of_the_operators_page_are_enough(guarded: RedisServer, lua: s
 # ── servers that are not for us ──
 
 
-def test_a_server_that_drops_keys_is_refused() -> None:
+def test_allkeys_eviction_policy_is_rejected() -> None:
     """A policy that evicts any key would make tasks vanish; it can be accepted explicitly."""
     with own_server("--maxmemory-policy", "allkeys-lru") as server:
         with pytest.raises(ConfigError, match=r"noeviction.*\?allow_eviction=1"):
@@ -332,7 +332,7 @@ def test_a_server_that_drops_keys_is_refused() -> None:
         store.close()
 
 
-def test_a_server_that_drops_only_what_has_a_lifetime_is_taken() -> None:
+def test_volatile_eviction_policy_is_accepted() -> None:
     """It is the default of many managed servers, and nothing that counts has a lifetime: not even a rate's tokens."""
     with own_server("--maxmemory-policy", "volatile-lru") as server:
         store = open_store(server.url())
@@ -359,7 +359,7 @@ def test_a_read_only_replica_is_named(lua: str) -> None:
 
 @both_modes
 @pytest.mark.parametrize("rules", [(), ("-info",)])
-def test_a_node_of_a_cluster_is_told_what_to_add(rules: tuple[str, ...], lua: str) -> None:
+def test_cluster_node_error_suggests_cluster_option(rules: tuple[str, ...], lua: str) -> None:
     """A server in cluster mode is no single server; the error names ?cluster=1, at once or at the first MOVED."""
     with own_server("--cluster-enabled", "yes", "--cluster-port", str(free_port())) as server:
         admin(server, "ACL", "SETUSER", "app", "on", ">p", "~*", "&*", "+@all", *rules)
@@ -372,7 +372,7 @@ def test_a_node_of_a_cluster_is_told_what_to_add(rules: tuple[str, ...], lua: st
 # ── old servers ──
 
 
-def test_a_server_that_knows_no_scripts_is_told_of_lua_off() -> None:
+def test_server_without_scripting_suggests_lua_off() -> None:
     """Versions quote a command that they do not know in different ways; ``make servers`` asks Redis 6.2, too."""
     with own_server("--rename-command", "EVALSHA", "") as server:
         with suppress(redis.ResponseError):  # Redis 6.2 knows no functions

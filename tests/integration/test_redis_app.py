@@ -47,7 +47,7 @@ def test_a_task_runs_and_gives_its_result(url: str) -> None:
         assert app.get(handle.id).state is TaskState.SUCCEEDED
 
 
-def test_an_urgent_task_jumps_the_line(url: str) -> None:
+def test_urgent_task_runs_first(url: str) -> None:
     """Of twenty normal tasks and one urgent one, enqueued last, the urgent one runs first."""
     ran: list[int] = []
     with App(url) as app:

@@ -53,9 +53,7 @@ def test_a_full_memory_refuses_a_publish_whole(lua: str) -> None:
 
 
 @both_modes
-def test_a_lost_answer_stays_unknown_when_the_second_try_finds_nobody(
-    lua: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_outcome_stays_unknown_when_retry_cannot_connect(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A publish that the server may have done is never told as one that did not happen."""
     with own_server() as server:
         store = open_store(server.url(lua=lua, socket_timeout="0.5"))
@@ -171,7 +169,7 @@ def _until_it_answers(store: Store, tries: int = 200) -> None:
     raise AssertionError("the server does not come back")
 
 
-def test_a_record_that_was_deleted_by_hand_stops_nobody() -> None:
+def test_manually_deleted_record_blocks_no_tasks() -> None:
     """Without its record a task is gone; those beside and behind it go on."""
     server = redis_server()
     store = open_store(server.url("hand:"))
@@ -199,7 +197,7 @@ ALIKE = [
 
 
 @both_modes
-def test_names_that_look_alike_are_apart(lua: str) -> None:
+def test_similar_names_do_not_collide(lua: str) -> None:
     """Queue a with code b:c and queue a:b with code c are two partitions, and so are all other look-alikes."""
     store = open_store(redis_server().url("alike:", lua=lua))
     for queue, code in ALIKE:
@@ -216,7 +214,7 @@ def test_names_that_look_alike_are_apart(lua: str) -> None:
 
 
 @both_modes
-def test_keys_that_look_alike_are_apart(lua: str) -> None:
+def test_similar_keys_do_not_collide(lua: str) -> None:
     """Idempotency keys and concurrency limits are compared by their bytes, a key within its queue."""
     store = open_store(redis_server().url("keys:", lua=lua))
     first = [message(queue, key=text, limit=Limit(text, 1)) for queue, text in ALIKE]
@@ -239,7 +237,7 @@ PREFIXES = (
 
 
 @pytest.mark.parametrize("own", PREFIXES)
-def test_flush_removes_only_its_own(own: str) -> None:
+def test_flush_removes_only_own_keys(own: str) -> None:
     """Whatever the prefix: look-alikes, longer ones, other namespaces and other programs' keys stay."""
     server = redis_server()
     servers = f"unix://{server.socket}?prefix="

@@ -227,7 +227,7 @@ def test_a_frozen_master_settles_nothing_twice(
     assert [task_id for task_id, times in log.acked.items() if times > 1] == []
 
 
-def test_min_replicas_that_cannot_be_had_is_said(tmp_path: Path) -> None:
+def test_unmet_min_replicas_raises_outcome_unknown(tmp_path: Path) -> None:
     """Without a replica, min_replicas=1 makes a publish OutcomeUnknown, with the number that confirmed it."""
     cluster = RedisCluster(1)
     try:

@@ -61,7 +61,7 @@ def _crowd(store: Any, count: int = 4) -> None:
 
 
 @both_modes
-def test_every_verb_finds_the_new_primary(pair: Pair, lua: str) -> None:
+def test_every_operation_finds_new_primary(pair: Pair, lua: str) -> None:
     """The first call of each verb after a failover succeeds, however many connections lead to the old primary."""
     store = open_store(f"unix://{pair.front.path}?lua={lua}")
     (first, second) = publish(store, 2)
@@ -99,9 +99,7 @@ def test_workers_publishers_and_results_survive_a_failover(pair: Pair, lua: str)
 
 
 @both_modes
-def test_what_replicas_have_confirmed_outlives_the_primary(
-    pair: Pair, lua: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_replicated_writes_survive_primary_failure(pair: Pair, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """With min_replicas=1, which never calls done what no replica has."""
     monkeypatch.setattr("taskmq.transport.redis.transport.RESTART", 0.3)
     store = open_store(f"unix://{pair.front.path}?lua={lua}&min_replicas=1")
@@ -171,7 +169,7 @@ def silenced(front: Front, tmp_path: Path, lua: str) -> Iterator[Store]:
 
 
 @both_modes
-def test_a_lost_answer_is_asked_for_over_a_new_connection(silenced: Store) -> None:
+def test_lost_response_is_retried_on_new_connection(silenced: Store) -> None:
     """Of several connections that are dead without a word a publish meets one, and those after it none."""
     publish(silenced)
     for _ in range(4):
@@ -180,7 +178,7 @@ def test_a_lost_answer_is_asked_for_over_a_new_connection(silenced: Store) -> No
 
 
 @both_modes
-def test_a_short_patience_does_not_break_waiting(lua: str, tmp_path: Path) -> None:
+def test_short_socket_timeout_does_not_break_waiting(lua: str, tmp_path: Path) -> None:
     """A server is never asked to wait for longer than the URL's socket_timeout lets us listen."""
     store = open_store(redis_server().url(f"{tmp_path.name}:", lua=lua, socket_timeout="0.2"))
     assert store.wait(Wait(queues=("q",), timeout=0.5)) is False

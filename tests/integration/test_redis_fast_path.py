@@ -46,7 +46,7 @@ def claim(store: Store, limit: int) -> Settle:
 
 @pytest.mark.parametrize("size", [1, 50])
 @pytest.mark.parametrize("settings", [QueueConfig(), QueueConfig(order="aging"), QueueConfig(max_running=500)])
-def test_a_plain_call_is_as_many_commands_whatever_its_size(size: int, settings: QueueConfig) -> None:
+def test_fast_path_command_count_is_constant(size: int, settings: QueueConfig) -> None:
     """Fifty plain tasks take the server as few commands as one."""
     with own_server() as server:
         store = open_store(server.url())
@@ -63,7 +63,7 @@ def test_a_plain_call_is_as_many_commands_whatever_its_size(size: int, settings:
 
 @pytest.mark.parametrize("size", [1, 50])
 @pytest.mark.parametrize("code", ["!p{}", "p{}"])
-def test_a_call_about_simple_partitions_is_few_commands_for_each_of_them(size: int, code: str) -> None:
+def test_simple_partitions_need_few_commands_each(size: int, code: str) -> None:
     """Of each partition its line is read and changed, and of some the turn; all else once for all of them."""
     with own_server() as server:
         store = open_store(server.url())
@@ -90,7 +90,7 @@ def test_a_run_of_a_partition_is_a_few_commands() -> None:
         assert len(claims[0].items) == 50
 
 
-def test_what_is_not_plain_takes_the_general_path_and_ends_as_well() -> None:
+def test_ineligible_tasks_use_general_path() -> None:
     """Plain and special tasks that are claimed and settled together each get their own outcome."""
     with own_server() as server:
         store = open_store(server.url())

@@ -96,7 +96,7 @@ def _tag(store: Store) -> None:
     ],
     ids=["newest", "succeeded", "failed", "scheduled", "line", "dead", "rare", "rare-in-line", "tag"],
 )
-def test_a_look_reads_ranges_of_sets(
+def test_listing_reads_bounded_ranges(
     full: tuple[RedisServer, Store], read: Callable[[Store], None], commands: int, size: int
 ) -> None:
     """Each listing sends a few commands for each task that it shows, and reads no more than it may look at."""
@@ -109,7 +109,7 @@ def test_a_look_reads_ranges_of_sets(
     assert 0 < after[1] - before[1] <= size
 
 
-def test_a_large_store_is_listed_in_the_order_of_life(full: tuple[RedisServer, Store]) -> None:
+def test_large_store_is_listed_in_lifecycle_order(full: tuple[RedisServer, Store]) -> None:
     """What may start soon comes before what has ended, and that before what is due tomorrow; each task comes once."""
     params = Find(limit=1000, look=LOOK)
     page = full[1].find(params)

@@ -64,7 +64,7 @@ def cut(lua: str, tmp_path: Path) -> Iterator[Cut]:
 
 
 @both_modes
-def test_a_publish_whose_answer_was_lost_is_stored_once(cut: Cut) -> None:
+def test_publish_with_lost_response_is_stored_once(cut: Cut) -> None:
     """The client sends it again by itself; single tasks, batches, keys and partitions are all stored once."""
     publish(cut.store)
     batches = [
@@ -84,7 +84,7 @@ def test_a_publish_whose_answer_was_lost_is_stored_once(cut: Cut) -> None:
 
 @both_modes
 @pytest.mark.parametrize("how", ["ack", "retry", "dead"])
-def test_an_outcome_whose_answer_was_lost_counts_once(cut: Cut, how: str) -> None:
+def test_outcome_with_lost_response_is_applied_once(cut: Cut, how: str) -> None:
     """Who does not know says so; sent again, it is refused, and nothing has happened twice."""
     wishes: dict[str, Outcome] = {
         "ack": Ack(b'"first"'),
@@ -124,7 +124,7 @@ def test_tasks_whose_claim_was_lost_come_back_after_the_lease(cut: Cut) -> None:
 
 
 @both_modes
-def test_a_worker_lives_with_answers_that_get_lost(cut: Cut) -> None:
+def test_worker_tolerates_lost_responses(cut: Cut) -> None:
     """Whatever answers a worker loses, every task succeeds; who was acknowledged is not run again."""
     ran: Record[int] = Record()
     with App(cut.direct_url) as publisher, App(cut.url, lease=0.5) as app:

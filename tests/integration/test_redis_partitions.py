@@ -188,7 +188,7 @@ def test_a_dead_consumer_s_lock_is_freed_and_its_tasks_return_in_place(line: Lin
     assert line.settle(Ack(), *heirs) == [True] * len(heirs)
 
 
-def test_a_dead_consumer_s_unstarted_tasks_pay_no_attempt(line: Line) -> None:
+def test_dead_consumer_unstarted_tasks_keep_attempts(line: Line) -> None:
     """Only the first of what it held is taken for started; its neighbours come back unblamed."""
     line.publish("A", "B", "C", partition="!x")
     line.get(3, "dead")
@@ -196,7 +196,7 @@ def test_a_dead_consumer_s_unstarted_tasks_pay_no_attempt(line: Line) -> None:
     assert [delivery.attempt for delivery in line.get(3, "heir")] == [2, 1, 1]
 
 
-def test_many_consumers_never_meet_in_an_ordered_partition(line: Line) -> None:
+def test_ordered_partition_has_one_consumer_at_a_time(line: Line) -> None:
     """Eight threads over four ordered partitions: never two in one, every one in publish order."""
     codes = [f"!{number}" for number in range(4)]
     for code in codes:
@@ -235,7 +235,7 @@ def test_many_consumers_never_meet_in_an_ordered_partition(line: Line) -> None:
 # ── between queues ──
 
 
-def test_weights_share_one_band_and_priority_goes_before_them(line: Line) -> None:
+def test_weights_apply_within_priority_level(line: Line) -> None:
     """Weights 3:1, a hundred tasks each: of forty taken thirty and ten; an urgent one of the light queue first."""
     line.store.configure_queues({"heavy": QueueConfig(weight=3), "light": QueueConfig(weight=1)})
     for queue in ("heavy", "light"):

@@ -94,7 +94,7 @@ def twins(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Twins]:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_turns_stay_the_same_while_virtual_time_begins_anew(twins: Twins, seed: int) -> None:
+def test_rebase_preserves_claim_order(twins: Twins, seed: int) -> None:
     """Claims, retries and newcomers around the limit give the memory model's answers, which has no limit."""
     rng = random.Random(seed)
     codes = list(WEIGHTS)
@@ -120,7 +120,7 @@ def test_turns_stay_the_same_while_virtual_time_begins_anew(twins: Twins, seed: 
     assert twins.v() < LIMIT
 
 
-def test_tags_keep_their_distances_when_virtual_time_begins_anew(twins: Twins) -> None:
+def test_rebase_preserves_tag_distances(twins: Twins) -> None:
     """What was ahead by so many turns is ahead by as many afterwards, with and without a weight."""
     for _ in range(5):
         twins.publish("c", "d", "e", None)

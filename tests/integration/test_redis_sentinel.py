@@ -34,7 +34,7 @@ def test_work_goes_on_after_a_promotion(address: str, how: str) -> None:
     nothing_is_wrong(log)
 
 
-def test_the_doctor_knows_the_primary_by_its_name(watched: Watched) -> None:
+def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None:
     """And a sentinel that is away, and replicas that are missing."""
     store = open_store(watched.url(min_replicas=9))
     found = {finding.check: finding.text for finding in store.checkup()}
@@ -65,7 +65,7 @@ def test_the_doctor_knows_the_primary_by_its_name(watched: Watched) -> None:
         ("redis://127.0.0.1,127.0.0.1:{sentinel}", ConfigError, "or they are sentinels: redis[+]sentinel://"),
     ],
 )
-def test_a_wrong_address_is_told_with_the_right_one(
+def test_sentinel_and_server_address_mixup_is_reported(
     watched: Watched, url: str, kind: type[Exception], words: str
 ) -> None:
     """Whichever is mistaken for the other, at once and without the password."""
@@ -78,7 +78,7 @@ def test_a_wrong_address_is_told_with_the_right_one(
     assert "secret" not in str(caught.value)
 
 
-def test_servers_and_sentinels_have_doors_of_their_own(tmp_path: Path) -> None:
+def test_servers_and_sentinels_use_separate_credentials(tmp_path: Path) -> None:
     """TLS for both, with one authority; a password for the server, another for the sentinels; and a database."""
     paths = certificates(tmp_path)
     files = {"tls-cert-file": "server.crt", "tls-key-file": "server.key", "tls-ca-cert-file": "ca.crt"}

@@ -49,7 +49,7 @@ def watched(pool: ThreadPoolExecutor, store: Store, task_id: str) -> Future[bool
     return pool.submit(store.watch, task_id, PATIENCE)
 
 
-def test_a_watcher_is_told_and_does_not_look(server: RedisServer, store: Store) -> None:
+def test_watcher_uses_notifications_instead_of_polling(server: RedisServer, store: Store) -> None:
     """While nothing happens a record is read at most once a second, and when the watch is over nothing is left."""
     (task,) = publish(store)
     admin(server, "CONFIG", "RESETSTAT")
@@ -64,7 +64,7 @@ def _info(server: RedisServer) -> str:
     return text.decode()
 
 
-def test_a_watcher_is_told_of_the_end(server: RedisServer, store: Store) -> None:
+def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Store) -> None:
     """A claim wakes a listener and lets it go on; the end ends it."""
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:
@@ -75,7 +75,9 @@ def test_a_watcher_is_told_of_the_end(server: RedisServer, store: Store) -> None
     assert listeners(server) == 0
 
 
-def test_watchers_beyond_the_listeners_look(server: RedisServer, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watchers_beyond_listener_limit_poll(
+    server: RedisServer, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """There are never more listeners than CONNECTIONS; all watchers learn of their task's end."""
     monkeypatch.setattr(watch, "CONNECTIONS", 2)
     other = open_store(server.url())
@@ -89,7 +91,7 @@ def test_watchers_beyond_the_listeners_look(server: RedisServer, store: Store, m
 
 
 @pytest.mark.parametrize("rules", ["-client", "-client|tracking", "-hello"])
-def test_where_it_is_forbidden_a_watcher_looks(server: RedisServer, store: Store, rules: str) -> None:
+def test_watcher_polls_when_tracking_is_denied(server: RedisServer, store: Store, rules: str) -> None:
     """An ACL without CLIENT TRACKING, or a proxy that knows no RESP3, makes a watch slower, not wrong."""
     (task,) = publish(store)
     admin(server, "ACL", "SETUSER", "looker", "reset", "on", ">p", "~*", "&*", "+@all", rules)
@@ -101,7 +103,7 @@ def test_where_it_is_forbidden_a_watcher_looks(server: RedisServer, store: Store
     looker.close()
 
 
-def test_a_listener_that_loses_its_connection_looks(server: RedisServer, store: Store) -> None:
+def test_disconnected_listener_falls_back_to_polling(server: RedisServer, store: Store) -> None:
     """A connection that the server ends while somebody listens costs the watch nothing."""
     (task,) = publish(store)
     with ThreadPoolExecutor() as pool:

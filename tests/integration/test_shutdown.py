@@ -45,7 +45,7 @@ def one_thread(pool: str) -> dict[str, Any]:
 
 
 @POOLS
-def test_stopping_hands_back_what_is_held_at_once_and_lets_running_ones_finish(site: MakeSite, pool: str) -> None:
+def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, pool: str) -> None:
     """While one task still runs, the held ones are with others already, in order; the running one then succeeds."""
     one = site(lease=0.4)
     app: App = one.app
@@ -98,7 +98,7 @@ def test_nothing_is_reserved_after_the_stop(site: MakeSite) -> None:
 
 
 @POOLS
-def test_what_outlasts_the_grace_is_given_back_and_its_late_result_changes_nothing(site: MakeSite, pool: str) -> None:
+def test_task_exceeding_grace_is_released_and_result_dropped(site: MakeSite, pool: str) -> None:
     """A task that still runs when grace is over can run elsewhere at once; what its old execution says is dropped."""
     app: App = site().app
     gate, ended = Gate(), Record[int]()
@@ -188,7 +188,7 @@ def test_outcomes_are_settled_although_the_store_fails_during_the_stop(site: Mak
     assert app.get(handle.id).result == "done"
 
 
-def test_a_store_that_stays_away_does_not_hold_up_the_end_for_ever(site: MakeSite) -> None:
+def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
     """With the grace over and the store gone the worker ends, and leaves the rest to the leases."""
     one = site()
     app: App = one.app
@@ -230,7 +230,7 @@ def test_a_store_that_hangs_does_not_hold_up_the_process(
     assert worker.join(PATIENCE)
 
 
-def test_the_row_is_forgotten_after_everything_is_settled(site: MakeSite) -> None:
+def test_worker_is_deregistered_after_last_settle(site: MakeSite) -> None:
     """Operators see the worker until its last outcome is in the store."""
     one = site()
     app: App = one.app
@@ -363,7 +363,7 @@ def test_a_second_signal_ends_the_grace(process: Process) -> None:
         assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
 
 
-def test_the_signal_handlers_of_the_process_come_back() -> None:
+def test_run_restores_signal_handlers() -> None:
     """``run`` leaves signal handlers and the switch interval as it has found them."""
     app = App("memory://")
 

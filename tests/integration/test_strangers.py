@@ -66,7 +66,7 @@ def ports() -> Iterator[dict[str, int]]:
         door.close()
 
 
-def test_a_server_of_another_kind_is_named(ports: dict[str, int]) -> None:
+def test_wrong_server_type_is_reported(ports: dict[str, int]) -> None:
     """Whichever is behind the port that a URL names: what it is, in the command line as in an app."""
 
     def refusal(pair: tuple[str, str]) -> str:

@@ -27,7 +27,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
 
 
 @pytest.mark.parametrize("app", KINDS, indirect=True)
-def test_queues_come_and_go_while_a_worker_takes_them_by_pattern(app: App) -> None:
+def test_pattern_subscription_follows_queue_changes(app: App) -> None:
     """On every store: queues that are older and younger than the worker are served, others are not, drain() waits for
     what a handler has published into a new one, and a queue that is deleted stays away.
     """
@@ -67,7 +67,9 @@ def test_a_pattern_gives_its_weight_to_queues_that_appear(app: App) -> None:
     assert stats == {"a.0": (1, None), "a.1": (5, None), "a.2": (3, 2), "a.3": (3, None)}
 
 
-def test_too_many_queues_are_told(app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_too_many_matching_queues_logs_warning(
+    app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     """A worker whose patterns cover more queues than one worker should take says so once."""
     monkeypatch.setattr(subscription, "MANY", 2)
     app.store.configure_queues({name: QueueConfig() for name in "abc"})
@@ -86,14 +88,14 @@ def test_too_many_queues_are_told(app: App, monkeypatch: pytest.MonkeyPatch, cap
         ("api", ["api"], ["api.a", "API"]),
     ],
 )
-def test_a_star_stands_for_any_text(pattern: str, yes: list[str], no: list[str]) -> None:
+def test_star_matches_any_string(pattern: str, yes: list[str], no: list[str]) -> None:
     """Nothing else in a pattern has a meaning of its own."""
     assert check_queues(pattern) == pattern
     assert [queue for queue in (*yes, *no) if covers(["x", pattern], queue)] == yes
 
 
 @pytest.mark.parametrize("queues", ["api.?", "[ab]*", "a b*", "*" * 129, "!api.*"])
-def test_other_patterns_are_refused(app: App, queues: str) -> None:
+def test_unsupported_patterns_are_rejected(app: App, queues: str) -> None:
     """What other tools know as a pattern is told to be none."""
     refuse: Callable[..., Any] = app.worker
     with pytest.raises(ValueError, match=r"with \* as a wildcard"):

@@ -18,7 +18,7 @@ ONCE = Retry(max_attempts=1)
 
 @pytest.mark.parametrize("call", ["drain", "stop", "join", "client"])
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
-def test_no_call_that_blocks_stops_the_loop(site: MakeSite, pool: str, call: str) -> None:
+def test_blocking_call_in_coroutine_raises(site: MakeSite, pool: str, call: str) -> None:
     """A coroutine that would wait for a worker, or for a server's long answer, gets an error at once."""
     app: App = site().app
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
@@ -37,7 +37,7 @@ def test_no_call_that_blocks_stops_the_loop(site: MakeSite, pool: str, call: str
     assert "would stop the worker's event loop" in (app.get(handle.id).error or "")
 
 
-def test_the_result_of_a_task_that_has_ended_blocks_nobody(site: MakeSite) -> None:
+def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
     """``result()`` of what has ended gives it in a coroutine, too; so does one that is awaited."""
     app: App = site().app
 
@@ -82,7 +82,7 @@ def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.Log
     assert "waits for the result of a task in queue default, which this worker also serves" in said[0]
 
 
-def test_doctor_finds_places_that_all_wait(site: MakeSite) -> None:
+def test_doctor_detects_all_slots_waiting_for_subtasks(site: MakeSite) -> None:
     """When handlers that wait for subtasks have taken every place, ``doctor`` says so and names them."""
     one = site()
     app: App = one.app

@@ -76,7 +76,7 @@ def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
-def test_what_an_operator_can_mend_ends_no_worker(site: MakeSite, pool: str) -> None:
+def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str) -> None:
     """A store that refuses a running worker – another password, a right that is gone – is asked until it does not."""
     one = site(lease=0.5)
     app: App = one.app
@@ -98,7 +98,7 @@ def test_what_an_operator_can_mend_ends_no_worker(site: MakeSite, pool: str) -> 
     assert ran.items == [1, 2]
 
 
-def test_a_store_that_refuses_a_worker_from_the_start_is_told_at_once(site: MakeSite) -> None:
+def test_store_rejection_at_startup_fails_immediately(site: MakeSite) -> None:
     """What is wrong in the URL, such as the password, ends the start before any hook or child process can do harm."""
     one, started = site(), list[object]()
     one.app.on("worker_start")(started.append)
@@ -111,7 +111,7 @@ def test_a_store_that_refuses_a_worker_from_the_start_is_told_at_once(site: Make
     assert started == []
 
 
-def test_a_lost_answer_is_no_second_run_and_no_alarm(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_settle_response_causes_no_rerun_or_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     """A settle that was applied while its answer was lost is sent again, harmlessly."""
     one = site()
     app: App = one.app
@@ -135,7 +135,7 @@ def test_a_lost_answer_is_no_second_run_and_no_alarm(site: MakeSite, caplog: pyt
     assert "LeaseLost" not in caplog.text
 
 
-def test_a_last_attempt_is_not_started_while_the_store_cannot_be_told(site: MakeSite) -> None:
+def test_last_attempt_waits_until_start_is_stored(site: MakeSite) -> None:
     """A failing mark is tried again, and the handler runs only after it has succeeded."""
     one = site()
     app: App = one.app
@@ -183,7 +183,7 @@ def test_a_programming_error_stops_the_whole_worker(
     assert "a fault of ours" in caplog.text
 
 
-def test_the_exit_code_tells_that_a_thread_has_died(site: MakeSite) -> None:
+def test_thread_crash_exits_with_1(site: MakeSite) -> None:
     """``run`` returns 1 when a thread of the worker has died."""
     one = site()
     app: App = one.app
@@ -196,7 +196,7 @@ def test_the_exit_code_tells_that_a_thread_has_died(site: MakeSite) -> None:
     assert app.worker().run() == 1
 
 
-def test_what_was_running_is_settled_although_the_heartbeat_died(site: MakeSite) -> None:
+def test_running_tasks_settle_after_heartbeat_crash(site: MakeSite) -> None:
     """A worker that stops because a thread has died still settles what ends within its leases."""
     one = site(lease=1.5)
     app: App = one.app
@@ -219,7 +219,7 @@ def test_what_was_running_is_settled_although_the_heartbeat_died(site: MakeSite)
     assert app.get(handle.id).result == "done"
 
 
-def test_a_closed_store_does_not_hold_up_the_end(site: MakeSite) -> None:
+def test_closed_store_does_not_delay_shutdown(site: MakeSite) -> None:
     """An app that is closed under its worker costs the outcomes, not the grace."""
     app: App = site().app
     gate = Gate()

@@ -41,7 +41,7 @@ def test_a_last_attempt_is_marked_started_before_its_handler_runs(site: MakeSite
     assert seen == [True] * 20
 
 
-def test_only_what_starts_is_marked(site: MakeSite) -> None:
+def test_only_started_tasks_are_marked(site: MakeSite) -> None:
     """Last attempts that wait behind a running one are not marked: a crash must not be blamed on them."""
     one = site()
     app: App = one.app
@@ -155,7 +155,7 @@ def test_a_slow_maintenance_round_delays_no_heartbeat(site: MakeSite) -> None:
     assert app.get(handle.id).epoch == 1
 
 
-def test_a_handler_in_a_thread_is_told_when_its_timeout_is_over(site: MakeSite) -> None:
+def test_thread_timeout_sets_cancelled_flag(site: MakeSite) -> None:
     """Nothing can end a thread, so a handler that runs longer than its timeout sees ``cancelled``."""
     app: App = site().app
     saw = Record[bool]()
@@ -175,7 +175,7 @@ def test_a_handler_in_a_thread_is_told_when_its_timeout_is_over(site: MakeSite) 
         assert saw.wait() == [True]
 
 
-def test_heartbeats_name_the_started_ones(site: MakeSite) -> None:
+def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
     """The store learns which deliveries are running and which only wait."""
     one = site(lease=0.2)
     app: App = one.app
@@ -196,7 +196,7 @@ def test_heartbeats_name_the_started_ones(site: MakeSite) -> None:
     assert {item.delivery.id: item.started for item in last.items} == {handles[0].id: True, handles[1].id: False}
 
 
-def test_a_short_lease_of_one_queue_quickens_the_heart(site: MakeSite) -> None:
+def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
     """The heart beats three times in the shortest lease in hand, not in the app's."""
     one = site(lease=3600, queues={"quick": QueueConfig(lease=0.2)})
     app: App = one.app
@@ -291,7 +291,7 @@ def test_a_worker_whose_lease_is_lost_is_fenced(
     assert (worker.stats.lost, worker.stats.succeeded) == (1, 0)
 
 
-def test_a_heartbeat_that_finds_a_lease_lost_tells_the_handler(site: MakeSite, clock: FakeClock) -> None:
+def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> None:
     """A running handler whose lease is lost sees ``cancelled``; a held one is never started."""
     one = site(clock, lease=0.2)
     app: App = one.app

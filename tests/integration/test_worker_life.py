@@ -52,7 +52,7 @@ def app(site: MakeSite) -> App:
     ],
     ids=str,
 )
-def test_a_wrong_option_is_refused_when_the_worker_is_made(app: App, options: dict[str, Any]) -> None:
+def test_invalid_option_is_rejected_at_construction(app: App, options: dict[str, Any]) -> None:
     """Options outside their range raise InvalidArgument, before anything is started."""
     with pytest.raises(InvalidArgument):
         app.worker(**options)
@@ -93,7 +93,7 @@ def test_drain_works_until_nothing_is_ready(site: MakeSite, pool: str) -> None:
         assert len(done) == 128
 
 
-def test_drain_says_when_its_time_is_over(site: MakeSite) -> None:
+def test_drain_returns_false_on_timeout(site: MakeSite) -> None:
     """Drain with a timeout returns False while a task still runs."""
     app: App = site().app
     gate = Gate()
@@ -143,7 +143,7 @@ def test_published_work_wakes_an_idle_worker(site: MakeSite) -> None:
     assert ran.items == list(range(50))
 
 
-def test_a_task_that_falls_due_starts_then(site: MakeSite) -> None:
+def test_delayed_task_starts_when_due(site: MakeSite) -> None:
     """A worker looks again when the next task falls due, without any publish to wake it."""
     app: App = site().app
     ran = Record[str]()
@@ -181,7 +181,7 @@ def test_coroutines_run_on_one_loop_thread(site: MakeSite, pool: str) -> None:
     assert names[2] == "taskmq-fetch" if pool == "solo" else names[2].startswith("taskmq-handler-")
 
 
-def test_hooks_see_the_start_and_the_end(app: App) -> None:
+def test_worker_hooks_run_at_start_and_stop(app: App) -> None:
     """worker_start comes before any task, worker_stop after everything is settled."""
     seen: list[tuple[str, Any]] = []
     app.on("worker_start")(lambda worker: seen.append(("start", worker)))

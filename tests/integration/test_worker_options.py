@@ -59,7 +59,7 @@ def test_apply_config_overwrites(site: MakeSite) -> None:
     assert (stats["a"].weight, stats["b"].weight, stats["b"].max_running) == (2, 3, 5)
 
 
-def test_a_worker_whose_queues_no_handler_has_says_so(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
+def test_queue_without_handlers_logs_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     """A mistyped queue is told with those that there are; a queue beside a handler's own is nothing to tell."""
     app = ready(site().app)
     for queues in ("b", "a,b", "a*"):
@@ -70,7 +70,7 @@ def test_a_worker_whose_queues_no_handler_has_says_so(site: MakeSite, caplog: py
 
 
 @pytest.mark.parametrize("queues", ["a=", "a=x", "a=0", "a=-1", "a=1.5", "a=1000001", "=3", "a=²"])
-def test_a_weight_that_is_none_is_refused(site: MakeSite, queues: str) -> None:
+def test_invalid_weight_is_rejected(site: MakeSite, queues: str) -> None:
     """Weights are integers from 1 to a million."""
     with pytest.raises(InvalidArgument):
         site().app.worker(queues=queues)
@@ -85,7 +85,7 @@ def test_unenforced_timeouts_names_functions_with_a_timeout(pool: str, told: lis
     assert unenforced_timeouts(handlers, pool) == told
 
 
-def test_a_worker_says_once_which_timeouts_it_cannot_enforce(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
+def test_unenforceable_timeouts_are_logged_once(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
     """At its start, all handlers in one line."""
     app: App = site().app
 

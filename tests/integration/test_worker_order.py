@@ -109,7 +109,7 @@ def test_an_urgent_task_overtakes_held_ones(site: MakeSite) -> None:
 
 
 @POOLS
-def test_held_tasks_go_back_from_behind_a_long_one(site: MakeSite, pool: str) -> None:
+def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: str) -> None:
     """What is held longer than 20 ms behind a long task goes back, last first, and others get it in order."""
     one = site()
     app: App = one.app
@@ -203,7 +203,7 @@ def test_a_failing_head_runs_again_before_its_followers(site: MakeSite, pool: st
 
 
 @POOLS
-def test_a_follower_starts_when_the_end_ahead_of_it_is_stored(site: MakeSite, pool: str) -> None:
+def test_next_ordered_task_waits_for_stored_outcome(site: MakeSite, pool: str) -> None:
     """While the store does not take the end of an ordered partition's task, the next one does not start."""
     one = site()
     app: App = one.app
@@ -239,7 +239,7 @@ def test_a_worker_claims_nothing_that_may_not_start(site: MakeSite) -> None:
     ]
 
 
-def test_followers_from_a_store_that_claims_them_go_back(site: MakeSite) -> None:
+def test_unrequested_ordered_followers_are_released(site: MakeSite) -> None:
     """A store that fills empty places with followers, asked or not, still gets its partitions worked off in order."""
     one = site()
     app: App = one.app
@@ -262,7 +262,7 @@ def test_followers_from_a_store_that_claims_them_go_back(site: MakeSite) -> None
 
 @POOLS
 @pytest.mark.parametrize("signal", [RetryLater, Defer])
-def test_a_blocked_partition_stands_still(site: MakeSite, pool: str, signal: type[Exception]) -> None:
+def test_blocked_partition_starts_no_tasks(site: MakeSite, pool: str, signal: type[Exception]) -> None:
     """When a handler blocks its partition, what the worker has claimed of it and not started goes back, unblamed."""
     one = site()
     app: App = one.app
@@ -286,7 +286,7 @@ def test_a_blocked_partition_stands_still(site: MakeSite, pool: str, signal: typ
     assert [task.attempt for task in map(app.get, (call.id for call in calls[3:]))] == [0] * 7
 
 
-def test_sixteen_threads_take_sixteen_heads(site: MakeSite) -> None:
+def test_sixteen_threads_run_sixteen_partitions(site: MakeSite) -> None:
     """Runs fill only what would stay empty: with 16 partitions and 16 threads, all partitions run at once."""
     app: App = site().app
     gate = Gate()

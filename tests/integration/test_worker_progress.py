@@ -76,7 +76,7 @@ def test_progress_is_sent_about_once_a_second(site: MakeSite) -> None:
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
-def test_the_last_word_is_kept(site: MakeSite, pool: str) -> None:
+def test_final_progress_is_stored(site: MakeSite, pool: str) -> None:
     """What handlers say just before they end stands with their tasks, though the heartbeat never took it along."""
     app: App = site(lease=3600).app
 
@@ -159,13 +159,13 @@ def context(report: Any = None) -> Context:
     ],
     ids=str,
 )
-def test_a_wrong_progress_is_refused(words: tuple[Any, ...]) -> None:
+def test_invalid_progress_is_rejected(words: tuple[Any, ...]) -> None:
     """Numbers are finite and not negative, a note has at most 256 characters."""
     with pytest.raises(InvalidArgument, match="progress"):
         context().progress(*words)
 
 
-def test_a_progress_is_what_was_said() -> None:
+def test_progress_keeps_reported_values() -> None:
     """``done`` may exceed ``total``; integers become floats."""
     said: list[Progress] = []
     here = context(lambda _, progress: said.append(progress))

@@ -34,7 +34,7 @@ def start_workflow(app: App) -> None:
 
 
 @pytest.mark.parametrize("server", [None, "postgresql", "mariadb"])
-def test_plain_tasks_send_the_same_statements(server: str | None, tmp_path: Path) -> None:
+def test_workflows_add_no_sql_to_ordinary_tasks(server: str | None, tmp_path: Path) -> None:
     """In SQL a plain task's statements are as many beside a workflow as without, and none is about stages."""
     sent: list[str] = []
     if server is None:
@@ -74,7 +74,7 @@ def note_statements(store: Any, sent: list[str]) -> None:
     store._engine._transaction = noted
 
 
-def test_plain_tasks_send_the_same_commands(tmp_path: Path) -> None:
+def test_workflows_add_no_redis_commands_to_ordinary_tasks(tmp_path: Path) -> None:
     """On Redis a plain task's scripts run the same commands beside a workflow as without."""
     app = App(redis_server().url(f"{tmp_path.name}cost:"))
     life(app.store)

@@ -171,7 +171,7 @@ def test_the_same_key_is_the_same_workflow(shop: Shop) -> None:
     assert shop.ran == ["fetch", "charge"]
 
 
-def test_a_start_that_broke_off_is_completed_by_the_same_call(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_start_is_completed_on_retry(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of more than 1,000 steps some may be stored when the caller dies; the same call with its key stores the rest."""
 
     def start() -> Any:
@@ -196,9 +196,7 @@ def test_a_start_that_broke_off_is_completed_by_the_same_call(shop: Shop, monkey
         assert run.result(PATIENCE) == 1500
 
 
-def test_a_small_start_that_broke_off_on_a_cluster_is_completed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_cluster_start_is_completed_on_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a cluster any start may break off between two slots; the same call with its key stores what is missing."""
     shop = Shop("redis-cluster", tmp_path)
     store: Any = shop.app.store
@@ -226,7 +224,7 @@ def test_a_small_start_that_broke_off_on_a_cluster_is_completed(
 
 
 @pytest.mark.parametrize("options", [{}, {"key": "big"}, {"key": "big", "key_ttl": 3600}], ids=["", "key", "key_ttl"])
-def test_a_start_without_room_leaves_the_queue_to_others(shop: Shop, options: Any) -> None:
+def test_start_into_full_queue_stores_nothing(shop: Shop, options: Any) -> None:
     """A start of which only a part fits raises QueueFull and takes no room; the same call starts it when there is."""
 
     def start() -> Any:
@@ -244,7 +242,7 @@ def test_a_start_without_room_leaves_the_queue_to_others(shop: Shop, options: An
 
 
 @pytest.mark.parametrize("options", [{}, {"key_ttl": "2d"}], ids=["", "key_ttl"])
-def test_a_key_is_one_workflow_whatever_its_labels(shop: Shop, options: Any) -> None:
+def test_labels_do_not_affect_workflow_idempotency(shop: Shop, options: Any) -> None:
     """With other headers, tags and timeouts of the workflow and its steps it is the same one; other steps conflict."""
 
     def start(label: str, order: int = 7, **of_step: Any) -> Any:
@@ -258,7 +256,7 @@ def test_a_key_is_one_workflow_whatever_its_labels(shop: Shop, options: Any) -> 
     assert conflict.value.differs == ("steps",)
 
 
-def test_a_start_without_room_leaves_the_transaction_as_it_was(tmp_path: Path) -> None:
+def test_start_into_full_queue_preserves_transaction(tmp_path: Path) -> None:
     """In a user's transaction, too, a start of which only a part fits is undone as a whole, and nothing else is."""
     shop = Shop("memory", tmp_path)
     shop.app._store = open_store(f"sqlite:///{tmp_path}/q.db")
@@ -271,7 +269,7 @@ def test_a_start_without_room_leaves_the_transaction_as_it_was(tmp_path: Path) -
         assert [task.id for task in shop.app.tasks()] == [kept.id]
 
 
-def test_returned_steps_without_room_leave_the_queue_to_others(shop: Shop) -> None:
+def test_returned_steps_exceeding_queue_limit_are_not_stored(shop: Shop) -> None:
     """A handler that returns more steps than the queue has room for fails, and no step of it stays there."""
 
     @shop.app.task(name="album", retry=Retry(max_attempts=1))
@@ -312,7 +310,7 @@ def test_a_handler_runs_once_though_its_steps_are_stored_at_the_third_try(shop: 
     assert len([*shop.app.tasks(handler=shop.resize.name)]) == 2
 
 
-def test_a_misfit_among_results_is_dead(shop: Shop) -> None:
+def test_mismatched_result_fails_next_step(shop: Shop) -> None:
     """A result that is not what the next handler takes makes that step dead, and its workflow fails for that reason."""
     wrong: Any = shop.fetch.step(7)
     with shop.app.worker():
@@ -321,7 +319,7 @@ def test_a_misfit_among_results_is_dead(shop: Shop) -> None:
             run.result(PATIENCE)
 
 
-def test_results_that_are_too_much_for_one_step_are_dead(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_input_results_fail_step(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     """More bytes of results than a step may take make it dead, and the reason says how many there are."""
     monkeypatch.setattr("taskmq.worker.workflows.MAX_ARGUMENTS", 1000)
     with shop.app.worker(concurrency=4):
@@ -404,7 +402,7 @@ def _retried(settle: Any) -> Any:
 
 
 @pytest.mark.parametrize("server", ["postgresql", "mariadb"])
-def test_a_database_from_before_there_were_workflows(server: str) -> None:
+def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
     """Plain tasks run as before, and a start says what to do; when that is done it works."""
     side = shared(server)
     place = side.place()

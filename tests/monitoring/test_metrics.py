@@ -59,7 +59,7 @@ def value(text: str, line: str) -> float:
     return float(next(one.removeprefix(line) for one in text.splitlines() if one.startswith(line + " ")))
 
 
-def test_metrics_say_what_has_happened(scraped: str) -> None:
+def test_metrics_count_attempts_and_task_states(scraped: str) -> None:
     """Attempts are counted by handler and outcome, from 0 on, with how long they ran; tasks of the store by state."""
     handlers = dict(re.findall(r'handler="([^"]*\.(send|never))"', scraped))
     send, never = (next(full for full, short in handlers.items() if short == one) for one in ("send", "never"))
@@ -75,7 +75,7 @@ def test_metrics_say_what_has_happened(scraped: str) -> None:
     assert value(scraped, "taskmq_workers") == 1
 
 
-def test_what_a_store_refuses_is_not_published() -> None:
+def test_failed_publish_is_not_counted() -> None:
     """A publish that fails counts as none."""
     registry = CollectorRegistry()
     with App("memory://") as app:
@@ -88,7 +88,7 @@ def test_what_a_store_refuses_is_not_published() -> None:
     assert value(generate_latest(registry).decode(), line) == 1
 
 
-def test_names_are_as_prometheus_wants_them(scraped: str) -> None:
+def test_metric_names_pass_promtool(scraped: str) -> None:
     """``promtool check metrics`` has nothing to say."""
     assert promtool("check", "metrics", stdin=scraped.encode()) == ""
 
@@ -100,7 +100,7 @@ def test_alerts_go_off_when_they_should() -> None:
 
 
 @pytest.mark.parametrize("file", ["alerts.yaml", "grafana.json"])
-def test_what_rules_and_pictures_ask_for_is_exported(scraped: str, file: str) -> None:
+def test_metrics_used_by_alerts_and_panels_are_exported(scraped: str, file: str) -> None:
     """Each metric that an alert or a panel names is one of ours."""
     text = (MONITORING / file).read_text(encoding="utf-8")
     named = set(re.findall(r"taskmq_[a-z_]+", text))

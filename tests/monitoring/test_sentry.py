@@ -50,7 +50,7 @@ def test_a_dead_task_is_one_event(events: list[dict[str, Any]], every: bool, cou
     assert event["contexts"]["task"] == {"id": task.id, "attempt": 2, "partition": None}
 
 
-def test_a_task_that_declares_itself_dead(events: list[dict[str, Any]]) -> None:
+def test_dead_signal_is_reported_with_reason(events: list[dict[str, Any]]) -> None:
     """A handler that gives up without an exception is told by its reason."""
     with App("memory://") as app:
         instrument(app)

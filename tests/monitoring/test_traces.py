@@ -93,7 +93,7 @@ def test_a_trace_goes_from_enqueue_to_run(
     }
 
 
-def test_a_key_means_one_task_whatever_the_trace(
+def test_trace_does_not_affect_idempotency(
     spans: tuple[list[Any], str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The same key, published in two traces, is one task and no conflict."""
@@ -123,7 +123,7 @@ def test_log_records_name_the_span(
     assert (record.trace_id, record.span_id) == (run.trace_id.hex(), run.span_id.hex())  # type: ignore[attr-defined]
 
 
-def test_whatever_is_carried_goes_along_with_each_task() -> None:
+def test_carrier_headers_propagate_to_tasks() -> None:
     """A carrier's headers are in every message but those that have one of them, or no room; steps have them, too."""
     app = App("memory://")
     app.carry(lambda messages: nullcontext({"user": "kim"}))

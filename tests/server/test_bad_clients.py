@@ -49,7 +49,7 @@ def until_closed(made: socket.socket) -> bytes:
 HEAD = b"GET /healthz HTTP/1.1\r\nHost: x\r\n"
 
 
-def test_a_head_that_never_ends_is_not_waited_for(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_request_headers_time_out(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection is closed, whether it is its first request or its second."""
     monkeypatch.setattr(protocols, "HEADER_SECONDS", 0.2)
     with line(server) as made:
@@ -63,7 +63,7 @@ def test_a_head_that_never_ends_is_not_waited_for(server: Running, monkeypatch: 
 @pytest.mark.parametrize(
     "lines", [b"x: y\r\n" * 100, b"x: %b\r\n" % (b"y" * 8200), b"x: " + b"y" * 900_000], ids=["101", "8 KiB", "endless"]
 )
-def test_more_or_longer_header_lines_are_refused(server: Running, lines: bytes) -> None:
+def test_excessive_headers_are_rejected(server: Running, lines: bytes) -> None:
     """More than 100 header lines or one above 8 KiB get 431 or a closed connection; exactly 100 lines are fine."""
     with line(server) as made:
         try:
@@ -80,21 +80,21 @@ def test_more_or_longer_header_lines_are_refused(server: Running, lines: bytes) 
 @pytest.mark.parametrize(
     "bad", [b"x: a\rb\r\n", b"x: a\x00b\r\n", b"x : a\r\n", b"Content-Length: 1\r\nContent-Length: 2\r\n"]
 )
-def test_headers_that_could_be_read_in_two_ways_are_refused(server: Running, bad: bytes) -> None:
+def test_ambiguous_headers_are_rejected(server: Running, bad: bytes) -> None:
     """Stray control characters, a space before the colon and two lengths are answered with 400."""
     with line(server) as made:
         made.sendall(HEAD + bad + b"\r\n")
         assert until_closed(made).startswith(b"HTTP/1.1 400")
 
 
-def test_a_header_of_the_caller_does_not_reach_the_answer(server: Running) -> None:
+def test_request_id_cannot_inject_response_header(server: Running) -> None:
     """A Request-Id with an encoded line break is replaced, and adds no header to the answer."""
     injected = server.http.get("/v1/tasks", headers={"Request-Id": "a%0d%0aSet-Cookie: x=1"})
     assert "set-cookie" not in injected.headers
     assert len(injected.headers["request-id"]) == 32
 
 
-def test_a_body_that_stops_is_not_waited_for(tmp_path: Path) -> None:
+def test_stalled_body_times_out(tmp_path: Path) -> None:
     """A request whose body stops half-way is answered with 400."""
     with running(tmp_path, body_idle=0.2) as own, line(own) as made:
         made.sendall(
@@ -104,7 +104,7 @@ def test_a_body_that_stops_is_not_waited_for(tmp_path: Path) -> None:
         assert until_closed(made).startswith(b"HTTP/1.1 400")
 
 
-def test_a_body_that_trickles_is_not_waited_for(tmp_path: Path) -> None:
+def test_slow_body_times_out(tmp_path: Path) -> None:
     """A request whose body comes byte by byte is answered with 400 long before its end."""
     with running(tmp_path, body_idle=0.5) as own, line(own) as made:
         made.sendall(
@@ -128,7 +128,7 @@ def test_a_flood_of_pings_ends_a_connection(server: Running) -> None:
         assert worker.closed() == (1008, "PING_FLOOD")
 
 
-def test_a_worker_that_never_reads_is_let_go(tmp_path: Path) -> None:
+def test_non_reading_worker_is_disconnected(tmp_path: Path) -> None:
     """Its connection is closed once its answers cannot be written, and the server goes on serving others."""
     with running(tmp_path, write_stall=0.3, heartbeat_timeout=60.0) as own, line(own, room=4096) as made:
         uri = parse_uri(f"ws://{LOOPBACK}:{own.port}/v1/workers/connect")
@@ -165,7 +165,7 @@ def until_gone(own: Running) -> bool:
     return not own.application.hub.connections
 
 
-def test_sixty_four_requests_without_an_answer_are_the_most_that_is_read(tmp_path: Path) -> None:
+def test_server_reads_at_most_64_pending_requests(tmp_path: Path) -> None:
     """While the database hangs, the 65th message waits in the socket; afterwards each gets its answer."""
     with running(tmp_path, store_timeout=20.0) as own, Socket(own) as worker:
         worker.hello()
@@ -190,9 +190,7 @@ def test_sixty_four_requests_without_an_answer_are_the_most_that_is_read(tmp_pat
 
 
 @pytest.mark.parametrize(("path", "size"), [("/v1/tasks", 1_048_577), ("/v1/tasks:batch", 8 * 1_048_576 + 1)])
-def test_who_sends_a_body_to_its_end_gets_the_answer_that_it_is_too_large(
-    server: Running, path: str, size: int
-) -> None:
+def test_oversized_body_gets_413_instead_of_reset(server: Running, path: str, size: int) -> None:
     """A caller who reads only after sending everything receives the 413, and not a reset connection."""
     for _ in range(5):
         with closing(http.client.HTTPConnection(LOOPBACK, server.port, timeout=10)) as made:

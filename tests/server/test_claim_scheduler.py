@@ -46,7 +46,7 @@ def node(conns: list[Conn], eager: bool, slots: int = 4, *, every: bool = False)
 
 
 @pytest.mark.parametrize(("every", "turns"), [(False, "AB" * 50), (True, "AB" * 4 + "A" * 92)])
-def test_u1_one_connection_beside_a_hundred_has_its_turns(eager: bool, every: bool, turns: str) -> None:
+def test_u1_single_connection_is_not_starved_by_hundred(eager: bool, every: bool, turns: str) -> None:
     """With one slot, the single connection of B alternates with those of A; where every claim counts, four times."""
     n = node(many("A", 100, 50) + many("B", 1), eager, slots=1, every=every)
     n.run(1.0)
@@ -97,7 +97,7 @@ def test_u6_queues_take_turns_and_connections_within_them(eager: bool) -> None:
     assert n.starts() == ["c1", "c4", "c2", "c4", "c3", "c4", "c1", "c4"]
 
 
-def test_u7_a_connection_that_finds_something_goes_on(eager: bool) -> None:
+def test_u7_successful_claims_are_not_throttled_by_default(eager: bool) -> None:
     """Only where every claim counts, its fifth one within a second starts when the next second begins."""
     n = node([Conn("c", "A")], eager)
     n.run(2.0)
@@ -107,7 +107,7 @@ def test_u7_a_connection_that_finds_something_goes_on(eager: bool) -> None:
     assert n.times("Start", "c") == [0.0, 0.01, 0.02, 0.03, 1.0, 1.01, 1.02, 1.03]
 
 
-def test_a_connection_looks_in_vain_four_times_a_second_and_once_more_for_each_task() -> None:
+def test_empty_claims_are_limited_to_four_per_second() -> None:
     """Whatever may have let others go wakes it four times; a task that arrives always does, at once."""
     n = quiet()
     n.at(0.0, lambda: n.claim(Conn("c", "A")))
@@ -120,7 +120,7 @@ def test_a_connection_looks_in_vain_four_times_a_second_and_once_more_for_each_t
     assert n.times("Start", "c") == [0.0, 0.1, 0.2, 0.3, 0.85]
 
 
-def test_a_task_wakes_those_who_can_run_it() -> None:
+def test_task_wakes_only_claims_with_its_handler() -> None:
     """A claim without its handler stays parked, and what is known of its emptiness stays known."""
     n = quiet()
     n.claim(Conn("c1", "A", caps=frozenset({"h1"})))
@@ -132,7 +132,7 @@ def test_a_task_wakes_those_who_can_run_it() -> None:
     assert n.starts() == ["c1", "c2", "c2"]
 
 
-def test_a_task_wakes_those_who_leave_out_others() -> None:
+def test_task_wakes_claims_that_exclude_other_handlers() -> None:
     """Who takes all but some handlers is woken by the rest, and not by those."""
     n = quiet()
     n.claim(Conn("c", "A", caps=AllBut({("h1", "")})))
@@ -144,7 +144,7 @@ def test_a_task_wakes_those_who_leave_out_others() -> None:
         assert len(n.starts()) == (1 if handler == "h1" else 2)
 
 
-def test_a_claim_that_got_less_than_it_had_room_for_has_emptied_its_queue() -> None:
+def test_partial_claim_marks_queue_empty() -> None:
     """The next one waits for a task without asking, and is woken by it."""
     pool, (first,) = pool_with("c")
     pool.poll(0.0)
@@ -161,7 +161,7 @@ def quiet(pool: ClaimPool | None = None) -> Node:
     return Node(pool or ClaimPool(), store=lambda _: 0, again=False)
 
 
-def test_u8_a_zero_answer_is_shared_for_a_cycle_and_then_asked_again() -> None:
+def test_u8_empty_result_is_cached_for_one_cycle() -> None:
     """A second claim on an empty queue asks the store only when the first one's empty answer is a second old."""
     n = quiet()
     n.at(0.2, lambda: n.claim(Conn("c1", "A")))
@@ -175,7 +175,7 @@ def test_u8_a_zero_answer_is_shared_for_a_cycle_and_then_asked_again() -> None:
     ]
 
 
-def test_u9_a_wake_lets_a_parked_claim_look_again() -> None:
+def test_u9_wake_retries_parked_claim() -> None:
     """Its statement starts at the moment of the wake, and not at the end of the cycle."""
     n = quiet()
     n.at(0.2, lambda: n.claim(Conn("c1", "A")))
@@ -190,7 +190,7 @@ def test_u9_a_wake_lets_a_parked_claim_look_again() -> None:
     assert n.log == [(0.2, "Start", "c1"), (0.5, "Start", "c1"), (0.51, "Answer", "c1")]
 
 
-def test_u10_a_zero_that_a_wake_overtook_proves_nothing() -> None:
+def test_u10_empty_result_racing_wake_is_discarded() -> None:
     """A statement during which something arrived is run again, and its empty answer is not remembered."""
     n = quiet()
     n.at(0.2, lambda: n.claim(Conn("c1", "A")))
@@ -201,7 +201,7 @@ def test_u10_a_zero_that_a_wake_overtook_proves_nothing() -> None:
 
 
 @pytest.mark.parametrize("other", [Conn("c2", "A", caps=frozenset({"h2"})), Conn("c2", "A", rk=True)])
-def test_u11_a_zero_is_for_exactly_its_capabilities(other: Conn) -> None:
+def test_u11_empty_result_is_cached_per_capability_set(other: Conn) -> None:
     """A claim with another capability, or with support for resource keys, asks the store itself."""
     n = quiet()
     n.claim(Conn("c1", "A"))
@@ -210,7 +210,7 @@ def test_u11_a_zero_is_for_exactly_its_capabilities(other: Conn) -> None:
     assert n.starts() == ["c1", "c2"]
 
 
-def test_u12_one_statement_answers_all_with_its_key() -> None:
+def test_u12_identical_claims_share_one_statement() -> None:
     """Two equal claims on an empty queue cost one statement, and both are answered when the cycle ends."""
     n = quiet()
     n.claim(Conn("c1", "A"))
@@ -219,7 +219,7 @@ def test_u12_one_statement_answers_all_with_its_key() -> None:
     assert n.log == [(0.0, "Start", "c1"), (1.0, "Empty", "c1"), (1.0, "Empty", "c2")]
 
 
-def test_a_statement_answers_those_that_ask_for_the_same() -> None:
+def test_identical_claims_are_batched_in_arrival_order() -> None:
     """Up to a hundred tasks in all, by arrival; whoever got none waits as after a statement of his own."""
     pool = ClaimPool()
     ids = []
@@ -267,7 +267,7 @@ def pool_with(*conns: str, app: str = "A") -> tuple[ClaimPool, list[int]]:
     return pool, ids
 
 
-def test_u13_what_was_claimed_for_a_connection_that_is_gone_goes_back() -> None:
+def test_u13_tasks_of_closed_connection_are_released() -> None:
     """The tasks that its statement brings are released, and its slot is free."""
     pool, (claim,) = pool_with("c1")
     assert pool.poll(0.0) == [Start(claim)]
@@ -276,14 +276,14 @@ def test_u13_what_was_claimed_for_a_connection_that_is_gone_goes_back() -> None:
     assert (pool.in_flight, pool.pending) == (0, 0)
 
 
-def test_u14_a_node_takes_128_claims_and_one_a_connection() -> None:
+def test_u14_claims_are_limited_per_node_and_connection() -> None:
     """The 129th claim of a node and the second one of a connection are refused, each with its own code."""
     pool, _ = pool_with(*(f"c{i}" for i in range(128)))
     assert pool.request(0.0, "c128", "B", "ns", ["q"], ["h"], False, 1) == Rejected("NODE_CLAIMS")
     assert pool.request(0.0, "c0", "A", "ns", ["q"], ["h"], False, 1) == Rejected("CLAIM_PENDING")
 
 
-def test_u15_a_shutdown_cancels_what_waits_and_finishes_what_flies() -> None:
+def test_u15_shutdown_cancels_queued_and_finishes_running_claims() -> None:
     """Claims in line are cancelled, those whose statement runs are answered, and new ones are refused."""
     pool, ids = pool_with(*"abcdef", app="")
     assert pool.poll(0.0) == [Start(claim) for claim in ids[:4]]
@@ -294,7 +294,7 @@ def test_u15_a_shutdown_cancels_what_waits_and_finishes_what_flies() -> None:
     assert pool.request(0.02, "g", "g", "ns", ["q"], ["h"], False, 1) == Rejected("SHUTTING_DOWN")
 
 
-def test_u16_a_wake_reaches_the_lanes_that_have_its_queue() -> None:
+def test_u16_wake_reaches_only_claims_on_its_queue() -> None:
     """A wake for queue b restarts the claim on a and b, and not the one on a alone."""
     n = quiet()
     n.claim(Conn("c1", "A", ("a", "b")))
@@ -307,7 +307,7 @@ def test_u16_a_wake_reaches_the_lanes_that_have_its_queue() -> None:
     assert n.starts() == ["c1", "c2", "c1"]
 
 
-def test_a_failed_statement_frees_its_slot_and_teaches_nothing() -> None:
+def test_failed_statement_frees_slot_and_is_not_cached() -> None:
     """The next claim starts at once, and the queue is not taken for empty."""
     pool, (first, second) = pool_with("c1", "c2")
     pool.poll(0.0)
@@ -316,7 +316,7 @@ def test_a_failed_statement_frees_its_slot_and_teaches_nothing() -> None:
     assert pool.cached == 0
 
 
-def test_leaving_and_coming_back_wins_no_turns() -> None:
+def test_reconnecting_does_not_bypass_claim_throttle() -> None:
     """What is claimed for a connection that has left counts as nothing found: four times a second."""
     pool = ClaimPool()
     for i in range(6):

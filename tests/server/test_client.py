@@ -111,7 +111,7 @@ def test_queues_are_managed(own: Running) -> None:
         assert api.delete_queue(queue.queue_id)
 
 
-def test_schedules_are_made_and_steered(own: Running) -> None:
+def test_schedules_are_created_and_managed(own: Running) -> None:
     """Durations are seconds or timedelta, times datetimes; a definition that was shown may be sent again."""
     noon = datetime(2029, 1, 1, 12, tzinfo=UTC)
     task = {"queue": "initial", "handler": "h", "timeout": 5, "deadline": timedelta(minutes=1)}
@@ -162,13 +162,13 @@ def test_wrong_types_fail_before_anything_is_sent(priority: Any) -> None:
     ],
     ids=str,
 )  # fmt: skip
-def test_what_cannot_be_right_is_not_sent(wrong: dict[str, Any]) -> None:
+def test_invalid_input_is_not_sent(wrong: dict[str, Any]) -> None:
     """Wrong types, payloads that are no JSON and bad keys raise InvalidArgument, though no server is there."""
     with Client(f"http://{LOOPBACK}:9", NOBODY) as api, pytest.raises(InvalidArgument):
         api.submit_task(**{"key": "k", "queue": "q", "handler": "h", **wrong})
 
 
-def test_what_is_as_it_is_anyway_is_not_sent() -> None:
+def test_default_options_are_omitted() -> None:
     """Options at their defaults are left out of new tasks and queues, but not out of a change."""
     retry = {"backoff": "exponential", "base": 1, "cap": 300, "jitter": True}
     task = {"priority": 0, "payload": None, "max_attempts": 3, "handler_version": "v1", "payload_version": "v1"}
@@ -179,7 +179,7 @@ def test_what_is_as_it_is_anyway_is_not_sent() -> None:
     assert json.loads(calls.update_queue("0" * 32, None, {"weight": 1}).body or b"") == {"weight": 1}
 
 
-def test_naive_times_and_what_json_has_not_are_refused() -> None:
+def test_naive_datetime_and_non_json_payload_are_rejected() -> None:
     """A time without a zone and a set as payload raise InvalidArgument; the same call with a zone is sent."""
     token = "tmq_" + "0" * 16 + "_" + "a" * 43
     with Client(f"http://{LOOPBACK}:9", Credentials(token=token)) as api:
@@ -193,7 +193,7 @@ def test_naive_times_and_what_json_has_not_are_refused() -> None:
             )
 
 
-def test_an_answer_that_trickles_is_given_up() -> None:
+def test_slow_response_times_out() -> None:
     """A call ends when its timeout is over, though the server says a little all the time and never ends."""
     over = threading.Event()
 
@@ -277,7 +277,7 @@ def test_a_worker_runs_retries_and_gives_up(own: Running) -> None:
         assert worker.drain(0.0)
 
 
-def test_the_last_word_of_a_handler_s_progress_is_kept(own: Running) -> None:
+def test_final_progress_is_stored(own: Running) -> None:
     """What a handler says within a second of its last report is in the store with its end."""
     with client(own) as api:
         worker = Worker(api, ["initial"])
@@ -295,7 +295,7 @@ def test_the_last_word_of_a_handler_s_progress_is_kept(own: Running) -> None:
     assert info.progress == Progress(3, 3)
 
 
-def test_tokens_are_made_listed_and_ended(own: Running) -> None:
+def test_tokens_are_created_listed_and_revoked(own: Running) -> None:
     """A new token opens what it was made for, is listed as ended once revoked, and shows its secret to nobody."""
     secret, _ = own.grant(Grant("tokens:manage"), Grant("tasks:read"), environment=own.environment)
     with Client(own.url, own.credentials(secret)) as api:
@@ -314,7 +314,7 @@ def test_tokens_are_made_listed_and_ended(own: Running) -> None:
             api.create_token("text", "tasks:read")
 
 
-def test_a_worker_keeps_its_session_over_a_broken_line(own: Running) -> None:
+def test_worker_keeps_session_after_disconnect(own: Running) -> None:
     """A task whose worker loses its connection succeeds in its first attempt."""
     running, go_on = threading.Event(), threading.Event()
     with client(own) as api:
@@ -350,7 +350,7 @@ def test_a_worker_with_a_wrong_token_stops(own: Running) -> None:
         assert isinstance(worker._failure, Unauthenticated)
 
 
-def test_the_asynchronous_twins_do_the_same(own: Running) -> None:
+def test_async_client_and_worker_run_task(own: Running) -> None:
     """AsyncClient and AsyncWorker submit, run and list a task."""
 
     async def scenario() -> None:

@@ -132,7 +132,7 @@ def test_the_documented_start_works_for_every_team(migrated: Path, monkeypatch: 
     assert (code, "--namespace c" in err) == (4, True)
 
 
-def test_addresses_that_others_reach_need_tls(migrated: Path) -> None:
+def test_public_address_requires_tls(migrated: Path) -> None:
     """A server does not listen on 0.0.0.0 without TLS, nor start with a bad address or database URL."""
     assert run(migrated, "server", "--http-addr", "0.0.0.0:0")[0] == 2
     assert run(migrated, "server", "--http-addr", "nonsense")[0] == 2
@@ -189,7 +189,7 @@ def test_server_does_not_log_the_internal_requests_of_the_dashboard(
     assert "HTTP Request" not in capfd.readouterr().err
 
 
-def test_tokens_are_made_replaced_and_ended(migrated: Path) -> None:
+def test_tokens_are_created_rotated_and_revoked(migrated: Path) -> None:
     """A token has the scopes that were named, or fewer, a rotated one an end; a revoked one cannot be rotated."""
     file, again = migrated / "c.json", migrated / "r.json"
     assert run(migrated, "admin", "bootstrap", *PLACE, "--output", str(file))[0] == 0
@@ -251,7 +251,7 @@ def test_applications_namespaces_and_environments_are_made_once(migrated: Path) 
     assert [run(migrated, *create, owner)[0] for owner in ("payer", "nobody")] == [4, 5]
 
 
-def test_environments_and_namespaces_are_deleted_from_the_inside(migrated: Path) -> None:
+def test_environments_are_deleted_before_their_namespace(migrated: Path) -> None:
     """A namespace goes after its environments, an environment with its tokens, and what is gone is not found."""
     output = ("--output", str(migrated / "a.json"))
     assert run(migrated, "admin", "bootstrap", *PLACE, *output)[0] == 0

@@ -24,7 +24,7 @@ from tests.server.test_http import JSON, TASK, error
 KEY = {"Idempotency-Key": "k"}
 
 
-def test_the_first_failing_check_answers(tmp_path: Path) -> None:
+def test_first_failing_check_determines_status(tmp_path: Path) -> None:
     """404 path, 405, 401, 403 scope, 429, 415, 400, 404 resource, 403 queue, 412, 409."""
     with running(tmp_path, request_rate=0.001, request_burst=20) as own:
         reader, _ = own.grant(Grant("tasks:read"))
@@ -58,7 +58,7 @@ def test_the_first_failing_check_answers(tmp_path: Path) -> None:
             assert int(answer.headers["Retry-After"]) >= details["retry_after_ms"] / 1000 > 0
 
 
-def test_metrics_are_for_this_machine_or_the_operator(tmp_path: Path) -> None:
+def test_remote_metrics_require_operator_token(tmp_path: Path) -> None:
     """From another machine they need the operator's token; that of an application does not open them."""
     with running(tmp_path, metrics_token="m" * 20, trusted_proxies=("127.0.0.1",)) as own:
         away = {"X-Forwarded-For": "203.0.113.7"}
@@ -72,13 +72,13 @@ def test_metrics_are_for_this_machine_or_the_operator(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["Forwarded", "X-Forwarded-For", "X-Real-IP", "Via"])
-def test_metrics_are_not_for_whom_a_proxy_of_this_machine_brings(server: Running, name: str) -> None:
+def test_proxied_metrics_request_is_not_local(server: Running, name: str) -> None:
     """Also where no proxy is trusted: its own address is that of this machine."""
     with server.client(None) as http:
         assert error(http.get("/metrics", headers={name: "203.0.113.7"}))[:2] == (401, "UNAUTHENTICATED")
 
 
-def test_an_idle_connection_outlives_a_load_balancer_s_interest(server: Running) -> None:
+def test_keepalive_exceeds_load_balancer_idle_timeout(server: Running) -> None:
     """It would send a request into a connection that is being closed; it gives one up itself after 60 s."""
     assert server.server.config.timeout_keep_alive > 60
 
@@ -97,7 +97,7 @@ def test_a_node_that_drains_is_not_ready_and_takes_nothing(alone: Running) -> No
     assert caught.value.response.status_code == 503
 
 
-def test_what_another_namespace_has_is_not_there(server: Running) -> None:
+def test_other_namespace_resources_return_404(server: Running) -> None:
     """Its tasks and queues are answered with 404 to whatever is asked of them, and lists stay empty."""
     secret, _ = server.grant(namespace="another", application="app")
     made = server.submit("theirs")
@@ -119,7 +119,7 @@ def test_what_another_namespace_has_is_not_there(server: Running) -> None:
         assert http.get("/v1/tasks", params={"queue_id": made["queue_id"]}).json()["data"]["items"] == []
 
 
-def test_a_writing_call_is_repeated_while_the_store_is_away(own: Running) -> None:
+def test_write_is_retried_during_store_outage(own: Running) -> None:
     """The client's submit succeeds once the store is back, and makes one task."""
     with Client(own.url, own.credentials()) as api, faulty(own) as store:
         store.fail("publish")
@@ -198,9 +198,7 @@ def test_progress_is_answered_like_a_renewal(own: Running, worker: Socket) -> No
         ("nonsense", {}, "type"),
     ],
 )
-def test_bad_messages_are_refused_with_their_place(
-    server: Running, kind: str, fields: dict[str, Any], place: str
-) -> None:
+def test_invalid_message_error_names_field(server: Running, kind: str, fields: dict[str, Any], place: str) -> None:
     """The error names the faulty field, and the connection goes on."""
     with Socket(server) as worker:
         worker.hello()
@@ -231,7 +229,7 @@ def test_messages_are_as_strict_as_bodies(server: Running) -> None:
         assert worker.closed()[0] == 1007
 
 
-def test_a_hello_that_cannot_be_read_may_be_said_again(server: Running) -> None:
+def test_invalid_hello_can_be_retried(server: Running) -> None:
     """A faulty field leaves the connection open; an unknown version of the protocol closes it."""
     with Socket(server) as worker:
         assert worker.hello(capacity=0)["field"] == "capacity"
@@ -243,7 +241,7 @@ def test_a_hello_that_cannot_be_read_may_be_said_again(server: Running) -> None:
         assert worker.closed() == (1008, "UNSUPPORTED_PROTOCOL")
 
 
-def test_text_of_another_form_is_refused_in_words(own: Running) -> None:
+def test_pattern_errors_do_not_show_regex(own: Running) -> None:
     """Every pattern of a request or a worker's message has them, and no answer shows a regular expression."""
     kinds = [route.body for route in ROUTES if route.body is not None] + list(KINDS.values())
     shown = json.dumps(msgspec.json.schema_components(kinds))

@@ -76,7 +76,7 @@ def test_two_changes_of_a_queue_are_merged(server: Running) -> None:
     assert (stats.config.weight, stats.config.max_running) == (7, 5)
 
 
-def test_of_two_changes_of_one_revision_one_wins(server: Running) -> None:
+def test_concurrent_updates_of_one_revision_conflict(server: Running) -> None:
     """The other one is told that the queue has changed."""
     queue_id = queue_of(server, "matched")["queue_id"]
     calls = patches(server, queue_id, **{"If-Match": '"1"'})
@@ -101,7 +101,7 @@ def test_a_late_change_does_not_undo_a_newer_one(kind: str, tmp_path: Path) -> N
         assert known.settings.weight == 9
 
 
-def test_two_requests_to_cancel_are_both_answered(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_cancels_both_succeed(server: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both see that nobody has asked yet; the first one's reason stays."""
     with Socket(server) as worker:
         worker.hello()
@@ -121,7 +121,7 @@ def test_two_requests_to_cancel_are_both_answered(server: Running, monkeypatch: 
             assert sessions.cancel_requests(connection, [task_id])[task_id][1] == "first"
 
 
-def test_two_first_commands_for_one_application(server: Running, tmp_path: Path) -> None:
+def test_concurrent_bootstraps_both_succeed(server: Running, tmp_path: Path) -> None:
     """Neither refuses the other: what the first one makes the second one finds, and both have a token."""
     words = ["bootstrap", "--application", "crossed", "--namespace", "crossed", "--environment", "e", "--queue", "q"]
     words += ["--output", str(tmp_path / "new.json"), "--database", server.settings.database_url]
@@ -133,7 +133,7 @@ def test_two_first_commands_for_one_application(server: Running, tmp_path: Path)
         assert answer.result(20).exit_code == 0, answer.result().output
 
 
-def test_a_token_is_not_replaced_while_it_is_revoked(server: Running, tmp_path: Path) -> None:
+def test_token_is_not_rotated_during_revocation(server: Running, tmp_path: Path) -> None:
     """Its scopes do not live on in a token that nobody knows of."""
     with server.database.write() as connection:
         made = tenants.make_token(connection, server.environment, "old", [Grant("tasks:read")], None)

@@ -67,7 +67,7 @@ def queue_lock(own: Running, queue_id: str) -> str:
     return f"SELECT * FROM taskmq_queues WHERE name='{queue_id}' AND namespace='{own.environment}' FOR UPDATE"
 
 
-def test_renewals_do_not_wait_for_a_lock_on_the_line(own: Running) -> None:
+def test_renewals_do_not_wait_for_queue_lock(own: Running) -> None:
     """What holds up every claim, start and finish of a queue holds up no renewal, not even of started tasks."""
     with Socket(own) as worker, Socket(own) as other:
         worker.hello()
@@ -103,7 +103,7 @@ def test_a_lock_on_the_tasks_table_delays_no_heartbeat(own: Running) -> None:
 
 
 @pytest.mark.parametrize("server", ["postgresql"], indirect=True, scope="module")  # elsewhere starts lock the queue
-def test_a_start_that_meets_a_reaper_is_too_late(own: Running) -> None:
+def test_start_racing_reaper_is_rejected(own: Running) -> None:
     """Starts of plain tasks do not take their queue's lock on PostgreSQL; the row's own lock keeps the two apart."""
     with Socket(own) as worker:
         worker.hello()
@@ -249,7 +249,7 @@ def test_connections_that_are_spread_ten_to_one_win_no_turns(own: Running, tmp_p
         assert len({app for app, _ in pool.turns}) == 2
 
 
-def test_an_application_whose_claims_hang_holds_nobody_back(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_claims_do_not_block_other_applications(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not even when more of its claims and finishes have timed out than there are threads."""
     apps = applications(own, {"C": 1, "D": 1}, 100)
     watch(own, slots=4)

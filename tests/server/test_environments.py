@@ -45,7 +45,7 @@ def staging(owner: Running) -> Running:
     return seen
 
 
-def test_who_manages_environments_ends_at_his_application(server: Running, owner: Running) -> None:
+def test_environment_management_is_limited_to_own_application(server: Running, owner: Running) -> None:
     """There he makes them and their tokens; those of another application are not there, nor any without the scope."""
     name = owner.http.get("/v1/tokens/self").json()["data"]["application"]
     manager = server.seen_by(*server.grant(Grant("tokens:manage"), application=name, namespace=name))
@@ -84,7 +84,7 @@ def test_who_manages_environments_ends_at_his_application(server: Running, owner
     manager.http.close()
 
 
-def test_an_environment_goes_with_all_that_belongs_to_it(owner: Running) -> None:
+def test_deleting_environment_removes_its_data(owner: Running) -> None:
     """An unfinished task keeps it as it is; later its token ends, and one of the same name is another, empty one."""
     staged = staging(owner)
     path = f"/v1/environments/{staged.environment}"
@@ -112,13 +112,13 @@ def test_an_environment_goes_with_all_that_belongs_to_it(owner: Running) -> None
     staged.http.close()
 
 
-def test_nobody_deletes_the_environment_of_his_own_token(owner: Running) -> None:
+def test_token_cannot_delete_own_environment(owner: Running) -> None:
     """The answer is 409, and the token still opens it."""
     assert error(owner.http.delete(f"/v1/environments/{owner.environment}"))[:2] == (409, "FAILED_PRECONDITION")
     assert owner.http.get(f"/v1/environments/{owner.environment}").status_code == 200
 
 
-def test_a_task_that_comes_in_meanwhile_keeps_its_environment(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_submit_prevents_environment_deletion(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever publishes between the look and the end has his task, and its queue takes further ones."""
     staged = staging(owner)
     store = staged.store
@@ -138,7 +138,7 @@ def test_a_task_that_comes_in_meanwhile_keeps_its_environment(owner: Running, mo
     staged.http.close()
 
 
-def test_a_namespace_is_its_application_s_until_it_is_deleted(server: Running, owner: Running) -> None:
+def test_namespace_belongs_to_application_until_deleted(server: Running, owner: Running) -> None:
     """It is made once, belongs to nobody else, stays while it has environments, and then its name is free."""
     http, name = owner.http, f"lab-{owner.environment}"
     first, again = (http.post("/v1/namespaces", json={"namespace": name}) for _ in range(2))
@@ -157,7 +157,7 @@ def test_a_namespace_is_its_application_s_until_it_is_deleted(server: Running, o
     rival.http.close()
 
 
-def test_the_audit_is_kept_for_so_many_days(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_entries_expire_after_retention(owner: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Older lines go, a batch at a time, and younger ones stay."""
     make(owner, READ)
     now, kept = SystemClock().now(), owner.application.node.settings.audit_days

@@ -36,7 +36,7 @@ def locked(own: Running) -> Iterator[None]:
         lock.execute("ROLLBACK")
 
 
-def test_what_was_claimed_for_a_dead_socket_goes_back_at_once(own: Running) -> None:
+def test_tasks_claimed_for_closed_socket_are_released(own: Running) -> None:
     """The next worker gets the task, still as its first attempt."""
     own.submit("k", max_attempts=1)
     with Socket(own) as worker:
@@ -68,7 +68,7 @@ def faulty(own: Running) -> Iterator[Faulty]:
     ("step", "answer"),
     [("start", {"type": "started", "attempt": 1}), ("finish", {"type": "finished", "state": "SUCCEEDED"})],
 )
-def test_a_step_whose_commit_was_not_answered_is_said_again(own: Running, step: str, answer: dict[str, Any]) -> None:
+def test_start_or_finish_with_unknown_commit_can_be_retried(own: Running, step: str, answer: dict[str, Any]) -> None:
     """The worker hears that the outcome is unknown, and the repeated start or finish gets the first one's answer."""
     made = own.submit("k")
     with Socket(own) as worker, faulty(own) as store:
@@ -88,7 +88,7 @@ def test_a_step_whose_commit_was_not_answered_is_said_again(own: Running, step: 
     assert own.task(made["task_id"])["attempt"] == 1
 
 
-def test_a_submit_whose_commit_was_not_answered_is_sent_again(own: Running) -> None:
+def test_submit_with_unknown_commit_can_be_retried(own: Running) -> None:
     """The caller hears that the outcome is unknown, and the second submit returns the task of the first."""
     with faulty(own) as store:
         store.lose_answers("publish")
@@ -104,7 +104,7 @@ def test_a_submit_whose_commit_was_not_answered_is_sent_again(own: Running) -> N
         assert (refused.status_code, refused.json()["error"]["details"]["outcome"]) == (503, "not_applied")
 
 
-def test_a_bug_and_a_store_that_hangs_have_names(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_and_timeout_have_distinct_codes(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """INTERNAL is not to be sent again, TIMEOUT is; callers and workers hear the same."""
     own.submit("k")
     with Socket(own) as worker, faulty(own) as store:
@@ -127,7 +127,7 @@ def test_a_bug_and_a_store_that_hangs_have_names(own: Running, monkeypatch: pyte
         store.heal()
 
 
-def test_a_hello_that_the_database_does_not_take_is_said_again_later(alone: Running) -> None:
+def test_database_error_on_hello_closes_with_retryable_code(alone: Running) -> None:
     """The worker hears why, and its connection is closed with a code after which it comes back."""
     node = alone.application.node
     node.settings = replace(node.settings, store_timeout=0.1)
@@ -164,7 +164,7 @@ def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
         assert own.task(task["task_id"])["attempt"] == 1
 
 
-def test_a_database_that_refuses_the_server_is_away() -> None:
+def test_database_auth_failure_is_reported_as_unavailable() -> None:
     """While its password is being changed, clients are told to try again, and nothing of the database."""
     known = as_api_error(ConfigError("postgresql://db: the server refuses this user"))
     assert (known.code, known.retryable, known.details["outcome"]) == ("UNAVAILABLE", True, "not_applied")

@@ -62,7 +62,7 @@ def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random,
 
 
 @pytest.mark.parametrize("seed", range(size(2, 8)))
-def test_no_request_is_answered_with_a_bug(server: Running, seed: int) -> None:
+def test_random_requests_never_cause_server_error(server: Running, seed: int) -> None:
     """Random requests to every route get a status that the document names for it, and none of 500 or above."""
     own, rng = server.tenant(f"generated-{seed}"), random.Random(seed)
     document = own.http.get("/openapi.json").json()

@@ -35,7 +35,7 @@ def post(own: Running, body: Any, key: str | None = "k", **headers: str) -> http
 TASK = {"queue": "initial", "handler": "h"}
 
 
-def test_every_answer_has_the_headers_of_the_contract(own: Running) -> None:
+def test_every_response_has_required_headers(own: Running) -> None:
     """It repeats the caller's request id if that is valid, forbids caching and names the server's version."""
     response = post(own, TASK, **{"Request-Id": "mine-1"})
     assert response.status_code == 201
@@ -48,7 +48,7 @@ def test_every_answer_has_the_headers_of_the_contract(own: Running) -> None:
     assert (head.status_code, head.content) == (200, b"")
 
 
-def test_one_key_is_one_task(own: Running) -> None:
+def test_idempotency_key_deduplicates_submits(own: Running) -> None:
     """The same content again returns the first task; other content under its key is refused with 409."""
     first = post(own, {**TASK, "payload": {"a": 1}})
     again = post(own, {"handler": "h", "payload": {"a": 1}, "priority": 0, "retry": {}, "queue": "initial"})
@@ -61,7 +61,7 @@ def test_one_key_is_one_task(own: Running) -> None:
 
 
 @pytest.mark.parametrize("more", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
-def test_a_timeout_and_a_trace_are_no_content(own: Running, more: dict[str, int]) -> None:
+def test_timeout_and_trace_do_not_affect_idempotency(own: Running, more: dict[str, int]) -> None:
     """With another one it is a repeat, sent alone or in a batch; what differs beside is named."""
     trace = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
     bodies = [{**TASK, **more, **other} for other in ({"timeout_ms": 5000}, {}, {"timeout_ms": 6000, **trace})]
@@ -75,7 +75,7 @@ def test_a_timeout_and_a_trace_are_no_content(own: Running, more: dict[str, int]
     assert answers[-1]["error"]["details"]["differs"] == ["priority"]
 
 
-def test_a_key_may_be_free_when_its_task_has_ended(own: Running) -> None:
+def test_key_can_be_released_when_task_finishes(own: Running) -> None:
     """Until then a submit with the key is a repeat, whatever it says of the key's end; afterwards it makes a task."""
     body = {**TASK, "key_until": "finished"}
     first, repeat, plain = (post(own, sent, "k") for sent in (body, body, TASK))
@@ -140,7 +140,7 @@ def test_a_late_repeat_still_gets_its_task(own: Running) -> None:
         ("", None),
     ],
 )  # fmt: skip
-def test_bad_bodies_are_refused_with_their_place(server: Running, body: Any, field: str | None) -> None:
+def test_invalid_body_error_names_field(server: Running, body: Any, field: str | None) -> None:
     """The answer is 400 with the name of the faulty field, and nothing is stored under the key."""
     status, code, where = error(post(server, body, "bad"))
     assert (status, code) == (400, "INVALID_ARGUMENT")
@@ -167,7 +167,7 @@ def test_keys_are_printable_ascii(server: Running, key: str | None) -> None:
     assert error(response) == (400, "INVALID_ARGUMENT", "header.Idempotency-Key")
 
 
-def test_quotes_belong_to_a_key(own: Running) -> None:
+def test_quotes_are_part_of_idempotency_key(own: Running) -> None:
     """A key is taken as it is sent: with quotes around it, it is another one."""
     assert own.submit("k")["task_id"] != own.submit('"k"')["task_id"]
 
@@ -191,7 +191,7 @@ def test_a_header_given_twice_is_refused(
         assert error(http.post("/v1/tasks", content=json.dumps(TASK), headers=[*lines, *twice])) == refused
 
 
-def test_types_and_encodings_of_bodies(server: Running) -> None:
+def test_unsupported_content_type_or_encoding_returns_415(server: Running) -> None:
     """A body that is not declared as uncompressed JSON in UTF-8 is refused with 415."""
     for headers in ({"Content-Type": "text/plain"}, {"Content-Encoding": "gzip"}, {"Content-Type": ""}):
         assert error(post(server, TASK, **headers))[:2] == (415, "UNSUPPORTED_MEDIA_TYPE")
@@ -199,7 +199,7 @@ def test_types_and_encodings_of_bodies(server: Running) -> None:
     assert ok.status_code == 201
 
 
-def test_bodies_and_payloads_have_a_size(server: Running) -> None:
+def test_oversized_body_or_payload_returns_413(server: Running) -> None:
     """A body above 1 MiB, sent at once or in chunks, and a payload above 256 KiB are refused with 413."""
     big = json.dumps({**TASK, "payload": "x" * 1_048_576})
     assert error(post(server, big))[:2] == (413, "PAYLOAD_TOO_LARGE")
@@ -224,7 +224,7 @@ def test_unknown_paths_methods_and_tokens(server: Running) -> None:
             assert response.headers["www-authenticate"] == "Bearer"
 
 
-def test_a_task_of_another_environment_is_not_there(server: Running, own: Running) -> None:
+def test_task_of_other_environment_returns_404(server: Running, own: Running) -> None:
     """Its task and queue are answered with 404, like an id that never existed."""
     made = own.submit("k")
     assert error(server.http.get(f"/v1/tasks/{made['task_id']}"))[:2] == (404, "NOT_FOUND")
@@ -233,7 +233,7 @@ def test_a_task_of_another_environment_is_not_there(server: Running, own: Runnin
     assert error(server.http.get("/v1/tasks/nonsense"))[:2] == (404, "NOT_FOUND")
 
 
-def test_a_batch_answers_item_by_item(own: Running) -> None:
+def test_batch_returns_status_per_item(own: Running) -> None:
     """Each item has a status of its own, and a refused one keeps no other from being accepted."""
     items = [
         {"idempotency_key": "a", **TASK},
@@ -391,7 +391,7 @@ def test_a_paused_queue_gives_nothing(own: Running) -> None:
         assert len(worker.claim()) == 1
 
 
-def test_partitions_can_be_looked_at_and_stopped(own: Running) -> None:
+def test_partitions_can_be_listed_paused_and_purged(own: Running) -> None:
     """A partition is listed, paused and purged over the API; releasing one that nothing holds is refused."""
     made = own.submit("k", partition="!p")
     path = f"/v1/queues/{made['queue_id']}/partitions"
@@ -406,7 +406,7 @@ def test_partitions_can_be_looked_at_and_stopped(own: Running) -> None:
 # ── permissions ──
 
 
-def test_every_route_has_a_row_and_every_row_a_route() -> None:
+def test_permission_matrix_matches_routes() -> None:
     """The permission matrix has the same routes as the table of routes, and only scopes that exist."""
     assert {route.name for route in ROUTES} == set(MATRIX)
     assert all(scope in SCOPES for row in MATRIX.values() for scope in row)
@@ -451,7 +451,7 @@ def test_a_scope_for_one_queue_does_not_reach_another(own: Running) -> None:
         assert error(http.post("/v1/queues", json={"name": "new"}))[:2] == (403, "PERMISSION_DENIED")
 
 
-def test_a_token_has_a_rate(server: Running) -> None:
+def test_requests_are_rate_limited_per_token(server: Running) -> None:
     """After a burst of 400 requests the next one must wait for 5 ms, at a rate of 200 a second."""
     bucket = Bucket(200, 400)
     assert [bucket.take(10.0) for _ in range(400)] == [0.0] * 400

@@ -116,7 +116,7 @@ class Lossy(httpx2.HTTPTransport):
         return response
 
 
-def test_a_publish_whose_answer_was_lost_makes_one_task(own: Running, opened: Opener) -> None:
+def test_publish_with_lost_response_creates_one_task(own: Running, opened: Opener) -> None:
     """It is sent again, and the task that is there is the publisher's own, no duplicate."""
     lossy = Lossy(b'"messages"', times=2)
     (receipt,) = opened(own, transport=lossy).publish(Publish(messages=[message()]))
@@ -124,7 +124,7 @@ def test_a_publish_whose_answer_was_lost_makes_one_task(own: Running, opened: Op
     assert [task["task_id"] for task in own.http.get("/v1/tasks").json()["data"]["items"]] == [receipt.id]
 
 
-def test_an_end_whose_answer_was_lost_is_told_again(app: App, own: Running) -> None:
+def test_settle_with_lost_response_is_resent(app: App, own: Running) -> None:
     """The worker says it once more, and the task has run once."""
 
     @app.task(name="h", queue="initial")
@@ -139,7 +139,7 @@ def test_an_end_whose_answer_was_lost_is_told_again(app: App, own: Running) -> N
     assert (lossy.left, handle.result(timeout=0), handle.info().attempt) == (0, 1, 1)
 
 
-def test_a_server_that_stops_says_what_it_has_settled(
+def test_stopping_server_returns_settle_results(
     alone: Running, opened: Opener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The claim that came with an end hides no answer; a claim alone is refused so that a proxy tries another node."""
@@ -157,7 +157,7 @@ def test_a_server_that_stops_says_what_it_has_settled(
         store.reserve(CLAIM)
 
 
-def test_an_idle_connection_with_tls_does_not_hold_up_a_server_s_end(
+def test_idle_tls_connection_does_not_delay_shutdown(
     tmp_path: Path, certificate: tuple[str, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     """A client's pool does not answer the goodbye of TLS; the server ends without, and logs no error."""
@@ -169,7 +169,7 @@ def test_an_idle_connection_with_tls_does_not_hold_up_a_server_s_end(
 # ── what a token cannot do ──
 
 
-def test_nobody_speaks_for_a_delivery_that_he_was_not_given(own: Running, opened: Opener) -> None:
+def test_delivery_token_cannot_be_forged_or_misused(own: Running, opened: Opener) -> None:
     """Its token cannot be made up, and is worth nothing in another environment or without the right to its queue."""
     store = opened(own)
     store.publish(Publish(messages=[message()]))
@@ -189,7 +189,7 @@ def test_nobody_speaks_for_a_delivery_that_he_was_not_given(own: Running, opened
     assert store.settle(ends) == [True]
 
 
-def test_a_token_sees_what_is_its_own(own: Running, opened: Opener) -> None:
+def test_token_sees_only_permitted_tasks(own: Running, opened: Opener) -> None:
     """Nothing of another application's tasks, and of its own environment's only those in queues that it may read."""
     store = opened(own)
     store.publish(Publish(messages=[message(id=(task_id := new_id()), partition=Partition("x"), limit=Limit("k", 1))]))
@@ -241,7 +241,7 @@ def own_name(own: Running) -> str:
     ],
     ids=lambda wrong: "-".join(wrong),
 )
-def test_a_message_that_no_app_would_make_is_refused(server: Running, wrong: dict[str, Any], opened: Opener) -> None:
+def test_server_validates_messages(server: Running, wrong: dict[str, Any], opened: Opener) -> None:
     """A server looks at messages itself: others than the library may send them."""
     with pytest.raises(InvalidArgument):
         opened(server).publish(Publish(messages=[message(**wrong)]))
@@ -284,7 +284,7 @@ TOKEN = "tmq_" + "0" * 16 + "_" + "a" * 43
     ],
     ids=["nobody", "plain", "option", "namespace", "kind", "store"],
 )
-def test_what_cannot_be_right_is_refused_unsent(
+def test_missing_credentials_or_tls_fail_before_sending(
     url: str, options: dict[str, Any], told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without credentials, or where the token would cross the network in the open, nothing is sent."""
@@ -295,7 +295,7 @@ def test_what_cannot_be_right_is_refused_unsent(
     assert TOKEN not in str(caught.value)
 
 
-def test_a_wrong_token_is_told_at_once(own: Running) -> None:
+def test_invalid_token_fails_on_first_use(own: Running) -> None:
     """The first use says that the server does not accept it, unknown or revoked, without showing it."""
     revoked, _ = own.grant(environment=own_name(own))
     with own.database.write() as connection:
@@ -308,7 +308,7 @@ def test_a_wrong_token_is_told_at_once(own: Running) -> None:
         assert token not in str(caught.value)
 
 
-def test_an_own_certificate_authority_is_named_in_the_url(tmp_path: Path, certificate: tuple[str, str]) -> None:
+def test_custom_ca_is_configured_in_url(tmp_path: Path, certificate: tuple[str, str]) -> None:
     """Without it the error says what is missing, and nothing is tried for long."""
     with running(tmp_path, tls_cert=certificate[0], tls_key=certificate[1]) as secure:
         with App(f"{secure.url}?verify={certificate[0]}", credentials=secure.credentials()) as app:
@@ -317,7 +317,7 @@ def test_an_own_certificate_authority_is_named_in_the_url(tmp_path: Path, certif
             App(secure.url, credentials=secure.credentials()).store  # noqa: B018
 
 
-def test_a_url_with_a_path_of_its_own_is_no_server(server: Running) -> None:
+def test_wrong_url_path_error_shows_expected_format(server: Running) -> None:
     """Where the path leads to no server, the error says what a URL looks like."""
     with pytest.raises(ConfigError, match="has no path"):
         App(f"{server.url}/v1", credentials=server.credentials()).store  # noqa: B018

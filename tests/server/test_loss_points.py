@@ -109,7 +109,7 @@ def test_a_lost_start_is_sent_again(own: Running) -> None:
         assert (started["attempt"], started.get("repeated")) == (1, None)
 
 
-def test_a_lost_started_is_authority_at_resume(own: Running) -> None:
+def test_lost_started_is_recovered_on_resume(own: Running) -> None:
     """The welcome says that the task runs, and the worker may finish it."""
     own.submit("k")
     worker = Worker(own, "started")
@@ -131,7 +131,7 @@ def test_a_lost_finish_is_sent_again(own: Running) -> None:
     assert own.task(made["task_id"])["attempt"] == 1
 
 
-def test_a_lost_finished_is_answered_again(own: Running) -> None:
+def test_lost_finished_response_is_repeated(own: Running) -> None:
     """The repeated finish gets the stored outcome, and one with another result is refused."""
     made = own.submit("k")
     worker = Worker(own, "finished")
@@ -143,7 +143,7 @@ def test_a_lost_finished_is_answered_again(own: Running) -> None:
     assert own.task(made["task_id"])["result"] == 1
 
 
-def test_a_handler_goes_on_while_the_line_is_gone(own: Running) -> None:
+def test_handler_continues_across_reconnect(own: Running) -> None:
     """A task that was started on one connection is renewed and finished on the next one."""
     made = own.submit("k")
     with Socket(own) as socket:
@@ -156,7 +156,7 @@ def test_a_handler_goes_on_while_the_line_is_gone(own: Running) -> None:
     assert own.task(made["task_id"])["attempt"] == 1
 
 
-def test_a_worker_silent_beyond_its_lease_is_swept_and_its_finish_is_too_late(own: Running) -> None:
+def test_finish_after_lease_expiry_is_rejected(own: Running) -> None:
     """The task is queued again, and its history says that the lease expired."""
     made = own.submit("k")
     with Socket(own) as socket:
@@ -169,7 +169,7 @@ def test_a_worker_silent_beyond_its_lease_is_swept_and_its_finish_is_too_late(ow
     assert [attempt["outcome"] for attempt in seen["attempts_history"]] == ["lease_expired"]
 
 
-def test_a_reservation_that_ends_blames_nobody(own: Running) -> None:
+def test_expired_reservation_costs_no_attempt(own: Running) -> None:
     """A task with a single attempt that was claimed and not started in time is claimed again."""
     made = own.submit("k", max_attempts=1)
     with Socket(own) as socket:

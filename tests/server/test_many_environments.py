@@ -46,9 +46,7 @@ def test_environments_share_connections_and_nothing_else(kind: str, tmp_path: Pa
         assert not stores.of("e3").wait(Wait(queues=["q"], timeout=0.001))
 
 
-def test_of_very_many_environments_those_are_swept_where_something_is_due(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sweep_finds_due_work_among_many_environments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A delayed task and a schedule's tick run in environments whose turn never comes."""
     monkeypatch.setattr(node, "IN_TURN", 0)
     monkeypatch.setattr(driver, "MOST_LISTENERS", 0)

@@ -38,7 +38,7 @@ def test_every_way_up_and_down_leads_to_the_same_tables(url: str) -> None:
     assert shape(url).keys() <= {"sqlite_sequence"}
 
 
-def test_a_table_without_a_number_is_added(url: str) -> None:
+def test_unversioned_table_is_added(url: str) -> None:
     """A database from before it serves; ``up`` counts all of them as one step and makes them."""
     migrations.up(url)
     new = shape(url)
@@ -63,7 +63,7 @@ def new_step(monkeypatch: pytest.MonkeyPatch) -> int:
     return step.version
 
 
-def test_a_new_step_is_an_entry(url: str, new_step: int) -> None:
+def test_new_migration_is_applied_and_reverted(url: str, new_step: int) -> None:
     """It is taken and undone; a column that is there already, as in tables of the new version, is no error."""
     migrations.up(url, new_step - 1)
     old = shape(url)
@@ -77,7 +77,7 @@ def test_a_new_step_is_an_entry(url: str, new_step: int) -> None:
     assert migrations.up(url) == 1
 
 
-def test_two_at_once_make_one_database(url: str) -> None:
+def test_concurrent_migrations_run_once(url: str) -> None:
     """One of them does it all, the other waits and finds it done."""
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(migrations.up, [url] * 4))
@@ -99,7 +99,7 @@ def test_the_statements_can_be_run_by_hand(url: str) -> None:
     open_store(url).close()
 
 
-def test_half_a_database_is_completed(url: str) -> None:
+def test_interrupted_migration_is_completed(url: str) -> None:
     """As an interruption leaves it on MariaDB, where each table is there at once."""
     statements = migrations.statements(url)
     run_by_hand(url, statements[: len(statements) // 3])

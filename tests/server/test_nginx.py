@@ -121,7 +121,7 @@ def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path)
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-def test_a_server_that_is_killed_takes_nothing_along(kind: str, tmp_path: Path) -> None:
+def test_killed_server_loses_no_tasks(kind: str, tmp_path: Path) -> None:
     """Whatever it has taken runs once: its worker goes on at the other server, where no lease has to end first."""
     where = "--database", database(kind, tmp_path)
     credentials, ports = place(tmp_path, *where), [free_port(), free_port()]

@@ -100,7 +100,7 @@ def test_a_revoked_token_acts_within_five_seconds(own: Running) -> None:
     assert own.http.get("/v1/tasks").status_code == 401
 
 
-def test_a_node_takes_so_many_connections(tmp_path: Path) -> None:
+def test_node_limits_connections(tmp_path: Path) -> None:
     """One more is refused with 429 and the time to try again."""
     with running(tmp_path, max_connections=2, max_anonymous=1) as own, Socket(own) as first, Socket(own, None):
         first.hello()
@@ -112,7 +112,7 @@ def test_a_node_takes_so_many_connections(tmp_path: Path) -> None:
         assert details == {"limit": "node.connections", "max": 2, "current": 2, "retry_after_ms": 1000}
 
 
-def test_a_node_takes_so_many_claims(tmp_path: Path) -> None:
+def test_node_limits_claims(tmp_path: Path) -> None:
     """One more is refused with the time to try again, and its worker stays connected."""
     with running(tmp_path, max_claims=1, claim_cycle_ms=60_000) as own, Socket(own) as first, Socket(own) as second:
         first.hello()
@@ -126,7 +126,7 @@ def test_a_node_takes_so_many_claims(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("every", [0, 1])
-def test_a_setting_lets_the_limit_of_claims_bind_those_that_find_something(tmp_path: Path, every: int) -> None:
+def test_claim_limit_can_include_successful_claims(tmp_path: Path, every: int) -> None:
     """Then the third claim of a cycle waits, although there is a task; ``welcome`` has said so."""
     with (
         running(tmp_path, empty_claims=2, limit_every_claim=every, claim_cycle_ms=60_000) as own,
@@ -194,7 +194,7 @@ def test_one_application_leaves_room_for_the_others(tmp_path: Path) -> None:
         assert [one["phase"] for one in back["resumed"]] == ["started"]
 
 
-def test_answers_do_not_wait_for_an_acknowledgement(own: Running) -> None:
+def test_responses_are_not_delayed_by_nagle(own: Running) -> None:
     """The fastest of twenty takes less than 30 ms; Nagle's algorithm would cost each of them 40."""
 
     def seconds() -> float:
@@ -205,7 +205,7 @@ def test_answers_do_not_wait_for_an_acknowledgement(own: Running) -> None:
     assert min(seconds() for _ in range(20)) < 0.03
 
 
-def test_silence_ends_a_connection(tmp_path: Path) -> None:
+def test_silent_connection_is_closed(tmp_path: Path) -> None:
     """One without a hello and one without heartbeats are closed, each with its reason."""
     with running(tmp_path, hello_timeout=0.3, heartbeat_timeout=0.5) as own:
         with Socket(own) as worker:

@@ -24,7 +24,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 @pytest.mark.parametrize("partition", [{}, {"partition": "!p"}], ids=["plain", "a run of a partition"])
-def test_workers_that_ask_for_the_same_are_given_tasks_together(
+def test_identical_claims_are_served_in_one_batch(
     own: Running, partition: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each gets as many as it asked for, in the queue's order, and holds its own; a run stays in one pair of hands."""
@@ -71,7 +71,7 @@ def test_waiting_is_worth_a_priority_level_each_thirty_seconds(own: Running, ago
     assert names[order[0]] == first
 
 
-def test_what_is_not_due_is_not_eligible_whatever_its_priority(own: Running) -> None:
+def test_future_task_is_ineligible_at_any_priority(own: Running) -> None:
     """A claim for five tasks leaves out the one with priority 9 that is due in an hour."""
     a, _ = own.submit("A"), own.submit("B", priority=9, delay_ms=3_600_000)
     with Socket(own) as worker:
@@ -89,7 +89,7 @@ def test_equal_priorities_go_by_due_time_then_by_acceptance(own: Running) -> Non
         assert [task["task_id"] for task in worker.claim(3)] == [made[i]["task_id"] for i in (2, 0, 1)]
 
 
-def test_a_retry_keeps_its_priority_and_recomputes_its_place(own: Running) -> None:
+def test_retry_keeps_priority_and_recomputes_position(own: Running) -> None:
     """Its place in line follows from its new due time."""
     made = own.submit("k", priority=4)
     with Socket(own) as worker:
@@ -106,7 +106,7 @@ COLUMNS = "seq, id, queue_id, state, available_at, max_attempts, created_at, han
 VALUES = "1000000000000000, 'x', 999999, 1, 5, 1, 0, 'h', 1, '{}'"
 
 
-def test_a_row_that_knows_no_priority_has_priority_0_and_is_dispatched_by_its_due_time(server: Running) -> None:
+def test_row_without_priority_defaults_to_0(server: Running) -> None:
     """The table itself fills in both columns for whoever inserts without them."""
     with server.database.write() as connection:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}) VALUES ({VALUES})"))
@@ -130,14 +130,14 @@ def test_dispatch_times_are_generated_and_read_only(server: Running) -> None:
         connection.execute(text(f"INSERT INTO taskmq_tasks({COLUMNS}, dispatch_at) VALUES ({VALUES}, 7)"))
 
 
-def test_the_line_is_an_index_in_the_order_of_claims(server: Running) -> None:
+def test_ready_index_matches_claim_order(server: Running) -> None:
     """An engine without partial indexes has the state in it."""
     indexes = {i["name"]: i["column_names"] for i in inspect(server.database.engine).get_indexes("taskmq_tasks")}
     line = [column for column in indexes["ix_taskmq_tasks_line"] if column != "state"]
     assert line == ["lane", "s1", "s2", "seq", "handler_id"]
 
 
-def test_there_are_no_foreign_keys_and_every_table_says_what_it_is(server: Running) -> None:
+def test_tables_have_comments_and_no_foreign_keys(server: Running) -> None:
     """Each table has a comment where the database knows comments, and so has each column of the server's own."""
     seen = inspect(server.database.engine)
     tables = [name for name in seen.get_table_names() if name.startswith("taskmq_")]

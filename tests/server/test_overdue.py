@@ -14,7 +14,7 @@ from tests.server.kit import Running, Socket, running, token
 RETRY = {"backoff": "fixed", "base_ms": 60_000, "jitter": False}
 
 
-def test_a_timeout_ends_an_attempt_like_a_retry_and_its_worker_is_told(own: Running, worker: Socket) -> None:
+def test_timeout_retries_attempt_and_notifies_worker(own: Running, worker: Socket) -> None:
     """The worker need not say anything for it, and its later finish is refused."""
     own.submit("k", timeout_ms=100, retry=RETRY)
     task = worker.take()
@@ -26,7 +26,7 @@ def test_a_timeout_ends_an_attempt_like_a_retry_and_its_worker_is_told(own: Runn
     assert worker.ask("finish", **token(task), outcome="success")["code"] == "ALREADY_SETTLED"
 
 
-def test_a_deadline_ends_a_task_and_its_worker_is_told(own: Running, worker: Socket) -> None:
+def test_deadline_expires_task_and_notifies_worker(own: Running, worker: Socket) -> None:
     """The worker need not say anything for it, and the task is EXPIRED without an error."""
     own.submit("k", deadline_ms=300, timeout_ms=60_000)
     task = worker.take()
@@ -38,9 +38,7 @@ def test_a_deadline_ends_a_task_and_its_worker_is_told(own: Running, worker: Soc
 
 
 @pytest.mark.parametrize(("fields", "state"), [({"timeout_ms": 800}, "RETRYING"), ({"deadline_ms": 800}, "EXPIRED")])
-def test_another_node_that_goes_on_with_a_session_knows_its_times(
-    tmp_path: Path, fields: dict[str, Any], state: str
-) -> None:
+def test_resumed_session_keeps_timeouts_on_other_node(tmp_path: Path, fields: dict[str, Any], state: str) -> None:
     """The worker that came back to it is told when the timeout or deadline of its task is over."""
     with (
         running(tmp_path) as one,

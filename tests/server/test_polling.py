@@ -50,7 +50,7 @@ def test_a_task_goes_from_claim_to_finish_by_requests(own: Running) -> None:
     assert (status, error["code"]) == (409, "ALREADY_SETTLED")
 
 
-def test_several_steps_of_one_request_have_an_answer_each(own: Running) -> None:
+def test_batched_steps_get_individual_results(own: Running) -> None:
     """Of two starts and a stranger's one is refused; a reservation that is released is there for the next claim."""
     for key in "abc":
         own.submit(key)
@@ -88,7 +88,7 @@ def test_a_wrong_field_is_named(server: Running, step: str, fields: dict[str, An
     assert (status, error["field"]) == (400, wrong)
 
 
-def test_a_stranger_s_session_holds_nothing(own: Running, server: Running) -> None:
+def test_other_environment_cannot_use_session(own: Running, server: Running) -> None:
     """A token of another environment hears LEASE_LOST, as if there were no such session; the task stays."""
     own.submit("k")
     session, task = claimed(own)
@@ -100,7 +100,7 @@ def test_a_stranger_s_session_holds_nothing(own: Running, server: Running) -> No
     assert say(own, "start", **session, **token(task))[0] == 200
 
 
-def test_a_claim_goes_with_its_caller(own: Running) -> None:
+def test_claim_is_cancelled_when_caller_disconnects(own: Running) -> None:
     """While it waits a second one is refused. When the caller has left, a task that arrives goes to who is there."""
 
     def call() -> None:
@@ -120,7 +120,7 @@ def test_a_claim_goes_with_its_caller(own: Running) -> None:
         assert (task["epoch"], task["attempt"]) == (1, 1)
 
 
-def test_a_worker_that_only_renews_counts_as_there(own: Running) -> None:
+def test_renewing_worker_counts_as_alive(own: Running) -> None:
     """While its handler runs it has no claim open, and the server still notes that it was heard of."""
     own.submit("k")
     session, task = claimed(own)

@@ -55,7 +55,7 @@ def begins(*calls: Call) -> list[int | None]:
     return began
 
 
-def test_without_a_light_application_nobody_waits() -> None:
+def test_bulk_is_not_throttled_without_light_application() -> None:
     """Bulk calls do not give way to each other, to their own application's small calls, or to empty claims."""
     small = [Call("idle", 0, 0, 9), Call("a", 1, 1, 9), Call("a", 1, 3, 9)]
     assert begins(*small, Call("a", 100, 2, 9), Call("b", 100, 4, 9)) == [0, 1, 3, 2, 4]
@@ -73,7 +73,7 @@ def test_bulk_calls_take_turns() -> None:
     assert begins(Call("light", 1, 0, 7), *bulk) == [0, 10, 25, 15, 20]
 
 
-def test_nothing_that_hangs_holds_up_bulk_for_long() -> None:
+def test_hanging_call_delays_bulk_for_bounded_time() -> None:
     """The next call waits in proportion to its size, up to 40 ms, and none for more than a second."""
     bulk = [Call("a", 100, 1, 100), Call("a", 50, 2, 1), Call("a", 5000, 3, 1)]
     assert begins(Call("light", 1, 0, 1010), *bulk) == [0, 41, 61, 101]
@@ -85,12 +85,12 @@ def test_a_light_application_is_forgotten() -> None:
     assert begins(Call("light", 1, 0, 1), Call("a", 100, 2001, 9), Call("a", 100, 2002, 9)) == [0, 2001, 2002]
 
 
-def test_a_cancelled_call_leaves_its_line() -> None:
+def test_cancelled_call_leaves_wait_queue() -> None:
     """The one behind it gets its turn."""
     assert begins(Call("light", 1, 0, 7), Call("a", 100, 1, 5, cancelled=4), Call("a", 100, 2, 5)) == [0, None, 10]
 
 
-def test_tasks_with_a_timeout_do_not_give_way(alone: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_with_timeout_are_not_throttled(alone: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """They are started and finished while bulk gets no turn, even behind a call that is already waiting."""
     waits = threading.Event()
     for number in range(2 * BULK):

@@ -29,7 +29,7 @@ def heard_as_shown(shown: Any, heard: Any) -> bool:
     return shown == TASK or bool(shown == heard) or (type(shown) is int and shown - 1000 < heard <= shown)
 
 
-def test_the_conversation_takes_place_as_it_is_shown(own: Running) -> None:
+def test_documented_exchange_matches_server(own: Running) -> None:
     """A real server answers each line of the worker with the lines that follow it."""
     made = own.submit("k", handler="greet", payload="Ada")
     lines = re.findall(r"^([→←]) (.+)$", PAGE, re.MULTILINE)

@@ -92,7 +92,7 @@ def test_a_task_is_delivered_and_its_answer_is_the_result(own: Running) -> None:
         assert (done["state"], done["result"]) == ("SUCCEEDED", {"doubled": 18014398509481986})
 
 
-def test_what_answers_mean(own: Running) -> None:
+def test_response_status_determines_outcome(own: Running) -> None:
     """2xx ends a task well, whatever the body; all else is tried again, and no redirect is followed."""
     with receiving() as elsewhere:
         answers: dict[str, Answer] = {
@@ -113,7 +113,7 @@ def test_what_answers_mean(own: Running) -> None:
         assert elsewhere.heard.empty()
 
 
-def test_a_target_that_asks_for_a_rest_gets_it(own: Running) -> None:
+def test_retry_after_pauses_delivery(own: Running) -> None:
     """Nothing is sent for as long as Retry-After says, and neither task loses an attempt."""
     busy = [True]
     times = []
@@ -173,7 +173,7 @@ def test_429_without_retry_after_slows_down_and_costs_no_attempt(own: Running) -
     assert times[2] - times[1] >= 2.0
 
 
-def test_a_target_that_is_not_there_costs_no_attempt(own: Running) -> None:
+def test_unreachable_target_costs_no_attempt(own: Running) -> None:
     """Its tasks wait in their places until it is; meanwhile the queue says what is wrong."""
     port = free_port()
     push(own, f"http://127.0.0.1:{port}", concurrency=1)  # concurrent requests can arrive in any order
@@ -187,7 +187,7 @@ def test_a_target_that_is_not_there_costs_no_attempt(own: Running) -> None:
         until(lambda: "trouble" not in own.http.get(path_of(own)).json()["data"])
 
 
-def test_no_answer_in_time_is_a_failed_attempt(own: Running) -> None:
+def test_response_timeout_fails_attempt(own: Running) -> None:
     """By the task's own timeout, and by the target's."""
     over = threading.Event()
 
@@ -205,7 +205,7 @@ def test_no_answer_in_time_is_a_failed_attempt(own: Running) -> None:
     assert [task["attempts_history"][0]["error"]["type"] for task in done] == ["Timeout"] * 2
 
 
-def test_order_and_the_limit_of_requests_hold(own: Running) -> None:
+def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
     """Tasks of an ordered partition come one after the other, failures included; there are two requests at a time."""
     under_way, most, mutex, two = [0], [0], threading.Lock(), threading.Barrier(2)
 
@@ -231,7 +231,7 @@ def test_order_and_the_limit_of_requests_hold(own: Running) -> None:
         assert receiver.connections <= 4  # they are used again
 
 
-def test_connections_end_when_they_are_not_used_any_more(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connections_are_closed(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The server closes them: a target may keep its side open for ever."""
     monkeypatch.setattr(pusher, "AGAIN", 0.05)
     monkeypatch.setattr(lines, "FRESH", 0.1)
@@ -259,7 +259,7 @@ def test_a_connection_to_the_former_url_is_not_used_again() -> None:
         assert [receiver.hear().path for _ in range(2)] == ["/old", "/new"]
 
 
-def test_a_date_that_no_calendar_has_asks_for_no_rest() -> None:
+def test_invalid_retry_after_date_is_ignored() -> None:
     """It is as if there were no ``Retry-After``."""
     assert retry_after("Fri, 31 Dec 99999999999 23:59:59 GMT") is None
 
@@ -285,14 +285,16 @@ def test_a_date_that_no_calendar_has_asks_for_no_rest() -> None:
         ("*.hooks.test:8443", "https://a.hooks.test:8443/", "1.2.3.4", True),
     ],
 )
-def test_what_an_entry_of_the_list_permits(listed: str, url: str, address: str, permitted: bool) -> None:
+def test_allowlist_permits_private_addresses_only_if_listed(
+    listed: str, url: str, address: str, permitted: bool
+) -> None:
     """A name alone only public addresses, however they are written; private ones where they are listed."""
     hosts = Hosts([listed])
     assert hosts.permits(hosts.place(url), ip_address(address)) is permitted
 
 
 @pytest.mark.parametrize("listed", ["hooks.test/path", "hooks.test:99999", "ftp://hooks.test", "10.0.0.0/8", "a=b"])
-def test_an_entry_that_means_nothing_is_refused(listed: str) -> None:
+def test_invalid_allowlist_entry_is_rejected(listed: str) -> None:
     """The server does not start with it, and the message names it and shows what entries look like."""
     with pytest.raises(ConfigError, match=re.escape(f"{SETTING}: '{listed}' is not a host like hooks.example.com")):
         Hosts([listed])
@@ -325,7 +327,7 @@ def test_a_url_that_is_not_permitted_is_refused(own: Running) -> None:
         assert told in error["message"]
 
 
-def test_a_name_that_leads_elsewhere_later_is_refused(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The address of the connection is what is checked: whoever listens at the other one hears nothing."""
     leads = ["127.0.0.1"]
 
@@ -363,7 +365,7 @@ def test_certificates_are_verified(own: Running, monkeypatch: pytest.MonkeyPatch
     lines.trust.cache_clear()
 
 
-def test_a_database_from_before_is_told_of(alone: Running) -> None:
+def test_missing_targets_table_is_reported(alone: Running) -> None:
     """Without the table for targets a server works for all else, and says what makes it."""
     with alone.database.write() as connection:
         connection.execute(text("DROP TABLE taskmq_push_targets"))
@@ -377,7 +379,7 @@ def test_a_database_from_before_is_told_of(alone: Running) -> None:
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-def test_another_node_goes_on_when_one_stops(kind: str, tmp_path: Path) -> None:
+def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
     """What was sent before ends well, what comes then is sent by the other one, and nothing is sent twice."""
     over = threading.Event()
 

@@ -92,7 +92,7 @@ def test_the_client_sets_and_shows_quotas(team: Running) -> None:
     )  # fmt: skip
 
 
-def test_who_pays_does_not_set_his_own_quotas(team: Running) -> None:
+def test_setting_quotas_requires_limits_manage_scope(team: Running) -> None:
     """Every token sees them; without limits:manage nobody changes them."""
     name = team.http.get("/v1/tokens/self").json()["data"]["application"]
     secret, _ = team.grant(Grant("tasks:read"), application=name, namespace=name)
@@ -101,7 +101,7 @@ def test_who_pays_does_not_set_his_own_quotas(team: Running) -> None:
         assert error(http.put("/v1/limits/application", json={}))[:2] == (403, "PERMISSION_DENIED")
 
 
-def test_beyond_max_queued_nothing_of_a_submit_is_stored(team: Running) -> None:
+def test_submit_over_max_queued_stores_nothing(team: Running) -> None:
     """The answer is 429 with the limit, for a batch as a whole; a known key has its task all the same."""
     bound(team, max_queued=2)
     first = team.submit("first")
@@ -174,7 +174,7 @@ def test_claims_are_held_back_and_why_names_the_quota(team: Running) -> None:
     other.http.close()
 
 
-def test_one_task_after_the_other_costs_no_looks_in_vain(tmp_path: Path) -> None:
+def test_sequential_tasks_do_not_use_empty_claim_budget(tmp_path: Path) -> None:
     """At ``max_running`` each end brings a waiting claim its task, however few looks in vain there may be."""
     with running(tmp_path, empty_claims=8, claim_cycle_ms=60_000) as alone:
         pool = alone.application.node.claims.pool

@@ -69,7 +69,7 @@ def messages(count: int) -> list[Message]:
     return [Message(id=one, queue="q", handler="h", version="v1", body=b'{"args":[null]}', key=one) for one in ids]
 
 
-def test_a_crowd_never_goes_beyond_a_quota(place: Place) -> None:
+def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
     """Of fifty submits as many are taken as may wait; no more run at a time, nor start, than may."""
     rates = {"submit_rate": StartRate(45, HOUR), "start_rate": StartRate(30, HOUR)}
     place.bound(max_queued=40, max_running=5, **rates)
@@ -107,7 +107,7 @@ def test_a_crowd_never_goes_beyond_a_quota(place: Place) -> None:
     assert 1 <= most <= 5
 
 
-def test_a_crowd_gets_as_many_connections_as_there_may_be(place: Place) -> None:
+def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
     """Of fifty that come at the same moment as many are let in; each that leaves, or dies, makes room for one."""
     place.bound(connections=7)
     now = place.stores[0].now()

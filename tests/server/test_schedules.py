@@ -112,7 +112,7 @@ def test_a_schedule_is_paused_previewed_and_deleted(own: Running) -> None:
     assert data(make(own, overlap="allow"), 201)["version"] == 1
 
 
-def test_a_schedule_runs_by_hand(own: Running) -> None:
+def test_schedule_can_be_run_manually(own: Running) -> None:
     """Now, once for each key; and for a past tick, of which there is one task whatever the key."""
     made = data(make(own), 201)
     path = f"/v1/schedules/{made['schedule_id']}/run"
@@ -186,7 +186,7 @@ def test_schedules_are_listed_page_by_page(own: Running) -> None:
         ({"task": {**TASK, "payload": "x" * 300_000}}, "task.payload", ""),
     ],
 )  # fmt: skip
-def test_a_wrong_definition_is_refused_with_its_place(
+def test_invalid_definition_error_names_field(
     server: Running, change: dict[str, Any], field: str | None, text: str
 ) -> None:
     """And nothing is stored."""

@@ -18,7 +18,7 @@ def batch(own: Running, *items: dict[str, Any]) -> list[dict[str, Any]]:
     return answers
 
 
-def test_a_fault_in_a_batch_is_named_with_its_item(own: Running) -> None:
+def test_batch_error_names_item_and_field(own: Running) -> None:
     """The error of a refused item names its position in the list and the field."""
     answers = batch(
         own,
@@ -33,7 +33,7 @@ def test_a_fault_in_a_batch_is_named_with_its_item(own: Running) -> None:
 
 
 @pytest.mark.parametrize("name", ["partition", "resource_key"])
-def test_control_characters_are_in_no_key_that_is_asked_for(own: Running, name: str) -> None:
+def test_control_characters_in_key_filter_are_rejected(own: Running, name: str) -> None:
     """A filter that has one is refused with 400, and does not reach the database."""
     for bad in ("\0", "a\x7f", "\x85"):
         assert error(own.http.get("/v1/tasks", params={name: bad})) == (400, "INVALID_ARGUMENT", f"query.{name}")
@@ -41,7 +41,7 @@ def test_control_characters_are_in_no_key_that_is_asked_for(own: Running, name: 
 
 
 @pytest.mark.parametrize(("limit", "status"), [("9" * 30, 200), ("0007", 200), ("0", 400), ("-1", 400), ("1.0", 400)])
-def test_a_limit_above_a_thousand_is_a_thousand(own: Running, limit: str, status: int) -> None:
+def test_limit_is_capped_at_1000(own: Running, limit: str, status: int) -> None:
     """However long the number is, it is taken; zero, negative and fractional limits are refused."""
     assert own.http.get("/v1/tasks", params={"limit": limit}).status_code == status
 
@@ -64,7 +64,7 @@ def test_the_longest_negative_integer_comes_back(own: Running, worker: Socket) -
     assert f'"result":[{digits}]' in seen
 
 
-def test_false_is_a_result_and_none_is_none(own: Running, worker: Socket) -> None:
+def test_false_result_differs_from_no_result(own: Running, worker: Socket) -> None:
     """A finish with the result false is not the same as one without a result."""
     own.submit("k")
     end = {**token(worker.take()), "outcome": "success"}
@@ -73,7 +73,7 @@ def test_false_is_a_result_and_none_is_none(own: Running, worker: Socket) -> Non
     assert worker.ask("finish", **end, result=False)["repeated"] is True
 
 
-def test_a_refused_finish_of_a_batch_keeps_no_other_from_its_own(own: Running, worker: Socket) -> None:
+def test_rejected_finish_does_not_affect_rest_of_batch(own: Running, worker: Socket) -> None:
     """Too large a result and a wrong field get errors of their own, and the third task succeeds."""
     for key in ("a", "b", "c"):
         own.submit(key)
@@ -107,7 +107,7 @@ def test_the_head_of_an_ordered_partition_is_eligible(own: Running, worker: Sock
     assert (rules(urgent), rules(later)) == (["not_due", "partition_blocked"], ["partition_blocked", "behind"])
 
 
-def test_the_last_thirty_two_settles_are_known_again(own: Running, worker: Socket) -> None:
+def test_last_32_settles_are_idempotent(own: Running, worker: Socket) -> None:
     """After forty attempts, each of the last 32 finishes is recognised when it is repeated."""
     own.submit("k", max_attempts=100)
     ends = []
@@ -118,7 +118,7 @@ def test_the_last_thirty_two_settles_are_known_again(own: Running, worker: Socke
     assert len(own.task(ends[0]["task_id"])["attempts_history"]) == 32
 
 
-def test_lists_show_errors_without_tracebacks_and_say_only_what_was_cut(own: Running, worker: Socket) -> None:
+def test_lists_omit_tracebacks_and_flag_only_real_truncation(own: Running, worker: Socket) -> None:
     """A message that ends in an ellipsis of its own is not marked as truncated."""
     own.submit("k")
     failure = {"type": "a: b", "message": "c: and so on…", "traceback": "tb"}
@@ -129,7 +129,7 @@ def test_lists_show_errors_without_tracebacks_and_say_only_what_was_cut(own: Run
     assert own.task(made["task_id"])["error"] == failure
 
 
-def test_a_key_without_a_bound_holds_nothing_back(own: Running) -> None:
+def test_resource_key_without_limit_does_not_block(own: Running) -> None:
     """Two tasks with one resource key and no maximum are claimed together."""
     own.submit("a", resource_key="r")
     own.submit("b", resource_key="r")
@@ -208,7 +208,7 @@ def test_a_deferred_task_is_scheduled_wherever_it_is_shown(own: Running, worker:
     assert purged.json()["data"] == {"cancelled": 1}
 
 
-def test_what_is_reserved_is_purged_as_queued(own: Running, worker: Socket) -> None:
+def test_purge_treats_reserved_tasks_as_queued(own: Running, worker: Socket) -> None:
     """The purge cancels a claimed task that has not started, and leaves a started one alone."""
     made = own.submit("a")
     started = worker.take()
@@ -223,7 +223,7 @@ def test_what_is_reserved_is_purged_as_queued(own: Running, worker: Socket) -> N
 # ── deleted queues ──
 
 
-def test_nobody_submits_into_a_deleted_queue_whatever_is_remembered_of_it(own: Running) -> None:
+def test_submit_to_deleted_queue_fails_despite_cache(own: Running) -> None:
     """A node that still remembers it answers 404, and finds a new queue of the same name."""
     node = own.application.node
     old = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
@@ -250,9 +250,7 @@ def test_nobody_submits_into_a_deleted_queue_whatever_is_remembered_of_it(own: R
     assert error(own.http.post(f"/v1/tasks/{ended['task_id']}/replay"))[:2] == (409, "FAILED_PRECONDITION")
 
 
-def test_a_task_that_came_while_its_queue_was_deleted_takes_the_deletion_back(
-    own: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_concurrent_submit_aborts_queue_deletion(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The deletion is refused with 409, and the queue goes on taking tasks."""
     made = own.http.post("/v1/queues", json={"name": "q"}).json()["data"]
     known = own.application.node.remembered(own.environment, made["queue_id"])
@@ -269,7 +267,7 @@ def test_a_task_that_came_while_its_queue_was_deleted_takes_the_deletion_back(
     assert own.submit("again", queue="q")["queue_id"] == made["queue_id"]
 
 
-def test_the_document_asks_for_exactly_one_of_queue_and_queue_id(own: Running) -> None:
+def test_openapi_requires_either_queue_or_queue_id(own: Running) -> None:
     """In requests; an answer has both."""
     schemas = own.http.get("/openapi.json").json()["components"]["schemas"]
     either = [{"required": ["queue"]}, {"required": ["queue_id"]}]

@@ -33,7 +33,7 @@ def environment(url: str) -> str:
 
 
 @pytest.mark.parametrize(("store", "crew"), [("postgresql", "server worker " * 3), ("redis", "worker worker")])
-def test_a_tick_is_one_task_whoever_decides_it(store: str, crew: str, tmp_path: Path) -> None:
+def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Path) -> None:
     """Clocks are ten minutes apart; who decides the ticks is stopped for some of them, goes on, and is killed."""
     if store == "redis":
         url, namespace = redis_server().url(f"{uuid4().hex}:"), "default"

@@ -48,7 +48,7 @@ def pages(manager: Running, path: str, **query: Any) -> list[dict[str, Any]]:
         query["cursor"] = page["next_cursor"]
 
 
-def test_a_token_is_made_narrowed_and_replaced(manager: Running) -> None:
+def test_token_is_created_narrowed_and_rotated(manager: Running) -> None:
     """It opens what it was made for, less once it is narrowed, and nothing when its overlap is over."""
     made = make(manager, READ, SUBMIT)
     path = f"/v1/tokens/{made['token_id']}"
@@ -86,7 +86,7 @@ def test_a_worker_whose_token_is_narrowed_claims_no_more(manager: Running) -> No
         until(lambda: worker.ask("claim", queues=["initial"], n=1).get("code") == "PERMISSION_DENIED")
 
 
-def test_nobody_hands_out_more_than_he_has(own: Running) -> None:
+def test_token_cannot_grant_more_than_it_has(own: Running) -> None:
     """Neither a scope, a queue nor time, nor what only the command line grants; and each bad value is named."""
     queue = own.http.get("/v1/queues").json()["data"]["items"][0]["queue_id"]
     other = own.http.post("/v1/queues", json={"name": "other"}).json()["data"]["queue_id"]
@@ -116,7 +116,7 @@ def test_nobody_hands_out_more_than_he_has(own: Running) -> None:
     caller.http.close()
 
 
-def test_tokens_of_another_environment_are_not_there(server: Running, manager: Running) -> None:
+def test_tokens_of_other_environment_return_404(server: Running, manager: Running) -> None:
     """They are answered with 404 like an id that never existed, and left out of the list, which has all others."""
     theirs = server.token[4:20]
     for token_id in (theirs, "0" * 16, "%00", "x"):
@@ -135,7 +135,7 @@ def test_tokens_of_another_environment_are_not_there(server: Running, manager: R
     assert theirs not in seen
 
 
-def test_who_is_revoked_leaves_no_new_token_behind(manager: Running) -> None:
+def test_revoked_token_cannot_create_tokens(manager: Running) -> None:
     """What he asks for is refused even while the server still remembers his token."""
     assert manager.http.get("/v1/tokens").status_code == 200
     with manager.database.write() as connection:
@@ -146,7 +146,7 @@ def test_who_is_revoked_leaves_no_new_token_behind(manager: Running) -> None:
         assert "late" not in {row["name"] for row in tenants.list_tokens(connection, manager.environment)}
 
 
-def test_the_audit_says_who_has_changed_what(manager: Running) -> None:
+def test_audit_log_records_actor_and_change(manager: Running) -> None:
     """Each change is there once, newest first, with the token that made it; what changed nothing is not."""
     http = manager.http
     token_id = make(manager)["token_id"]

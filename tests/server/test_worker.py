@@ -57,7 +57,7 @@ def test_a_worker_goes_on_after_a_graceful_restart_of_its_server(
             worker.raise_failure()
 
 
-def test_the_ends_of_a_burst_do_not_wait_for_its_slow_task(own: Running) -> None:
+def test_short_task_finish_does_not_wait_for_slow_task(own: Running) -> None:
     """A short task succeeds while the last one of the same claim is still running."""
     go = threading.Event()
     with Client(own.url, own.credentials()) as api:
@@ -80,7 +80,7 @@ def test_a_pattern_finds_queues_that_appear_later(own: Running) -> None:
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("kind", [Worker, AsyncWorker])
-def test_a_signal_to_a_handler_s_helper_concerns_nobody_else(own: Running, kind: Any) -> None:
+def test_signal_to_forked_child_does_not_affect_worker(own: Running, kind: Any) -> None:
     """SIGTERM ends a process that a handler has forked; the worker takes its next task, and ends when it is told to."""
     codes: list[int | None] = []
 
@@ -140,7 +140,7 @@ def nested(levels: int) -> list[Any]:
     ["x" * 300_000, "x" * 1_200_000, nested(65), nested(100), {1: 1, "1": 2}],
     ids=["256 KiB", "1 MiB", "65 levels", "100 levels", "twice the same key"],
 )
-def test_a_result_that_no_server_takes_ends_its_task(own: Running, result: Any) -> None:
+def test_invalid_result_fails_task(own: Running, result: Any) -> None:
     """Too large, too deep or ambiguous as JSON, it fails the task with InvalidResult in the first attempt."""
     with working(own, bad=lambda _: result, good=lambda _: nested(64)) as (api, _):
         task = ended(api, "bad")
@@ -158,7 +158,7 @@ class Speechless(Exception):
     [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError(), OSError("\ud800\0"), Speechless(), Dead("\ud800")],
     ids=lambda error: type(error).__name__,
 )
-def test_whatever_a_handler_raises_ends_its_task_and_not_the_slot(own: Running, error: BaseException) -> None:
+def test_handler_exception_does_not_kill_slot(own: Running, error: BaseException) -> None:
     """After SystemExit or an error that cannot be printed the worker runs the next task."""
 
     def bad(_: Execution) -> None:
@@ -189,7 +189,7 @@ def test_a_coroutine_that_exits_ends_its_task_and_not_the_loop(own: Running) -> 
     asyncio.run(scenario())
 
 
-def test_a_finish_that_the_store_could_not_take_is_said_again(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finish_is_resent_after_store_error(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The task succeeds, and its handler has run once."""
     do, failed = own.store.exchange, threading.Event()
 
@@ -205,7 +205,7 @@ def test_a_finish_that_the_store_could_not_take_is_said_again(own: Running, monk
         assert (failed.is_set(), task.state, task.attempt) == (True, "SUCCEEDED", 1)
 
 
-def test_a_worker_that_the_server_cannot_read_says_so(own: Running) -> None:
+def test_invalid_handler_name_raises_from_run(own: Running) -> None:
     """run() raises InvalidArgument when the name of a handler is none."""
     with Client(own.url, own.credentials()) as api, pytest.raises(InvalidArgument):
         Worker(api, ["initial"], handlers={"not a name": lambda _: 1}).run()
@@ -244,7 +244,7 @@ def test_no_log_has_a_token_or_a_payload(own: Running, caplog: pytest.LogCapture
     assert not [text for text in said if "private" in text or own.token[-20:] in text]
 
 
-def test_certificates_are_no_fault_without_tls(own: Running) -> None:
+def test_certificate_options_are_accepted_without_tls(own: Running) -> None:
     """The same program runs against a server on this machine."""
     with (
         Client(own.url, own.credentials(), verify=ssl.create_default_context()) as api,

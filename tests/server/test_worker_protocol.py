@@ -16,7 +16,7 @@ from taskmq.server.workers import hub
 from tests.server.kit import Running, Socket, token
 
 
-def test_a_task_goes_from_claim_to_finish_and_every_digit_comes_back(own: Running, worker: Socket) -> None:
+def test_large_integers_survive_task_lifecycle(own: Running, worker: Socket) -> None:
     """Integers beyond 2**53 pass unchanged through submit, claim, start, renewal and finish."""
     made = own.submit("k", payload={"n": 9007199254740993, "f": 1.0, "big": 10**40}, priority=9)
     (task,) = worker.claim()
@@ -40,7 +40,7 @@ def test_a_task_goes_from_claim_to_finish_and_every_digit_comes_back(own: Runnin
     assert (done["state"], done["result"], done["attempt"]) == ("SUCCEEDED", {"n": 9007199254740993}, 1)
 
 
-def test_a_task_near_its_end_takes_no_lease_from_its_neighbours(own: Running, worker: Socket) -> None:
+def test_imminent_timeout_does_not_shorten_other_leases(own: Running, worker: Socket) -> None:
     """Renewed together with one that its timeout ends soon, a task has its whole lease."""
     own.submit("k")
     own.submit("l", timeout_ms=20_000)
@@ -50,7 +50,7 @@ def test_a_task_near_its_end_takes_no_lease_from_its_neighbours(own: Running, wo
     assert worker.ask("renew", items=[token(task) for task in tasks])["lease_ms"] == 30_000
 
 
-def test_repeated_steps_have_the_answers_of_the_table(own: Running, worker: Socket) -> None:
+def test_repeated_start_and_finish_are_idempotent(own: Running, worker: Socket) -> None:
     """A repeated start or finish gets its first answer again; another outcome or epoch is refused."""
     own.submit("k")
     task = worker.take()
@@ -110,7 +110,7 @@ def test_an_empty_claim_is_answered_within_about_a_second(own: Running, worker: 
     assert time.monotonic() - began > 0.5
 
 
-def test_a_waiting_claim_hears_of_a_task_at_once(own: Running, worker: Socket) -> None:
+def test_waiting_claim_receives_task_immediately(own: Running, worker: Socket) -> None:
     """Not when it ends: a claim waits for many seconds. How soon is a figure of the benchmarks."""
     for i in range(3):
         submitted: list[float] = []
@@ -197,7 +197,7 @@ def test_a_running_task_is_asked_to_stop(own: Running, worker: Socket) -> None:
     assert worker.ask("finish", **token(task), outcome="retry")["state"] == "CANCELLED"
 
 
-def test_drain_hands_back_and_says_when_nothing_is_held(own: Running, worker: Socket) -> None:
+def test_drain_releases_unstarted_tasks_and_reports_drained(own: Running, worker: Socket) -> None:
     """Tasks that have not started go back at once; "drained" comes when the last started one has ended."""
     own.submit("a")
     own.submit("b")
@@ -226,7 +226,7 @@ def test_an_ordered_run_starts_one_after_another(own: Running, worker: Socket) -
     assert reply["released"] == [token(tasks[1]), token(tasks[2])]
 
 
-def test_batches_of_steps_answer_item_by_item(own: Running, worker: Socket) -> None:
+def test_batched_steps_get_individual_results(own: Running, worker: Socket) -> None:
     """A start with an unknown task among its items starts the others, and each item has its own answer."""
     for i in range(3):
         own.submit(f"k{i}")
@@ -242,7 +242,7 @@ def test_batches_of_steps_answer_item_by_item(own: Running, worker: Socket) -> N
 # ── resume ──
 
 
-def test_resume_goes_on_with_what_is_named_and_gives_up_the_rest(own: Running) -> None:
+def test_resume_keeps_listed_tasks_and_releases_others(own: Running) -> None:
     """The worker keeps the tasks that it names; the others go back, and a started one of them loses its lease."""
     for i in range(4):
         own.submit(f"k{i}")
@@ -310,7 +310,7 @@ def test_anything_before_hello_ends_the_connection(server: Running, text: str, r
         assert worker.closed() == (1008, "HELLO_EXPECTED")
 
 
-def test_a_ref_that_does_not_grow_is_refused_by_its_name(worker: Socket) -> None:
+def test_non_increasing_ref_is_rejected(worker: Socket) -> None:
     """The error has the ref, as every answer to a request does."""
     for ref, kind in ((5, "renewed"), (5, "error"), (4, "error"), (6, "renewed")):
         worker.say(type="renew", ref=ref, items=[])
@@ -385,7 +385,7 @@ def test_a_token_may_come_with_hello(server: Running) -> None:
         assert worker.closed() == (1008, "PERMISSION_DENIED")
 
 
-def test_who_has_drained_and_stays_is_sent_away(worker: Socket, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_drained_worker_is_disconnected(worker: Socket, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection is closed as if the worker had left."""
     monkeypatch.setattr(hub, "DRAINED_LINGERS", 0.1)
     assert worker.ask("drain")["type"] == "draining"
@@ -403,7 +403,7 @@ def test_unknown_queues_and_foreign_ones_are_refused(server: Running) -> None:
         assert worker.ask("claim", queues=[queue], n=1)["type"] == "empty"
 
 
-def test_shutdown_tells_workers_and_closes_with_1012(alone: Running) -> None:
+def test_shutdown_notifies_workers_and_closes_with_1012(alone: Running) -> None:
     """A claimed task that has not started is queued again; a started one is still its worker's."""
     own, worker = alone, Socket(alone)
     worker.hello()

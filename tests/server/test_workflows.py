@@ -98,7 +98,7 @@ def test_results_enter_the_payloads_of_later_steps(own: Running) -> None:
     assert len(payloads) == 4
 
 
-def test_one_key_is_one_workflow(own: Running) -> None:
+def test_idempotency_key_deduplicates_workflows(own: Running) -> None:
     """The same content again is the first one; other content is refused."""
     steps = [step("a"), step("b", payload=[{"$result": "a"}])]
     run = data(start(own, steps, "b"), 201)
@@ -112,7 +112,7 @@ def test_one_key_is_one_workflow(own: Running) -> None:
     assert len(data(own.http.get("/v1/tasks"))["items"]) == 3
 
 
-def test_a_failure_runs_its_branch_and_a_replay_goes_on(own: Running) -> None:
+def test_failure_runs_error_branch_and_replay_resumes(own: Running) -> None:
     """What waits for the failure runs, the root names the step to blame; replayed, it goes on from there."""
     steps = [
         step("pay", "break", max_attempts=1),
@@ -165,7 +165,7 @@ def test_a_cancel_ends_all_steps(own: Running) -> None:
     assert [one["state"] for one in steps_of(own, run)] == ["CANCELLED"] * 2
 
 
-def test_steps_come_in_pages(own: Running) -> None:
+def test_steps_are_paginated(own: Running) -> None:
     """Each page goes on where the one before it ended; a step leads to them as well as the root."""
     run = data(start(own, [step(f"s{n}") for n in range(5)], "s0"), 201)
     names, query = [], {"limit": 2}
@@ -235,7 +235,7 @@ REFUSED: dict[str, tuple[Steps, str, str, str]] = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_a_wrong_workflow_is_refused(own: Running, name: str) -> None:
+def test_invalid_workflow_is_rejected(own: Running, name: str) -> None:
     """The answer names the place and what is wrong there, and nothing is stored."""
     steps, value, field, words = REFUSED[name]
     answer = start(own, steps, value)

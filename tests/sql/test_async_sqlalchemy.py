@@ -100,7 +100,7 @@ def test_the_task_exists_if_and_only_if_the_transaction_commits(
     assert not place.send.using(key="undone").enqueue(1).duplicate
 
 
-def test_without_await_it_says_what_to_write(place: Place) -> None:
+def test_sync_enqueue_rejects_async_session(place: Place) -> None:
     """``enqueue`` cannot use what belongs to an event loop, neither the session nor the one that it hides."""
 
     async def main() -> None:

@@ -40,7 +40,7 @@ def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
     return held
 
 
-def test_each_worker_gets_its_own_in_order(server: Server, place: str) -> None:
+def test_workers_claim_only_their_handlers_in_order(server: Server, place: str) -> None:
     """Two workers with different handlers on one queue take turns; none of them meets what is the other's."""
     got: dict[str, list[Delivery]] = {"x": [], "y": []}
     with closing(open_store(server.url(place))) as one, closing(open_store(server.url(place))) as other:

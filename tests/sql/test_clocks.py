@@ -60,7 +60,7 @@ def _later(seconds: int, partition: str | None = None) -> Message:
     return replace(message("later", partition), run_after=Moment(seconds * SECOND, relative=True))
 
 
-def test_a_wrong_idea_of_the_time_takes_nothing_from_others(store: Store, wrong: Store) -> None:
+def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wrong: Store) -> None:
     """It neither takes back what somebody holds, nor starts a task before its time."""
     publish(store, 2)
     held = claim(store, 2)
@@ -71,7 +71,7 @@ def test_a_wrong_idea_of_the_time_takes_nothing_from_others(store: Store, wrong:
 
 
 @pytest.mark.parametrize("partition", [None, "!p"], ids=["plain", "ordered"])
-def test_what_it_writes_is_the_stores_time(store: Store, wrong: Store, partition: str | None) -> None:
+def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str | None) -> None:
     """Due times, leases and the times of a task's life, whoever has published, claimed and settled it."""
     before = store.now()
     publish_all(wrong, task := message(partition=partition), later := _later(600, partition))
@@ -135,7 +135,7 @@ def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
     assert abs(late.now() - time.monotonic_ns() // 1000 - right) < SECOND // 4
 
 
-def test_the_quickest_exchange_tells_the_time() -> None:
+def test_fastest_round_trip_sets_clock_offset() -> None:
     """One that took a second may be wrong by half of it, so another one is tried."""
     now = time.monotonic_ns()
     answers = iter([(9 * HOUR, now - 10**9, now), (HOUR, now, now + 10**6), (5 * HOUR, now, now)])
@@ -143,7 +143,7 @@ def test_the_quickest_exchange_tells_the_time() -> None:
     assert abs(clock.now() - HOUR) < 60 * SECOND
 
 
-def test_the_hour_that_comes_twice_in_autumn_is_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_dst_hour_is_unambiguous(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where the server's local time is 2:30 for the second time, it is an hour later in the store."""
     url = mariadb_server().url(mariadb_server().place(uuid.uuid4().hex))
     for moment in (1_792_888_200, 1_792_891_800):  # on 25 October 2026, 00:30 and 01:30 UTC

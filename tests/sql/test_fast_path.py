@@ -30,7 +30,7 @@ def locked(server: PostgresServer, url: str, table: str) -> Iterator[psycopg.Con
         yield blocker
 
 
-def test_a_success_waits_for_no_claim(server: PostgresServer, url: str, store: Store) -> None:
+def test_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
     """While somebody holds the queue, tasks are acknowledged."""
     publish(store, 3)
     held = claim(store)
@@ -39,7 +39,7 @@ def test_a_success_waits_for_no_claim(server: PostgresServer, url: str, store: S
     assert store.stats(["q"])[0].running == 0
 
 
-def test_a_member_of_a_batch_waits_for_no_claim(server: PostgresServer, url: str, store: Store) -> None:
+def test_batch_step_ack_does_not_wait_for_queue_lock(server: PostgresServer, url: str, store: Store) -> None:
     """Steps end while somebody holds the queue; the claim beside the last one brings the callback."""
     with App(url) as app:
         member, callback = app.ref("h", queue="q"), app.ref("callback", queue="q")
@@ -75,7 +75,7 @@ def test_a_step_is_counted_though_its_stage_was_just_forgotten(
     assert [delivery.handler for delivery in claim(store)] == ["callback"]
 
 
-def test_a_reaper_leaves_what_ends_just_now(server: PostgresServer, url: str, store: Store) -> None:
+def test_reaper_skips_locked_task(server: PostgresServer, url: str, store: Store) -> None:
     """A task whose lease is over is not reaped while somebody else has its row."""
     publish(store)
     store.reserve(Reserve(queues=["q"], limit=1, worker="w", lease=1))
@@ -103,7 +103,7 @@ def test_a_success_counts_once(store: Store) -> None:
     assert store.stats(["q"])[0].running == 0
 
 
-def test_what_does_not_fit_goes_the_long_way(store: Store) -> None:
+def test_ineligible_tasks_use_general_path(store: Store) -> None:
     """Plain tasks beside one with a key, and one that is retried, in one exchange with a claim."""
     store.publish(Publish(messages=[message(key='a "quoted" {key}, with \\ all of it'), message(), message()]))
     held = claim(store, 2)
@@ -118,7 +118,7 @@ def test_what_does_not_fit_goes_the_long_way(store: Store) -> None:
     assert acknowledge(store, reserved.deliveries) == [True, True]
 
 
-def test_a_partition_turns_the_queue_from_the_short_way(store: Store) -> None:
+def test_partition_switches_queue_to_general_path(store: Store) -> None:
     """Plain claims, then a partition beside them, then plain again: nothing is lost or taken twice."""
     publish(store, 5)
     first = claim(store, 2)
@@ -132,7 +132,7 @@ def test_a_partition_turns_the_queue_from_the_short_way(store: Store) -> None:
 
 
 @pytest.mark.parametrize("claimers", [6])
-def test_a_limit_holds_on_the_short_way(url: str, claimers: int) -> None:
+def test_max_running_is_enforced_on_fast_path(url: str, claimers: int) -> None:
     """Six claimers of a queue with ``max_running=3`` never hold more, and its counts come out even."""
     store = open_store(url)
     store.configure_queues({"q": QueueConfig(max_running=3)})

@@ -96,7 +96,7 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     place.app.close()
 
 
-def test_a_key_that_was_taken_since_the_first_read(place: Place) -> None:
+def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
     """It is a duplicate: one key, one task."""
     with place.user() as connection:
         first = place.send.using(key="k").enqueue()
@@ -106,7 +106,7 @@ def test_a_key_that_was_taken_since_the_first_read(place: Place) -> None:
     assert list(work_off(place.store)) == [first.id]
 
 
-def test_a_key_that_is_taken_between_look_and_publish(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is a duplicate as well, or the transaction is to be run again; there is never a second task."""
     engine: Any = place.store._engine  # type: ignore[attr-defined]
     look, taken = type(engine).look, list[Any]()
@@ -124,7 +124,7 @@ def test_a_key_that_is_taken_between_look_and_publish(place: Place, monkeypatch:
     assert list(work_off(place.store)) == [again.id]
 
 
-def test_a_key_twice_in_one_transaction(place: Place) -> None:
+def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
     """The second publish finds what the first one has taken, though nobody else can see it yet."""
     with place.user() as connection:
         send = place.send.using(key="k", connection=connection)
@@ -134,7 +134,7 @@ def test_a_key_twice_in_one_transaction(place: Place) -> None:
     assert list(work_off(place.store)) == [one.id]
 
 
-def test_a_workflow_in_a_transaction(place: Place) -> None:
+def test_workflow_starts_on_commit(place: Place) -> None:
     """It starts with the commit, its key and all of its steps with it; what is undone was never there."""
 
     def start(connection: Any) -> Handle[Any]:
@@ -155,7 +155,7 @@ def test_a_workflow_in_a_transaction(place: Place) -> None:
     assert numbers == [[1], [2, 0]]
 
 
-def test_a_key_whose_time_is_over(place: Place) -> None:
+def test_expired_key_is_reusable(place: Place) -> None:
     """It is free again, also for the transaction that had taken it."""
     send = place.send.using(key="k", key_ttl=0.001)
     ids = [send.enqueue().id]
@@ -171,7 +171,7 @@ def test_a_key_whose_time_is_over(place: Place) -> None:
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_a_key_that_an_open_transaction_has_taken(place: Place, commits: bool) -> None:
+def test_publish_waits_for_key_in_open_transaction(place: Place, commits: bool) -> None:
     """Who publishes the same key waits for the end, and has the task then, the user's or its own."""
     with place.user() as connection, ThreadPoolExecutor(2) as pool:
         mine = place.send.using(key="k", connection=connection).enqueue()
@@ -187,7 +187,7 @@ def test_a_key_that_an_open_transaction_has_taken(place: Place, commits: bool) -
     assert set(work_off(place.store)) == ids
 
 
-def test_partitions_that_are_younger_than_the_first_read(place: Place) -> None:
+def test_partitions_created_after_snapshot_keep_order(place: Place) -> None:
     """Every task is claimed, in order, and nothing is left of the partitions."""
     with place.user() as connection:
         order = [place.send.using(partition="!a").enqueue().id]
@@ -201,7 +201,7 @@ def test_partitions_that_are_younger_than_the_first_read(place: Place) -> None:
     assert place.store.partitions("q") == []
 
 
-def test_queues_handlers_and_limits_that_are_younger(place: Place) -> None:
+def test_publish_sees_metadata_created_after_snapshot(place: Place) -> None:
     """Made by somebody else since the first read, or by this very publish."""
     limit = Limit("user", 1)
     with place.user() as connection:
@@ -216,7 +216,7 @@ def test_queues_handlers_and_limits_that_are_younger(place: Place) -> None:
     assert place.store.limits() == []
 
 
-def test_a_bound_that_is_reached_since_the_first_read(place: Place) -> None:
+def test_max_queued_counts_tasks_added_after_snapshot(place: Place) -> None:
     """``max_queued`` holds, the transaction's own tasks included."""
     place.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
     send = place.ref("small")
@@ -237,7 +237,7 @@ def test_a_bound_that_is_reached_since_the_first_read(place: Place) -> None:
     assert len(work_off(place.store, "small")) == 3
 
 
-def test_an_open_transaction_stops_nobody(place: Place) -> None:
+def test_open_transaction_does_not_block_others(place: Place) -> None:
     """Others publish and work in the same queue, partitions and limits; its own tasks come when it commits.
 
     Where a bound makes it lock a queue, that is all it locks.
@@ -258,7 +258,7 @@ def test_an_open_transaction_stops_nobody(place: Place) -> None:
 
 
 @pytest.mark.parametrize("queue", ["q", "younger"])
-def test_no_queue_is_deleted_below_an_open_transaction(place: Place, queue: str) -> None:
+def test_queue_deletion_waits_for_open_transaction(place: Place, queue: str) -> None:
     """Who wants to delete it waits for the end, and finds the task."""
     with place.user() as connection, ThreadPoolExecutor(1) as pool:
         mine = place.ref(queue).using(connection=connection).enqueue()
@@ -282,7 +282,7 @@ def test_more_than_a_batch_stays_in_order(place: Place, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
-def test_a_deadlock_says_what_to_do(place: Place) -> None:
+def test_deadlock_error_names_other_transaction(place: Place) -> None:
     """The error names the other transaction, not the schema."""
     place.side.execute("CREATE TABLE IF NOT EXISTS orders(id INT PRIMARY KEY, n INT)", place.place)
     place.side.execute("DELETE FROM orders", place.place)
@@ -312,7 +312,7 @@ def test_a_deadlock_says_what_to_do(place: Place) -> None:
 
 
 @pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-def test_a_transaction_that_has_failed_before(place: Place) -> None:
+def test_aborted_transaction_is_reported(place: Place) -> None:
     """The error says so, and what to do."""
     with place.user() as connection:
         with pytest.raises(psycopg.Error):
@@ -321,7 +321,7 @@ def test_a_transaction_that_has_failed_before(place: Place) -> None:
             place.send.using(connection=connection).enqueue()
 
 
-def test_the_same_message_twice_in_one_transaction(place: Place) -> None:
+def test_repeated_message_in_transaction_is_rejected(place: Place) -> None:
     """It is refused, and the first one stays."""
     with place.user() as connection:
         message = place.send.message()
@@ -332,7 +332,7 @@ def test_the_same_message_twice_in_one_transaction(place: Place) -> None:
     assert len(work_off(place.store)) == 1
 
 
-def test_a_file_that_was_written_since_the_first_read(tmp_path: Path) -> None:
+def test_stale_sqlite_snapshot_fails_immediately(tmp_path: Path) -> None:
     """SQLite cannot go on with such a transaction: the error says so at once, and the next one has the duplicate."""
     file = tmp_path / "q.db"
     with (
@@ -375,7 +375,7 @@ def due_at(place: Place, task_id: str) -> int:
 
 
 @pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
-def test_a_renewal_beside_a_change_of_the_task(place: Place) -> None:
+def test_renewal_during_task_update_is_stored(place: Place) -> None:
     """The lease that a server's worker is promised is the one that is stored."""
     store = cast(ServingStore, place.store)
     place.send.enqueue()
@@ -389,7 +389,7 @@ def test_a_renewal_beside_a_change_of_the_task(place: Place) -> None:
 
 
 @pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
-def test_a_run_that_is_handed_back_beside_a_change(place: Place) -> None:
+def test_release_during_task_update_requeues_whole_run(place: Place) -> None:
     """All of it goes back in line, the task that is being changed as well."""
     place.app.enqueue_many([place.send.using(partition="!p").message() for _ in range(3)])
     run = claim(place.store, 3)

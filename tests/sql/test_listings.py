@@ -165,7 +165,7 @@ def _stats(store: Store) -> None:
         "find-dead",
     ],
 )
-def test_a_look_reads_a_range_of_an_index(side: Side, ask: Callable[[Store], object], rows: int) -> None:
+def test_listing_reads_index_range(side: Side, ask: Callable[[Store], object], rows: int) -> None:
     """Each listing reads a few rows for each that it shows, and never more than it may look at."""
     assert 0 < side.work(ask) < rows * side.each
 

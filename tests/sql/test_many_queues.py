@@ -58,7 +58,7 @@ def _tidy(store: Store) -> None:
 
 
 @pytest.mark.parametrize("work", [_verbs, _empty, _tidy])
-def test_sqlite_takes_as_many_steps_beside_thousands_of_queues(
+def test_sqlite_cost_is_independent_of_queue_count(
     work: Callable[[Store], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its machine's instructions are the same for all verbs, but for a level more of the indexes."""
@@ -92,7 +92,7 @@ def test_sqlite_takes_as_many_steps_beside_thousands_of_queues(
 
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb"])
-def test_a_store_beside_another_finds_its_own_queues(name: str, tmp_path: Path) -> None:
+def test_store_sharing_database_finds_own_queues(name: str, tmp_path: Path) -> None:
     """A server opens its environments like this; a claim from a hundred queues looks for those that have work."""
     with closing(STORES[name](FakeClock(), tmp_path)) as first, closing(first.beside("other")) as store:  # type: ignore[attr-defined]
         publish(store, 1, "q7")
@@ -135,7 +135,7 @@ def test_a_claim_from_thousands_of_queues_opens_a_few(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.parametrize("name", ["sqlite", "postgresql"])
-def test_a_look_at_thousands_of_queues_brings_the_first_ones(name: str, tmp_path: Path) -> None:
+def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> None:
     """The database puts them in order itself: to fetch all took longer than to look for them."""
     server = SqliteFile(str(tmp_path / "q.db")) if name == "sqlite" else shared(name).server
     place = "" if name == "sqlite" else server.place(f"look{tmp_path.name}")  # type: ignore[union-attr]
@@ -214,7 +214,7 @@ def test_a_rate_is_due_once_a_task_waits_for_it(tmp_path: Path) -> None:
         assert len(store.reserve(params).deliveries) == 1
 
 
-def test_a_ranking_follows_what_others_do_to_a_file(tmp_path: Path) -> None:
+def test_ranking_reflects_changes_by_other_stores(tmp_path: Path) -> None:
     """Queues that another store makes, fills or deletes are seen by the next look, also in tables made anew."""
     url, queues = SqliteFile(str(tmp_path / "q.db")).url(), [f"q{number}" for number in range(60)]
     with closing(open_store(url)) as store, closing(open_store(url)) as other:
@@ -254,7 +254,7 @@ def test_servers_find_few_and_many_queues_with_work(name: str, tmp_path: Path) -
         store.flush()
 
 
-def test_housekeeping_on_mariadb_goes_round(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mariadb_housekeeping_rotates_through_queues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each round looks after the next queues, and after the last come the first again."""
     monkeypatch.setattr(due, "ROUND", 2)
     clock = FakeClock()
@@ -267,7 +267,7 @@ def test_housekeeping_on_mariadb_goes_round(tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-def test_servers_look_into_few_of_many_busy_queues(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_claims_scan_few_of_many_busy_queues(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Twenty claims read fewer tasks than eight looks at the head of each queue would."""
     monkeypatch.setattr(queue_ranking, "LIFE", 3600)
     server = shared(kind).server

@@ -53,7 +53,7 @@ def test_an_odd_sql_mode_changes_nothing(server: MariadbServer, odd: str) -> Non
     store.close()
 
 
-def test_an_odd_sql_mode_of_a_users_transaction_is_put_aside(server: MariadbServer, odd: str) -> None:
+def test_caller_sql_mode_is_overridden_and_restored(server: MariadbServer, odd: str) -> None:
     """And is there again afterwards, also when the publish was refused."""
     words = {"unix_socket": server.socket, "user": "root", "database": odd, "charset": "utf8mb4"}
     with closing(App(Config(url=server.url(odd)))) as app, closing(pymysql.connect(**words)) as connection:
@@ -86,7 +86,7 @@ def test_a_password_may_have_any_letters(server: MariadbServer) -> None:
     server.execute("DROP USER polyglot")
 
 
-def test_servers_that_share_the_numbers_of_tasks_use_their_own(server: MariadbServer) -> None:
+def test_auto_increment_step_is_respected(server: MariadbServer) -> None:
     """Where each of three servers takes every third number, no task gets another one, and none stays behind."""
     database = server.place(uuid.uuid4().hex)
     server.execute("SET GLOBAL auto_increment_increment=3")
@@ -101,7 +101,7 @@ def test_servers_that_share_the_numbers_of_tasks_use_their_own(server: MariadbSe
     assert server.execute("SELECT count(*) FROM taskmq_seqs", database) == [(0,)]
 
 
-def test_a_password_that_cannot_be_encrypted_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_password_encryption_package_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """MySQL 8 asks for that where there is no TLS; the error names what to install."""
     monkeypatch.setattr("pymysql._auth._have_cryptography", False)
     with socket.create_server(("127.0.0.1", 0)) as listener:

@@ -82,7 +82,7 @@ def filled() -> Iterator[tuple[MariadbServer, str, Store]]:
     store.close()
 
 
-def test_work_among_many_tasks_reads_what_it_needs(filled: tuple[MariadbServer, str, Store]) -> None:
+def test_operations_read_bounded_rows_in_large_table(filled: tuple[MariadbServer, str, Store]) -> None:
     """Claims, settlements and publishes read a few times as many rows as they move, however many there are."""
     server, database, _ = filled
     rounds, batch = 10, 10

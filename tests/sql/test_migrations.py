@@ -163,7 +163,7 @@ def _steps(server: Server) -> list[str]:
     return ["2: priorities", *(f"add index ix_taskmq_tasks_{name}" for name in indexes)]
 
 
-def test_tasks_of_an_older_schema_are_worked_off(server: Server, old: str) -> None:
+def test_tasks_from_older_schema_are_processed(server: Server, old: str) -> None:
     """They have priority 0 and are dispatched when they fall due; none is lost, and their order is the old one."""
     with pytest.raises(ConfigError, match="run taskmq migrate up"):
         open_store(server.url(old))
@@ -237,7 +237,7 @@ def test_work_goes_on_while_a_table_changes(server: Server, empty: str) -> None:
     assert set(range(FIRST + 1, FIRST + 5001)) <= left | set(done), "tasks that are gone"
 
 
-def test_a_step_gives_way_to_those_who_work(side: Side, server: Server, old: str) -> None:
+def test_migration_yields_to_active_transactions(side: Side, server: Server, old: str) -> None:
     """While somebody has the table in use, a change waits a second at most; it is done when the table is free."""
     worker = EarlierWorker(server, old)
     with closing(worker.connection):
@@ -263,7 +263,7 @@ def _waits(side: Side, server: Server) -> bool:
     return side.somebody_waits()
 
 
-def test_the_way_back(server: Server, old: str) -> None:
+def test_downgrade_reverts_migrations(server: Server, old: str) -> None:
     """The steps above a schema are undone, or everything is removed."""
     there = migrator(server, old)
     there.up()
@@ -296,7 +296,7 @@ def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> No
     assert any("outside of a transaction" in line for line in script)
 
 
-def test_the_command_line(server: Server, empty: str) -> None:
+def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None:
     """Status says what is to be done, up does it, down undoes it."""
 
     def call(*words: str) -> tuple[int, str]:

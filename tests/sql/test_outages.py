@@ -126,7 +126,7 @@ def _patience() -> Iterator[None]:
         pass
 
 
-def test_sessions_that_are_ended_under_load_cost_nothing(side: Side) -> None:
+def test_killed_sessions_lose_no_tasks(side: Side) -> None:
     """Somebody ends sessions while threads publish and work: each task is done once, none is lost."""
     store = open_store(side.url(place := side.place()))
     stop = threading.Event()
@@ -162,7 +162,7 @@ def test_sessions_that_are_ended_under_load_cost_nothing(side: Side) -> None:
     store.close()
 
 
-def test_a_lost_answer_to_a_publish_is_asked_for_again(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_publish_is_retried_after_lost_response(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
     """COMMIT has happened, its answer is lost: the task is there once, and its receipt is that of a new one."""
     store = open_store(side.url(side.place()))
     with lost_commit(side, monkeypatch):
@@ -172,7 +172,7 @@ def test_a_lost_answer_to_a_publish_is_asked_for_again(side: Side, monkeypatch: 
     store.close()
 
 
-def test_a_lost_answer_to_a_claim_or_a_settlement_is_unknown(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lost_claim_or_settle_response_is_outcome_unknown(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody knows who has the tasks: their leases will end. A settlement is not applied twice."""
     store = open_store(side.url(side.place()))
     publish(store, 3)
@@ -190,7 +190,7 @@ def test_a_lost_answer_to_a_claim_or_a_settlement_is_unknown(side: Side, monkeyp
 # ── meets others ──
 
 
-def test_a_transaction_that_meets_others_is_run_again(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_conflicting_transaction_is_retried(side: Side, monkeypatch: pytest.MonkeyPatch) -> None:
     """A few times, and then the error says that nothing was stored."""
     store = open_store(side.url(side.place()))
     publish(store)

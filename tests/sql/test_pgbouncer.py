@@ -54,7 +54,7 @@ def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: s
     assert 1 <= sessions - others <= POOL
 
 
-def test_nothing_is_left_on_a_session(pooler: Pgbouncer, place: str) -> None:
+def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
     """No settings and no prepared statements: the session's next user is somebody else."""
     with closing(open_store(pooler.url(place, prepared="off"))) as store:
         publish(store, 20)
@@ -69,7 +69,7 @@ def test_nothing_is_left_on_a_session(pooler: Pgbouncer, place: str) -> None:
             assert row == ("on", "0", 0)
 
 
-def test_a_restart_behind_it_is_survived() -> None:
+def test_server_restart_behind_pooler_is_survived() -> None:
     """The pooler goes on and its clients' connections do, too: a publish waits for the server, and nothing is lost."""
     side = own("postgresql")
     place, pooler = side.place(), Pgbouncer(side.server)
@@ -87,7 +87,7 @@ def test_a_restart_behind_it_is_survived() -> None:
     pooler.stop()
 
 
-def test_a_waiting_worker_looks_by_itself(pooler: Pgbouncer, place: str) -> None:
+def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
     """Nobody can tell it, so it looks every 50 ms."""
     url = pooler.url(place, prepared="off")
     with closing(open_store(url)) as one, closing(open_store(url)) as other:
@@ -107,7 +107,7 @@ def test_a_waiting_worker_looks_by_itself(pooler: Pgbouncer, place: str) -> None
         assert woken[0] - began < 2
 
 
-def test_a_publish_in_a_users_transaction_goes_through_it(pooler: Pgbouncer, place: str) -> None:
+def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, place: str) -> None:
     """It exists if and only if that commits."""
     conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={place}"
     with (
@@ -122,7 +122,7 @@ def test_a_publish_in_a_users_transaction_goes_through_it(pooler: Pgbouncer, pla
         assert list(work_off(app.store)) == [handle.id]
 
 
-def test_a_url_that_does_not_know_of_it_is_told(pooler: Pgbouncer, place: str, deaf: Pgbouncer) -> None:
+def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbouncer) -> None:
     """By the refusal of what a session is set up with; where the pooler passes over that, by the doctor."""
     with pytest.raises(ConfigError, match=r"\?prepared=off"):
         open_store(pooler.url(place))
@@ -132,13 +132,13 @@ def test_a_url_that_does_not_know_of_it_is_told(pooler: Pgbouncer, place: str, d
         assert store.checkup() == []
 
 
-def test_a_proxy_that_takes_no_options_is_told() -> None:
+def test_proxy_rejecting_options_is_reported() -> None:
     """The words of Amazon's RDS Proxy, which cannot be had here, get the same advice."""
     said = "FATAL:  Feature not supported: RDS Proxy currently doesn't support command-line options."
     assert "add ?prepared=off to the URL" in str(refused(psycopg.OperationalError(said), "here"))
 
 
-def test_a_migration_wants_the_server_itself(pooler: Pgbouncer, place: str) -> None:
+def test_migration_requires_direct_connection(pooler: Pgbouncer, place: str) -> None:
     """It keeps a lock on its session, which a pooler would leave to others."""
     with pytest.raises(ConfigError, match="is a pooler"):
         open_schema(pooler.url(place, prepared="off")).up()

@@ -57,7 +57,7 @@ def keyed(key: str) -> Message:
     return Message(id=new_id(), queue="q", handler="h", body=body, key=key, key_until="finished")
 
 
-def test_statistics_do_not_decide_what_is_read_of_the_keys(server: PostgresServer, place: str) -> None:
+def test_key_query_plans_ignore_statistics(server: PostgresServer, place: str) -> None:
     """Taking ten keys, looking at them and freeing them reads only them; deleting a batch, only the batch."""
     names = [f"new{n}" for n in range(10)]
 
@@ -77,7 +77,7 @@ def test_statistics_do_not_decide_what_is_read_of_the_keys(server: PostgresServe
     assert server.execute(f"SELECT count(*) FROM taskmq_keys WHERE expires_at>{BATCH}", place) == [(KEYS - BATCH,)]
 
 
-def test_a_key_that_is_taken_again_just_now_stays(server: PostgresServer) -> None:
+def test_cleanup_skips_concurrently_reused_key(server: PostgresServer) -> None:
     """Deleting keys whose time is over does not wait for who takes one of them, and leaves it out."""
     schema = new_place(server)
     register(server, schema, "q", ("h",))

@@ -98,7 +98,7 @@ def _rows_read(server: PostgresServer, schema: str) -> dict[str, int]:
     return {name: int(read or 0) for name, read in rows}
 
 
-def test_work_among_many_tasks_reads_what_it_needs(filled: tuple[PostgresServer, str, Store]) -> None:
+def test_operations_read_bounded_rows_in_large_table(filled: tuple[PostgresServer, str, Store]) -> None:
     """Claims, settlements and publishes read a few times as many rows as they move, and no table as a whole."""
     server, schema, store = filled
     rounds, tasks = 20, 20 * len(QUEUES)

@@ -56,7 +56,7 @@ class Held:
         self._thread.join(PATIENCE)
 
 
-def test_a_plain_publish_waits_for_nobody(server: PostgresServer, two: tuple[Store, Store]) -> None:
+def test_fast_path_publish_ignores_queue_lock(server: PostgresServer, two: tuple[Store, Store]) -> None:
     """While somebody holds the queue's lock, plain tasks are published; they are counted and claimed as all others."""
     one, other = two
     publish(one)
@@ -72,7 +72,9 @@ def test_a_plain_publish_waits_for_nobody(server: PostgresServer, two: tuple[Sto
     assert one.stats(["q"])[0].ready == 0
 
 
-def test_a_task_behind_the_last_one_is_found(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_published_while_queue_drains_is_claimed(
+    two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The unpartitioned flow runs empty between a publish's look and its commit: the next claim finds the task."""
     one, other = two
     one.publish(Publish(messages=[message("q", "!p"), message("q", "!p")]))
@@ -83,7 +85,7 @@ def test_a_task_behind_the_last_one_is_found(two: tuple[Store, Store], monkeypat
     assert [delivery.id for delivery in claim(one, 10)] == [held.message.id]
 
 
-def test_a_task_beside_the_first_partition_is_found(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_racing_first_partition_is_claimed(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
     """The first partition is born between a publish's look and its commit: both are claimed."""
     one, other = two
     publish(one)
@@ -112,7 +114,7 @@ def test_a_queue_is_not_deleted_under_a_publish(two: tuple[Store, Store], monkey
     assert len(work_off(one)) == 1
 
 
-def test_a_task_is_sent_twice_at_a_time(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_resend_stores_one_task(two: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch) -> None:
     """A publish that is sent again while the first one is still under way stores nothing more."""
     one, other = two
     publish(one)
@@ -146,7 +148,7 @@ def test_another_process_is_woken(two: tuple[Store, Store], monkeypatch: pytest.
         work_off(one)
 
 
-def test_notices_are_few(server: PostgresServer, two: tuple[Store, Store]) -> None:
+def test_notifications_are_rate_limited(server: PostgresServer, two: tuple[Store, Store]) -> None:
     """A process says it at once, and then at most every 25 ms; and the last publish is not kept from anybody."""
     one, _ = two
     publish(one)
@@ -167,7 +169,7 @@ def schema_of(store: Store) -> str:
     return str(engine._schema)
 
 
-def test_an_idle_listener_survives_its_server(two: tuple[Store, Store], server: PostgresServer) -> None:
+def test_listener_reconnects_after_session_ends(two: tuple[Store, Store], server: PostgresServer) -> None:
     """When its session is ended it listens again."""
     one, other = two
     other.wait(Wait(queues=["q"], timeout=0.3))

@@ -24,7 +24,7 @@ def side(request: pytest.FixtureRequest) -> Side:
     return shared(request.param)
 
 
-def test_a_wrong_password_is_told(side: Side) -> None:
+def test_wrong_password_is_reported(side: Side) -> None:
     """And the message does not repeat it; the right one opens the store."""
     place, user = side.place(), side.secret()
     with pytest.raises(ConfigError, match="check user, password") as caught:
@@ -32,20 +32,20 @@ def test_a_wrong_password_is_told(side: Side) -> None:
     assert "wr0ng" not in str(caught.value)
 
 
-def test_a_missing_database_is_told(side: Side) -> None:
+def test_missing_database_is_reported(side: Side) -> None:
     """With the way to get one."""
     with pytest.raises(ConfigError, match=r"nowhere.*create.*then taskmq migrate up"):
         open_store(side.url("nowhere", database="nowhere"))
 
 
-def test_a_missing_user_is_told(side: Side) -> None:
+def test_missing_user_is_reported(side: Side) -> None:
     """By name."""
     with pytest.raises(ConfigError, match="nobody_here"):
         open_store(side.url(side.place(), user="nobody_here"))
 
 
 @pytest.mark.parametrize("url", ["postgresql://me@/db?host={0}", "mysql://me@host/db?unix_socket={0}/my.sock"])
-def test_a_server_that_is_not_there_is_told(url: str, tmp_path: Path) -> None:
+def test_unreachable_server_is_reported(url: str, tmp_path: Path) -> None:
     """As something that may come back."""
     with pytest.raises(TransportUnavailable, match="no connection"):
         open_store(url.format(tmp_path))
@@ -53,7 +53,7 @@ def test_a_server_that_is_not_there_is_told(url: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("option", ["pool=0", "pool=many", "timeout=-1", "no_such_option=1"])
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "mariadb"])
-def test_a_wrong_option_is_told(scheme: str, option: str) -> None:
+def test_invalid_option_is_reported(scheme: str, option: str) -> None:
     """Before anything is connected."""
     with pytest.raises(ConfigError):
         open_store(f"{scheme}://me@localhost/db?{option}")
@@ -62,7 +62,7 @@ def test_a_wrong_option_is_told(scheme: str, option: str) -> None:
 @pytest.mark.parametrize(
     ("url", "option"), [("mariadb://me@localhost/db", "ssl_ca"), ("rediss://localhost", "ssl_ca_certs")]
 )
-def test_a_missing_file_of_a_url_is_told(url: str, option: str, tmp_path: Path) -> None:
+def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path: Path) -> None:
     """By the name of its option, and not as a server that is away."""
     with pytest.raises(ConfigError, match=f"{option}=.*there is no such file"):
         open_store(f"{url}?{option}={tmp_path}/ca.pem")
@@ -77,7 +77,7 @@ def test_a_missing_file_of_a_url_is_told(url: str, option: str, tmp_path: Path) 
         'server certificate for "db" does not match host name "10.0.0.1"',
     ],
 )
-def test_what_libpq_says_of_certificates_is_no_outage(said: str) -> None:
+def test_certificate_error_is_not_an_outage(said: str) -> None:
     """Nobody waits for a server whose certificate, or whose CA, is another one."""
     error = refused(psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {said}'), "here")
     assert isinstance(error, ConfigError)
@@ -85,14 +85,14 @@ def test_what_libpq_says_of_certificates_is_no_outage(said: str) -> None:
 
 @pytest.mark.parametrize("mark", "/?#")
 @pytest.mark.parametrize("scheme", ["redis", "postgresql", "mysql"])
-def test_a_password_that_ends_the_host_is_told(scheme: str, mark: str) -> None:
+def test_password_with_url_delimiter_is_reported_and_hidden(scheme: str, mark: str) -> None:
     """It is not shown, not even in part, as the port that a parser takes it for."""
     with pytest.raises(ConfigError, match="%2F, %3F or %23") as caught:
         open_store(f"{scheme}://me:hunter2{mark}hunter2@localhost/0")
     assert "hunter2" not in str(caught.value)
 
 
-def test_a_url_that_makes_no_sense_is_told() -> None:
+def test_invalid_url_is_reported() -> None:
     """What only one of them can get wrong."""
     with pytest.raises(ConfigError, match="on or off"):
         open_store("postgresql://me@localhost/db?prepared=perhaps")
@@ -103,14 +103,14 @@ def test_a_url_that_makes_no_sense_is_told() -> None:
         open_store("mysql://me@host")
 
 
-def test_a_missing_schema_is_told(side: Side) -> None:
+def test_missing_schema_is_reported(side: Side) -> None:
     """With the command that makes it."""
     with pytest.raises(ConfigError, match="run taskmq migrate up"):
         open_store(side.url(side.bare()))
 
 
 @pytest.mark.parametrize(("version", "words"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
-def test_another_schema_is_told(side: Side, version: int, words: str) -> None:
+def test_schema_version_mismatch_is_reported(side: Side, version: int, words: str) -> None:
     """Older: migrate; newer: upgrade, and a migration does not touch it."""
     place = side.place()
     ((right,),) = side.execute("SELECT version FROM taskmq_schema", place)
@@ -124,7 +124,7 @@ def test_another_schema_is_told(side: Side, version: int, words: str) -> None:
         side.execute(f"UPDATE taskmq_schema SET version={right}", place)
 
 
-def test_missing_rights_are_told(side: Side) -> None:
+def test_missing_privileges_are_reported(side: Side) -> None:
     """Which table it is, and which right: in the error where the server says it, else by the doctor."""
     place = side.place()
     store = open_store(side.url(place, user=side.reader(place)))
@@ -138,7 +138,7 @@ def test_missing_rights_are_told(side: Side) -> None:
     store.close()
 
 
-def test_a_schema_that_postgresql_hides_is_told() -> None:
+def test_inaccessible_postgresql_schema_is_reported() -> None:
     """Who may not use it hears of that right, and a migration is not told to migrate."""
     side = shared("postgresql")
     side.execute("CREATE USER outsider")
@@ -149,7 +149,7 @@ def test_a_schema_that_postgresql_hides_is_told() -> None:
         open_schema(url).up()
 
 
-def test_the_rights_of_the_docs_are_enough(side: Side) -> None:
+def test_documented_privileges_are_sufficient(side: Side) -> None:
     """A worker's user needs no more than upgrade.md says, and the doctor misses none."""
     place = side.place()
     store = open_store(side.url(place, user=side.writer(place)))
@@ -179,7 +179,7 @@ def _replica(side: Side, place: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
-def test_a_replica_is_told(name: str) -> None:
+def test_read_only_replica_is_reported(name: str) -> None:
     """By the doctor; reads work, and the first write says what is wrong."""
     side = own(name)
     with _replica(side, side.place()) as url:

@@ -58,7 +58,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 @pytest.mark.parametrize("many", [1, Crowd.many])
-def test_its_tasks_are_worked_off(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_in_released_database_are_processed(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a migration: each task once, in its order, also by a claim from many queues; what had ended is known."""
     monkeypatch.setattr(Crowd, "many", many)
     with closing(open_store(released)) as store:
@@ -74,7 +74,7 @@ def test_its_tasks_are_worked_off(released: str, many: int, monkeypatch: pytest.
     assert len(done) == 9
 
 
-def test_it_is_served_as_it_is(released: str, tmp_path: Path) -> None:
+def test_released_database_is_served_without_migration(released: str, tmp_path: Path) -> None:
     """A server starts on it without a migration, and its token opens what it opened."""
     assert migrations.status(released).ready
     with server(tmp_path, "--database", released) as (_, url):
@@ -82,7 +82,7 @@ def test_it_is_served_as_it_is(released: str, tmp_path: Path) -> None:
     assert answer.json()["data"]["state"] == "QUEUED"
 
 
-def test_a_migration_brings_what_a_new_database_has(released: str, tmp_path: Path) -> None:
+def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> None:
     """The same tables, columns and indexes; the steps that were taken stay written down as they were."""
     assert migrations.up(released) == 1
     assert migrations.up(released) == 0

@@ -51,7 +51,7 @@ def test_work_beside_many_finished_tasks_reads_none_of_them(server: Server, plac
     assert greedy(rows_read(server, place, work), 2 * rounds * batch) == {}
 
 
-def test_what_is_over_goes_batch_by_batch(server: Server, place: str) -> None:
+def test_expired_records_are_deleted_in_batches(server: Server, place: str) -> None:
     """A round deletes as many as a batch has and says that there is more; what is to stay is not touched, nor read."""
     over, ours = 3 * BATCH, 2 * BATCH  # and the record of the task that made the queue known
     clock = FakeClock()
@@ -74,7 +74,7 @@ def test_what_is_over_goes_batch_by_batch(server: Server, place: str) -> None:
     assert (left, keys) == (FINISHED // 2 - over, FINISHED // 2 - over)
 
 
-def test_keys_alone_go_batch_by_batch(server: Server, place: str) -> None:
+def test_expired_keys_are_deleted_in_batches(server: Server, place: str) -> None:
     """More keys than a batch has are not left for later because no record is over."""
     clock = FakeClock()
     fill_history(server, place, "q", 1, 1 << 60)

@@ -14,7 +14,7 @@ from tests.server.places import KINDS, database
 
 
 @pytest.mark.parametrize("module", MODULES)
-def test_the_sql_files_say_what_the_tables_say(module: str) -> None:
+def test_sql_files_match_table_definitions(module: str) -> None:
     """Whoever changes a ``tables.py`` runs ``make schema``."""
     for path, text in files(importlib.import_module(module)).items():
         assert path.read_text() == text, f"{path} is not of today's tables: make schema"

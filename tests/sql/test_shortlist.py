@@ -109,7 +109,7 @@ def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
         yield made
 
 
-def test_rounds_need_no_look_at_all_queues(twins: Twins) -> None:
+def test_shortlist_avoids_full_queue_scan(twins: Twins) -> None:
     """Round after round each queue has its turn by the shortlist alone, also while strangers get new handlers."""
     twins.begin()
     for number in range(14):
@@ -128,7 +128,7 @@ def test_urgent_tasks_are_found_behind_pages_of_others(twins: Twins) -> None:
 
 
 @pytest.mark.parametrize("what", ["delay", "lease", "block"])
-def test_what_falls_due_is_found(twins: Twins, what: str) -> None:
+def test_newly_due_task_is_found(twins: Twins, what: str) -> None:
     """A queue far back in the order comes first in the very moment at which its urgent task may start."""
     twins.begin()
     if what == "delay":
@@ -166,7 +166,7 @@ def test_a_parked_task_is_found_behind_new_limits(twins: Twins) -> None:
     assert twins.served(1) == ["q69"]
 
 
-def test_a_shortlist_that_fails_at_once_rests(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_shortlist_is_suspended(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
     """While too much is due in a stranger's queue, claims look at all queues; some claims after that they stop."""
     monkeypatch.setattr(shortlist, "REST", 3)
     monkeypatch.setattr(shortlist, "DUE_AT_ONCE", 1)
@@ -222,7 +222,7 @@ def test_a_task_that_has_kept_its_aging_key_is_claimed(twins: Twins) -> None:
 
 
 @pytest.mark.parametrize("seed", range(size(1, 3)))
-def test_random_programs_take_what_the_model_takes(twins: Twins, seed: int) -> None:
+def test_random_programs_match_memory_model(twins: Twins, seed: int) -> None:
     """Whatever others publish, claim, cancel or set between two claims; and most of these need no look at all."""
     dice, band = random.Random(seed), 4 * (seed % 2)
     twins.do(lambda store: store.configure_queues({name: QueueConfig(order="aging") for name in EVERY[::20]}))

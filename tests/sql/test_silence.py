@@ -62,7 +62,7 @@ def _url(side: Side, place: str, *ports: int, scheme: str = "mariadb", **more: s
     return f"postgresql://postgres@{hosts}/postgres?options=-csearch_path%3D{place}{options}"
 
 
-def test_every_verb_gets_past_connections_that_are_forgotten(side: Side, place: str, proxy: SilentProxy) -> None:
+def test_operations_recover_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
     """A publish is stored once; a look is repeated; what was claimed can be settled."""
     with closing(open_store(_url(side, place, proxy.port))) as store:
         publish(store)
@@ -84,7 +84,7 @@ def test_every_verb_gets_past_connections_that_are_forgotten(side: Side, place: 
         assert work_off(store) == {receipt.id: 1}
 
 
-def test_a_worker_goes_on_after_its_connections_were_forgotten(side: Side, place: str, proxy: SilentProxy) -> None:
+def test_worker_recovers_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
     """It neither knows nor needs to know what has happened to them."""
     with (
         closing(App(Config(url=_url(side, place, proxy.port), lease=2))) as app,
@@ -110,7 +110,7 @@ def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentP
             publish(store)
 
 
-def test_an_address_that_speaks_again_is_used_at_once(
+def test_recovered_host_is_used_immediately(
     side: Side, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A connection that stays silent when newcomers are heard again is given up, however long an answer may take."""
@@ -143,7 +143,7 @@ def test_the_second_host_takes_over() -> None:
         store.close()
 
 
-def test_a_host_that_takes_no_newcomers_is_left() -> None:
+def test_host_ignoring_new_connections_is_abandoned() -> None:
     """Whatever an answer may take: the next call goes to the other host, and asks the silent one no more."""
     side = shared("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
@@ -157,7 +157,7 @@ def test_a_host_that_takes_no_newcomers_is_left() -> None:
             assert len(work_off(store)) == 2
 
 
-def test_a_slow_answer_of_a_host_that_is_there_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is asked again and again whether it takes newcomers, and nobody goes elsewhere."""
     monkeypatch.setattr(pipeline, "HUSH", 0.1)
     side = shared("postgresql")
@@ -173,7 +173,7 @@ def test_a_slow_answer_of_a_host_that_is_there_is_waited_for(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("name", ["postgresql", "mariadb"])
-def test_a_fixed_address_whose_primary_changes(name: str) -> None:
+def test_failover_behind_fixed_address_is_detected(name: str) -> None:
     """The old one goes on as a replica and keeps its connections: the first call of each verb finds the new one."""
     old, new = own(name), shared(name)
     for side in (old, new):
@@ -194,7 +194,7 @@ def test_a_fixed_address_whose_primary_changes(name: str) -> None:
                 assert len(work_off(store)) == 1
 
 
-def test_of_several_hosts_the_one_that_takes_writes_is_used() -> None:
+def test_writable_host_is_selected() -> None:
     """Though the first one answers, too."""
     replica, primary = own("postgresql"), shared("postgresql")
     with (
@@ -225,7 +225,7 @@ def _take_writes(side: Side, yes: bool) -> None:
     until(lambda: side.execute("SHOW default_transaction_read_only") == [(value,)], "nobody hears of it")
 
 
-def test_who_stands_still_with_a_lock_loses_it(side: Side, place: str) -> None:
+def test_frozen_process_loses_lock(side: Side, place: str) -> None:
     """A process is stopped with a queue in its hands: others publish into it meanwhile, and then it goes on, too."""
     goes_on, locked = threading.Event(), threading.Event()
 

@@ -43,7 +43,7 @@ def test_a_jump_forward_starts_early_and_ends_leases(store: Store, clock: FakeCl
     assert acknowledge(store, again) == [True]
 
 
-def test_a_jump_back_delays_what_waits_for_a_time(store: Store, clock: FakeClock) -> None:
+def test_backward_clock_jump_delays_timed_tasks(store: Store, clock: FakeClock) -> None:
     """Nothing is repeated and new tasks run; the delayed one, and what a dead worker held, come that much later."""
     dead = claim(store)
     publish(store)

@@ -40,13 +40,13 @@ def frozen(app: App, tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
     process.wait()
 
 
-def test_nobody_waits_for_a_process_that_is_stopped(app: App, frozen: subprocess.Popen[bytes]) -> None:
+def test_publish_fails_when_lock_owner_is_stopped(app: App, frozen: subprocess.Popen[bytes]) -> None:
     """With an hour of patience a publish fails all the same, and names who holds the database and the way out."""
     with pytest.raises(TransportUnavailable, match=f"process {frozen.pid} .* is stopped: .* kill -CONT {frozen.pid}"):
         app.ref("h").enqueue()
 
 
-def test_work_goes_on_when_it_goes_on(app: App, frozen: subprocess.Popen[bytes]) -> None:
+def test_writes_resume_when_lock_owner_continues(app: App, frozen: subprocess.Popen[bytes]) -> None:
     """Once the stopped process has ended its transaction, others write at once."""
     frozen.send_signal(signal.SIGCONT)
     assert app.ref("h").enqueue().state()

@@ -120,7 +120,7 @@ def opened(place: Place, way: str) -> Iterator[Any]:
         yield connection
 
 
-def test_over_mysqlclient() -> None:
+def test_transactional_enqueue_works_with_mysqlclient() -> None:
     """The URL names the driver, and a connection of that driver is taken, its own or SQLAlchemy's."""
     need_mysqldb()
     import MySQLdb
@@ -155,7 +155,7 @@ WAYS = ["driver", "driver with dictionaries", "sqlalchemy", "sqlalchemy session"
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}, {"delay": 60}], ids=str)
-def test_it_exists_when_the_transaction_commits(place: Place, way: str, options: dict[str, Any]) -> None:
+def test_task_exists_after_commit(place: Place, way: str, options: dict[str, Any]) -> None:
     """Not before."""
     with opened(place, way) as connection:
         handle = place.send.using(connection=connection, **options).enqueue()
@@ -169,7 +169,7 @@ def test_it_exists_when_the_transaction_commits(place: Place, way: str, options:
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}], ids=str)
-def test_it_never_was_when_the_transaction_is_undone(place: Place, way: str, options: dict[str, Any]) -> None:
+def test_rollback_leaves_no_task(place: Place, way: str, options: dict[str, Any]) -> None:
     """Nothing is left of it: no count, no key, no partition."""
     with opened(place, way) as connection:
         handle = place.send.using(connection=connection, **options).enqueue()
@@ -182,7 +182,7 @@ def test_it_never_was_when_the_transaction_is_undone(place: Place, way: str, opt
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_what_is_refused_leaves_the_transaction_as_it_was(place: Place, way: str) -> None:
+def test_rejected_enqueue_preserves_transaction(place: Place, way: str) -> None:
     """The user's own rows are still there to be committed."""
     place.send.using(key="k").enqueue()
     work_off(place.app.store)
@@ -194,7 +194,7 @@ def test_what_is_refused_leaves_the_transaction_as_it_was(place: Place, way: str
     assert [delivery.id for delivery in claim(place.app.store)] == [first.id]
 
 
-def test_labels_are_no_content_inside_a_transaction(place: Place) -> None:
+def test_labels_do_not_affect_idempotency_in_transaction(place: Place) -> None:
     """A key that the transaction itself has just taken is known again with other headers; what differs is named."""
     with opened(place, "driver") as connection:
         send = place.send.using(connection=connection, key="k")
@@ -207,7 +207,7 @@ def test_labels_are_no_content_inside_a_transaction(place: Place) -> None:
     assert list(work_off(place.app.store)) == [first.id]
 
 
-def test_several_in_one_transaction(place: Place) -> None:
+def test_multiple_enqueues_share_transaction(place: Place) -> None:
     """A batch, and another one."""
     with opened(place, "driver") as connection:
         place.app.enqueue_many([place.send.message() for _ in range(30)], connection=connection)
@@ -239,7 +239,7 @@ def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
 
 
 @pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)  # a file has one writer
-def test_an_open_transaction_stops_nobody(place: Place) -> None:
+def test_open_transaction_does_not_block_others(place: Place) -> None:
     """While a user thinks, others publish and work; its task comes when it commits."""
     with opened(place, "driver") as connection:
         mine = place.send.using(connection=connection).enqueue()
@@ -251,7 +251,7 @@ def test_an_open_transaction_stops_nobody(place: Place) -> None:
     assert place.app.store.stats(["q"])[0].ready == 0
 
 
-def test_what_is_no_transaction_is_refused(place: Place, tmp_path: Path) -> None:
+def test_invalid_connection_is_rejected(place: Place, tmp_path: Path) -> None:
     """Autocommit, another database, something else."""
     with pytest.raises(InvalidArgument, match="connection is a"):
         place.send.using(connection=object()).enqueue()
@@ -272,7 +272,7 @@ def test_what_is_no_transaction_is_refused(place: Place, tmp_path: Path) -> None
             place.send.using(connection=other).enqueue()
 
 
-def test_other_stores_say_that_they_cannot() -> None:
+def test_non_sql_store_rejects_connection() -> None:
     """Memory has no transactions of users."""
     with closing(App(Config(url="memory://"))) as app, pytest.raises(InvalidArgument, match="requires a SQL store"):
         app.ref("h").using(connection=object()).enqueue()

@@ -93,7 +93,7 @@ def test_a_task_that_was_only_begun_is_lost(story: Story) -> None:
     assert [text.split()[0] for text in story.verdict().lost] == ["a"]
 
 
-def test_what_was_never_acknowledged_cannot_be_lost(story: Story) -> None:
+def test_unacknowledged_publish_is_not_counted_as_lost(story: Story) -> None:
     """No answer means unknown, and not that it is there."""
     story.publish("a", answered=False)
     assert story.verdict().passed
@@ -107,7 +107,7 @@ def test_a_second_run_without_a_fault_is_a_repeat(story: Story) -> None:
     assert len(story.verdict().repeated) == 2, "it ran twice, and two ends were accepted"
 
 
-def test_a_confirmed_end_leaves_no_excuse(story: Story) -> None:
+def test_rerun_after_confirmed_finish_is_a_repeat(story: Story) -> None:
     """The worker is killed after the store had said that the task was over, and the task runs again."""
     story.publish("a", "b")
     story.run(B, "a")
@@ -117,7 +117,7 @@ def test_a_confirmed_end_leaves_no_excuse(story: Story) -> None:
     assert [text.split()[0] for text in story.verdict().repeated] == ["a"]
 
 
-def test_an_end_without_an_answer_may_be_repeated(story: Story) -> None:
+def test_unconfirmed_finish_may_be_repeated(story: Story) -> None:
     """The worker is killed between telling the store and hearing from it."""
     story.publish("a", "b")
     story.start(B, "a")
@@ -143,7 +143,7 @@ def test_a_late_start_of_a_frozen_worker_is_a_repeat(story: Story) -> None:
     assert [text.split()[0] for text in story.verdict().repeated] == ["b"]
 
 
-def test_work_that_nobody_published_is_a_repeat(story: Story) -> None:
+def test_unpublished_task_is_a_repeat(story: Story) -> None:
     """A handler runs with a name that no producer ever wrote down."""
     story.run(B, "ghost")
     assert len(story.verdict().repeated) == 1

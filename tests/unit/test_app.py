@@ -51,14 +51,14 @@ def test_public_names_are_those_that_type_checkers_see() -> None:
     assert all(getattr(taskmq, name) is getattr(module, name) for name, module in named.items())
 
 
-def test_a_url_and_settings_are_short_for_a_config() -> None:
+def test_app_accepts_url_and_settings_instead_of_config() -> None:
     """App(url, …) is App(Config(url=url, …))."""
     short = App("memory://", lease=5, queues={"mail": QueueConfig(weight=3)}).config
     assert (short.url, short.lease_s, short.queues["mail"].weight) == ("memory://", 5.0, 3)
     assert App(url="memory://", namespace="n").config.namespace == "n"
 
 
-def test_without_a_url_the_environment_decides(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_url_defaults_to_environment_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     """App() takes TASKMQ_URL."""
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     assert App().config.url == "memory://"
@@ -75,20 +75,20 @@ def test_without_a_url_the_environment_decides(monkeypatch: pytest.MonkeyPatch) 
         (lambda: App(7), "url 7"),  # type: ignore[arg-type]
     ],
 )
-def test_settings_that_cannot_be_used_are_refused(make: Any, match: str) -> None:
+def test_invalid_settings_raise_config_error(make: Any, match: str) -> None:
     """Every fault is a ConfigError that names it."""
     with pytest.raises(ConfigError, match=match):
         make()
 
 
-def test_an_unknown_scheme_is_told_the_known_ones() -> None:
+def test_unknown_scheme_error_lists_known_schemes() -> None:
     """A URL no store knows is refused at first use, without its password."""
     with pytest.raises(ConfigError, match="memory://") as caught:
         App("mongodb://me:hunter2@h").ref("x").enqueue()
     assert "hunter2" not in str(caught.value)
 
 
-def test_the_store_is_opened_once_and_late(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_is_opened_lazily_and_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is opened before the first use, and many threads open one store, with its queues seeded once."""
     opened: list[str] = []
 
@@ -128,7 +128,7 @@ def test_a_closed_app_stays_closed() -> None:
 # ── handlers ──
 
 
-def test_two_handlers_of_one_name_are_refused(app: App) -> None:
+def test_duplicate_handler_name_is_rejected(app: App) -> None:
     """The second one is refused, and the message names both."""
 
     @app.task(name="send")
@@ -142,7 +142,7 @@ def test_two_handlers_of_one_name_are_refused(app: App) -> None:
     assert app.handlers["send"] is one
 
 
-def test_two_partials_without_a_name_are_refused(app: App) -> None:
+def test_second_unnamed_partial_is_rejected(app: App) -> None:
     """What has no name of its own is named after its type; a second one is refused in words, as any other."""
     app.task(partial(print, 1))
     with pytest.raises(ConfigError, match=r"two handlers are named 'functools\.partial'"):
@@ -156,7 +156,7 @@ def test_only_functions_can_be_handlers(app: App, thing: Any) -> None:
         app.task(thing)
 
 
-def test_an_unknown_event_is_refused(app: App) -> None:
+def test_unknown_hook_event_is_rejected(app: App) -> None:
     """A hook for an event that never happens would be a silent mistake."""
     with pytest.raises(InvalidArgument, match="no event"):
         app.on("before_enqeue")(lambda: None)  # type: ignore[arg-type]
@@ -180,7 +180,7 @@ def test_before_enqueue_sees_each_message(app: App, caplog: pytest.LogCaptureFix
 # ── publishing ──
 
 
-def test_many_messages_are_one_publish_in_order(app: App) -> None:
+def test_enqueue_many_preserves_order(app: App) -> None:
     """Handles come in the order of the messages."""
     messages = [app.ref("x", queue=queue).message() for queue in ("a", "b", "a")]
     handles = app.enqueue_many(messages)
@@ -189,7 +189,7 @@ def test_many_messages_are_one_publish_in_order(app: App) -> None:
     assert app.enqueue_many([]) == []
 
 
-def test_one_conflict_refuses_the_whole_batch(app: App) -> None:
+def test_one_conflict_rejects_whole_batch(app: App) -> None:
     """Up to 1,000 messages are stored all or none."""
     app.ref("x", key="k").enqueue(1)
     with pytest.raises(IdempotencyConflict):
@@ -197,7 +197,7 @@ def test_one_conflict_refuses_the_whole_batch(app: App) -> None:
     assert len(list(app.tasks())) == 1
 
 
-def test_more_than_a_thousand_go_in_chunks(app: App) -> None:
+def test_large_batch_is_enqueued_in_chunks(app: App) -> None:
     """2,001 messages are three chunks; a fault in the third leaves the first two stored."""
     app.ref("x", key="k").enqueue(1)
     messages = [app.ref("x").message() for _ in range(2000)]
@@ -213,7 +213,7 @@ def test_only_messages_can_be_published(app: App) -> None:
     assert list(app.tasks()) == []
 
 
-def test_aenqueue_many_does_the_same(app: App) -> None:
+def test_aenqueue_many_matches_enqueue_many(app: App) -> None:
     """The twin for coroutines gives the same handles."""
     handles = asyncio.run(app.aenqueue_many([app.ref("x").message()]))
     assert app.get(handles[0].id).handler == "x"
@@ -222,7 +222,7 @@ def test_aenqueue_many_does_the_same(app: App) -> None:
 # ── looking and operating ──
 
 
-def test_get_raises_for_what_is_not_there(app: App) -> None:
+def test_get_raises_for_unknown_task(app: App) -> None:
     """An id without a record is TaskNotFound."""
     with pytest.raises(TaskNotFound):
         app.get("0" * 32)
@@ -235,7 +235,7 @@ def test_tasks_reads_page_by_page(app: App) -> None:
     assert len(next(iter(app.tasks(queue="mail").pages()))) == 100
 
 
-def test_tasks_can_be_narrowed(app: App) -> None:
+def test_tasks_can_be_filtered(app: App) -> None:
     """Queue, state, handler, partition and tag narrow the list."""
     one = app.ref("a", queue="q", partition="p", tags=["t"]).enqueue()
     app.ref("b").enqueue().cancel()
@@ -247,13 +247,13 @@ def test_tasks_can_be_narrowed(app: App) -> None:
 @pytest.mark.parametrize(
     "wrong", [{"state": "DONE"}, {"queue": "a b"}, {"handler": ""}, {"partition": ""}, {"tag": 1}], ids=str
 )
-def test_conditions_are_checked(app: App, wrong: Any) -> None:
+def test_invalid_task_filters_are_rejected(app: App, wrong: Any) -> None:
     """A condition that no task can fulfil by its form is refused."""
     with pytest.raises(InvalidArgument):
         app.tasks(**wrong)
 
 
-def test_cancel_all_cancels_what_has_not_ended(app: App) -> None:
+def test_cancel_all_cancels_unfinished_tasks(app: App) -> None:
     """It returns how many there were, over all pages, and leaves ended ones alone."""
     publish(app, 150)
     kill(app, 3)
@@ -281,13 +281,13 @@ def test_configure_changes_only_what_is_given(app: App) -> None:
 
 
 @pytest.mark.parametrize(("change", "match"), [({"wieght": 1}, "did you mean 'weight'"), ({"weight": 0}, "weight")])
-def test_configure_checks(app: App, change: Any, match: str) -> None:
+def test_configure_rejects_invalid_settings(app: App, change: Any, match: str) -> None:
     """Unknown and wrong settings are refused."""
     with pytest.raises(InvalidArgument, match=match):
         app.queue("mail").configure(**change)
 
 
-def test_a_queue_nobody_has_used_has_stats(app: App) -> None:
+def test_unused_queue_has_empty_stats(app: App) -> None:
     """An empty queue is empty, with the default settings."""
     stats = app.queue("never").stats()
     assert (stats.name, stats.ready, stats.config) == ("never", 0, QueueConfig())
@@ -329,7 +329,7 @@ def test_dead_letters_can_be_replayed_and_purged_all(app: App) -> None:
 # ── the package ──
 
 
-def test_public_names_are_sorted_and_there() -> None:
+def test_public_names_are_sorted_and_importable() -> None:
     """Everything in __all__ can be had, and nothing else is meant to be used."""
     assert list(taskmq.__all__) == sorted(taskmq.__all__)
     assert all(getattr(taskmq, name) is not None for name in taskmq.__all__)

@@ -10,14 +10,14 @@ from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.worker.backoff import Outage, Trouble, pause
 
 
-def test_pauses_double_up_to_the_longest_and_vary_by_half() -> None:
+def test_delay_doubles_up_to_maximum_with_jitter() -> None:
     """After n failures the pause is between half and all of first * 2**(n-1), and of the longest at most."""
     for failures, most in [(1, 0.05), (2, 0.1), (5, 0.8), (7, 2.0), (10_000, 2.0)]:
         pauses = [pause(failures, 0.05, 2.0) for _ in range(200)]
         assert most / 2 <= min(pauses) < max(pauses) <= most
 
 
-def test_what_does_not_pass_by_itself_is_a_warning_of_its_own(caplog: pytest.LogCaptureFixture) -> None:
+def test_permanent_error_logs_separate_warning(caplog: pytest.LogCaptureFixture) -> None:
     """A server that was away and then refuses the password needs somebody: that is said once, too."""
     caplog.set_level(logging.WARNING, "taskmq.worker")
     outage = Outage("the store", 0.05, 2.0)
@@ -34,7 +34,7 @@ def test_what_does_not_pass_by_itself_is_a_warning_of_its_own(caplog: pytest.Log
     ]
 
 
-def test_one_part_speaks_for_all(caplog: pytest.LogCaptureFixture) -> None:
+def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """Two parts meet one fault with words of their own, and it is said once; so is the next fault, and one end."""
     caplog.set_level(logging.INFO, "taskmq.worker")
     trouble = Trouble()
@@ -53,13 +53,13 @@ def test_one_part_speaks_for_all(caplog: pytest.LogCaptureFixture) -> None:
     ]
 
 
-def test_the_caller_may_bound_the_pause() -> None:
+def test_caller_can_cap_delay() -> None:
     """A lease that ends soon does not wait for the pause that the failures would bring."""
     outage = Outage("the store", 1.0, 1.0)
     assert outage.failed(OSError(), at_most=0.1) == 0.1
 
 
-def test_an_outage_warns_once_and_tells_its_end_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """The first failure is a warning, the others are for debugging; the end says how many there were, once."""
     caplog.set_level(logging.DEBUG, "taskmq.worker")
     outage = Outage("the store", 0.05, 2.0)
@@ -80,7 +80,7 @@ def test_an_outage_warns_once_and_tells_its_end_once(caplog: pytest.LogCaptureFi
 @pytest.mark.parametrize(
     "words", ["no schema (relation {} does not exist): migrate", "the user may not do this: denied for {}; grant it"]
 )
-def test_a_fault_is_said_once_whichever_table_meets_it(words: str) -> None:
+def test_errors_differing_in_server_detail_are_logged_once(words: str) -> None:
     """Errors that differ only in what they quote of the server are one piece of news."""
     trouble = Trouble()
     assert [trouble.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [True, False]

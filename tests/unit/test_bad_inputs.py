@@ -237,7 +237,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize("row", REFUSED, ids=lambda row: row.name)
-def test_a_bad_input_is_refused_where_it_is_given(app: App, row: Refused) -> None:
+def test_invalid_input_is_rejected_immediately(app: App, row: Refused) -> None:
     """The error is of the right type, names the value without repeating a huge one, and nothing is stored."""
     before = len(list(app.tasks()))
     with pytest.raises(row.error, match=row.told) as caught:
@@ -256,7 +256,7 @@ def test_a_large_number_stays_exact(app: App, value: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["a\0b", "\u202e", "\u200b", "\r\n", "\x1b[31m", "😀", "\uffff"], ids=ascii)
-def test_any_text_may_be_data(app: App, text: str) -> None:
+def test_arguments_accept_any_string(app: App, text: str) -> None:
     """B7: what no name may have in it is allowed in arguments, and comes back."""
     assert app.get(app.ref("h").enqueue(text).id).args == [text]
 
@@ -282,7 +282,7 @@ def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) ->
     ],
     ids=["2000", "year 1", "year 1 of an eastern zone"],
 )
-def test_a_moment_in_the_past_is_now(app: App, moment: datetime) -> None:
+def test_past_due_time_is_ready_immediately(app: App, moment: datetime) -> None:
     """B13: a task that was due long ago is ready at once."""
     assert app.ref("h").using(run_after=moment).enqueue().state() == "QUEUED"
 
@@ -299,14 +299,14 @@ def worked(app: App, name: str, *args: Any) -> TaskInfo:
 
 
 @pytest.mark.parametrize("name", ["os.system", "__class__", "builtins.exec"])
-def test_a_name_never_imports_anything(app: App, name: str, tmp_path: Path) -> None:
+def test_handler_name_never_triggers_import(app: App, name: str, tmp_path: Path) -> None:
     """B31: a handler's name that is one of Python's is unknown like any other: it waits, nothing is called."""
     task = worked(app, name, f"touch {tmp_path}/here")
     assert (task.state, task.attempt) == ("QUEUED", 0)
     assert not (tmp_path / "here").exists()
 
 
-def test_arguments_that_do_not_fit_are_never_called(app: App) -> None:
+def test_mismatched_arguments_never_reach_handler(app: App) -> None:
     """B32: what was published by name with wrong arguments waits for a worker that takes them, and names the field."""
     typed(app)
     task = worked(app, "typed", "a", "1")
@@ -340,7 +340,7 @@ def long_winded() -> None:
     ],
     ids=["no JSON", "NaN", "surrogate", "300 kB", "5,000 digits", "__str__ raises", "100 kB of text"],
 )
-def test_a_bad_end_is_a_failed_attempt(app: App, function: Callable[[], object], told: str) -> None:
+def test_unstorable_result_or_error_fails_attempt(app: App, function: Callable[[], object], told: str) -> None:
     """B36: a result that cannot be kept, or an exception that cannot be shown, ends that attempt with a typed error."""
     app.task(name="h")(function)
     task = worked(app, "h")
@@ -351,7 +351,7 @@ def test_a_bad_end_is_a_failed_attempt(app: App, function: Callable[[], object],
 
 
 @pytest.mark.parametrize("backoff", ["exponential", "linear", "fixed"])
-def test_a_late_attempt_does_not_overflow(backoff: Any) -> None:
+def test_retry_delay_does_not_overflow(backoff: Any) -> None:
     """B37: after a thousand attempts the delay is the cap, not an overflow."""
     policy = Retry(max_attempts=1000, backoff=backoff, base=86400.0, cap=86400.0, jitter=False)
     assert policy.delay(10_000, Random(0)) == 86400 * 1_000_000
@@ -360,7 +360,7 @@ def test_a_late_attempt_does_not_overflow(backoff: Any) -> None:
 # ── what only a store meets ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_settle_needs_the_epoch(app: App) -> None:
+def test_settle_with_wrong_epoch_is_ignored(app: App) -> None:
     """B38: a settle with an epoch that is not the task's, older or invented, changes nothing."""
     handle = app.ref("h").enqueue()
     (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
@@ -372,7 +372,7 @@ def test_a_settle_needs_the_epoch(app: App) -> None:
     assert app.store.settle(Settle(items=[Settlement(delivery, Ack())])) == [True]
 
 
-def test_a_namespace_does_not_know_of_another(tmp_path: Path) -> None:
+def test_namespaces_are_isolated(tmp_path: Path) -> None:
     """B38: a task's id is, in another namespace of the same store, the id of nothing."""
     url = f"sqlite:///{tmp_path}/q.db"
     with App(url) as mine, App(url, namespace="other") as other:
@@ -384,7 +384,7 @@ def test_a_namespace_does_not_know_of_another(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["TASKMQ_URI", "TASKMQ_ULR", "TASKMQ_UR", "TASKMQURL"])
-def test_a_misspelled_variable_is_told(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_misspelled_variable_is_reported(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """B40: a variable that was surely meant to be TASKMQ_URL is told, before another store is used instead."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv(name, "redis://:hunter2@h/0")
@@ -395,7 +395,7 @@ def test_a_misspelled_variable_is_told(name: str, monkeypatch: pytest.MonkeyPatc
     assert App().config.url == "memory://"
 
 
-def test_variables_of_others_are_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unrelated_variables_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     """B40: a variable that only begins like ours is nobody's mistake."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv("TASKMQ_TOKEN", "x")

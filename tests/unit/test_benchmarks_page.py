@@ -26,7 +26,7 @@ def test_a_command_that_fails_is_named_on_the_page() -> None:
     assert "No module named bench.nowhere" in page
 
 
-def test_a_renewed_answer_leaves_the_others() -> None:
+def test_updating_one_section_preserves_others() -> None:
     """A new part takes the place of the one with its heading, and nothing else changes."""
     page = "# All\n\n## One\n\nold\n\n## One more\n\nkept\n"
     assert with_part(page, "## One\n\nnew\n") == page.replace("old", "new")

@@ -13,7 +13,7 @@ from taskmq.testing import Sandbox
 PAGE = Path(__file__).parents[2] / "docs" / "celery.md"
 
 
-def test_the_handler_of_the_page_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_handler_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     """What the page shows works when it is pasted: now, later, and again after RetryLater."""
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     page: dict[str, Any] = {"__name__": "page"}

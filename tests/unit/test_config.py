@@ -8,7 +8,7 @@ import pytest
 from taskmq import Config, ConfigError, QueueConfig
 
 
-def test_without_anything_it_is_a_file_here(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_store_is_local_sqlite_file(monkeypatch: pytest.MonkeyPatch) -> None:
     """No URL and no TASKMQ_URL is SQLite in the working directory."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     config = Config()
@@ -18,14 +18,14 @@ def test_without_anything_it_is_a_file_here(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize(("value", "url"), [("redis://h/0", "redis://h/0"), ("", "sqlite:///taskmq.db")])
-def test_the_environment_names_the_store(monkeypatch: pytest.MonkeyPatch, value: str, url: str) -> None:
+def test_url_defaults_to_environment_variable(monkeypatch: pytest.MonkeyPatch, value: str, url: str) -> None:
     """TASKMQ_URL is the default; an empty one is none."""
     monkeypatch.setenv("TASKMQ_URL", value)
     assert Config().url == url
     assert Config(url="memory://").url == "memory://"
 
 
-def test_durations_may_be_written_in_every_way() -> None:
+def test_durations_accept_seconds_string_and_timedelta() -> None:
     """Lease and grace take seconds, text and timedelta."""
     config = Config(lease="1m", grace=timedelta(minutes=2))
     assert (config.lease_s, config.grace_s) == (60.0, 120.0)
@@ -60,7 +60,7 @@ def test_values_outside_their_range_are_refused(wrong: dict[str, Any]) -> None:
         Config(**wrong)
 
 
-def test_all_faults_are_told_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     """Nobody has to mend one fault to see the next."""
     with pytest.raises(ConfigError) as caught:
         Config(url="nothing", namespace="a b", lease=0, max_payload=0)
@@ -83,21 +83,21 @@ def test_all_faults_are_told_at_once() -> None:
         ("memory://", "memory://"),
     ],
 )
-def test_secrets_are_in_no_text(url: str, shown: str) -> None:
+def test_secrets_are_masked_in_repr_and_url(url: str, shown: str) -> None:
     """Passwords and tokens of the URL are in neither the repr nor the URL for messages."""
     config = Config(url=url)
     assert config.safe_url == shown
     assert "hunter2" not in repr(config)
 
 
-def test_a_url_that_is_none_is_shown_without_its_password() -> None:
+def test_invalid_url_error_hides_password() -> None:
     """Also the error for a URL that is none has no secret in it."""
     with pytest.raises(ConfigError) as caught:
         Config(url="//me:hunter2@h")
     assert "hunter2" not in str(caught.value)
 
 
-def test_it_is_frozen() -> None:
+def test_config_is_immutable() -> None:
     """Nothing of a config can change, and later changes of the mapping it was given do not reach it."""
     queues = {"mail": QueueConfig(weight=3)}
     config = Config(queues=queues)

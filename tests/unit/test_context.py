@@ -32,13 +32,13 @@ def delivery(**changes: Any) -> Delivery:
     return Delivery(**{**fields, **changes})
 
 
-def test_outside_a_handler_there_is_no_context() -> None:
+def test_current_raises_outside_handler() -> None:
     """current() raises where no worker runs a handler, and says so."""
     with pytest.raises(TaskMQError, match="only inside a handler"):
         current()
 
 
-def test_inside_it_is_the_one_that_was_entered() -> None:
+def test_current_returns_entered_context() -> None:
     """It is that of the contextvars context in which it was entered, and of no other."""
     inside, task = copy_context(), Context(delivery(), Envelope())
     inside.run(enter, task)
@@ -47,7 +47,7 @@ def test_inside_it_is_the_one_that_was_entered() -> None:
         current()
 
 
-def test_it_tells_what_is_known_of_the_task() -> None:
+def test_context_exposes_task_properties() -> None:
     """Every property is that of the delivery and its envelope."""
     context = Context(
         delivery(partition="!acct-42", deadline_at=1_800_000_060_000_000),
@@ -61,12 +61,12 @@ def test_it_tells_what_is_known_of_the_task() -> None:
     assert context.cancelled is False
 
 
-def test_a_task_without_a_deadline_has_none() -> None:
+def test_deadline_is_none_when_unset() -> None:
     """No deadline is None, not the beginning of time."""
     assert Context(delivery(), Envelope()).deadline is None
 
 
-def test_the_lease_is_the_renewed_one() -> None:
+def test_context_reflects_renewed_lease() -> None:
     """What the heartbeat writes into the delivery is what the handler sees."""
     held = delivery()
     context = Context(held, Envelope())
@@ -95,7 +95,7 @@ class Label(str):
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
-def test_a_note_reaches_the_store_as_plain_text_or_is_refused(tmp_path: Path, pool: str) -> None:
+def test_progress_note_must_be_valid_unicode(tmp_path: Path, pool: str) -> None:
     """No note can end the worker: one without a UTF-8 form is the handler's own error."""
     app = App(f"sqlite:///{tmp_path}/q.db", lease=0.3)
 
@@ -115,7 +115,7 @@ def test_a_note_reaches_the_store_as_plain_text_or_is_refused(tmp_path: Path, po
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
-def test_a_handler_s_context_variables_are_its_own(pool: str) -> None:
+def test_context_variables_are_isolated_per_task(pool: str) -> None:
     """What one task sets, the next one of the same thread does not see."""
     tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
     seen: list[str | None] = []
@@ -133,7 +133,7 @@ def test_a_handler_s_context_variables_are_its_own(pool: str) -> None:
     assert seen == [None, None, None]
 
 
-def test_a_process_that_a_handler_forks_does_not_speak_for_it(tmp_path: Path) -> None:
+def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
     """Only the worker's own process tells how the task ended; the other one ends when the handler returns."""
     app = App(f"sqlite:///{tmp_path}/q.db")
 
@@ -154,7 +154,7 @@ def test_a_process_that_a_handler_forks_does_not_speak_for_it(tmp_path: Path) ->
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_process_that_a_coroutine_forks_ends_when_it_returns_or_waits(tmp_path: Path, pool: str, waits: bool) -> None:
+def test_child_forked_by_coroutine_exits_on_return_or_await(tmp_path: Path, pool: str, waits: bool) -> None:
     """The new process does not go on with the worker's event loop and everybody's coroutines."""
     app = App(f"sqlite:///{tmp_path}/q.db")
 
@@ -175,7 +175,7 @@ def test_a_process_that_a_coroutine_forks_ends_when_it_returns_or_waits(tmp_path
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), GeneratorExit(), ValueError("x")], ids=repr)
-def test_a_hook_that_raises_changes_nothing(error: BaseException) -> None:
+def test_hook_exception_does_not_change_outcome(error: BaseException) -> None:
     """Whatever it raises is logged, and the task ends as its handler has ended."""
     app = App("memory://")
 

@@ -145,7 +145,7 @@ def handler_of(annotation: Any) -> Signature:
         (Whom, {"id": SOME_ID}),
     ],
 )
-def test_a_value_arrives_and_comes_back_as_it_is(annotation: Any, value: Any) -> None:
+def test_values_round_trip_with_their_types(annotation: Any, value: Any) -> None:
     """Models, paths and the members of any union are equal and of the same type, as arguments and as results."""
     signature = handler_of(annotation)
     (arrived,), _ = signature.decode(*signature.encode((value,), {}))
@@ -179,7 +179,7 @@ def test_a_value_arrives_and_comes_back_as_it_is(annotation: Any, value: Any) ->
     ],
     ids=str,
 )
-def test_what_does_not_fit_is_refused_with_the_true_reason(annotation: Any, value: Any, why: str) -> None:
+def test_mismatch_error_names_invalid_part(annotation: Any, value: Any, why: str) -> None:
     """The error tells which part is wrong, in one line, and never asks for an annotation that is there."""
     with pytest.raises(InvalidArgument, match=why) as caught:
         handler_of(annotation).encode((value,), {})
@@ -187,7 +187,7 @@ def test_what_does_not_fit_is_refused_with_the_true_reason(annotation: Any, valu
     assert "annotate" not in str(caught.value)
 
 
-def test_a_changed_model_is_another_signature() -> None:
+def test_changed_model_changes_signature() -> None:
     """Workers tell versions of a handler apart by all that its models say, as they do for dataclasses."""
     more = create_model("Line", __module__=__name__, price=Decimal, on=date, tax=int)
     assert inspect.formatannotation(more) == inspect.formatannotation(Line)

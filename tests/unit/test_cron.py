@@ -48,9 +48,7 @@ ANSWERS = [
 
 
 @pytest.mark.parametrize(("place", "expression", "after", "expected"), [(*row[:3], row[3:]) for row in ANSWERS])
-def test_the_answers_around_a_change_of_the_clocks(
-    place: str, expression: str, after: str, expected: tuple[str, ...]
-) -> None:
+def test_fire_times_across_dst_changes(place: str, expression: str, after: str, expected: tuple[str, ...]) -> None:
     """A fixed time fires once a day, whatever the clocks do; a running one whenever they show a match."""
     zone = ZoneInfo(place)
     start = datetime.fromisoformat(f"2027-{after}").replace(tzinfo=zone)
@@ -155,14 +153,14 @@ def test_random_expressions_agree_with_brute_force() -> None:
         (None, "is not a string"),
     ],
 )
-def test_a_wrong_expression_is_named(given_: object, text: str) -> None:
+def test_invalid_expression_error_names_field(given_: object, text: str) -> None:
     """The message says which part is wrong and what to write."""
     with pytest.raises(InvalidArgument, match=text):
         check_cron(given_)
 
 
 @given(st.text(alphabet="0123456789*/,-#LW @\u00b2MONJA", max_size=40))
-def test_any_text_is_an_expression_or_refused(text: str) -> None:
+def test_arbitrary_string_parses_or_raises_invalid_argument(text: str) -> None:
     """Nothing but InvalidArgument comes of text, and what is taken fires."""
     try:
         expression = check_cron(text)
@@ -172,13 +170,13 @@ def test_any_text_is_an_expression_or_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["CEST", "", "Europe", "../etc/passwd", "/etc/localtime", "a\0b", 7, "x" * 5000])
-def test_a_wrong_zone_is_refused(name: object) -> None:
+def test_invalid_time_zone_is_rejected(name: object) -> None:
     """Whatever it is: also a folder of zones, or a path that leads out of it."""
     with pytest.raises(InvalidArgument, match="there is no time zone"):
         check_zone(name)
 
 
-def test_names_of_expressions() -> None:
+def test_aliases_expand_to_five_fields() -> None:
     """@hourly to @yearly stand for five fields."""
     assert check_cron("@Daily") == "0 0 * * *"
     assert check_cron(" 0  3 * * mon ") == "0 3 * * mon"

@@ -126,14 +126,14 @@ DAY = date(2026, 3, 1)
         "partial",
     ],
 )
-def test_what_a_decorator_brings_need_not_be_enqueued(function: Any, args: Any, kwargs: Any) -> None:
+def test_injected_arguments_can_be_omitted(function: Any, args: Any, kwargs: Any) -> None:
     """The call that works here works in a worker, with arguments of the annotated types."""
     signature = Signature("m.save", function)
     there_args, there_kwargs = signature.decode(*signature.encode(args, kwargs))
     assert function(*there_args, **there_kwargs) == function(*args, **kwargs) == (DAY, "s")
 
 
-def test_json_data_may_go_to_another_place() -> None:
+def test_only_json_data_can_shift_position() -> None:
     """Behind a decorator's first argument data arrives as it is, and anything else is to be given by name."""
     signature = Signature("m.save", with_first(save_first))
     assert signature.decode(*signature.encode((7,), {})) == ([7], {})
@@ -146,7 +146,7 @@ def test_json_data_may_go_to_another_place() -> None:
     [logged(save), retried(save), measured(save), Counted(save), functools.lru_cache(save), retried(logged(save))],
     ids=["log", "retry", "lambda", "object", "cache", "two"],
 )
-def test_decorators_that_bring_nothing_hide_no_mistake(function: Any) -> None:
+def test_passthrough_decorator_keeps_argument_checks(function: Any) -> None:
     """What only hands on its arguments changes nothing: a call without one of them is refused."""
     signature = Signature("m.save", function)
     for args, kwargs in (((DAY,), {}), ((), {"session": "s"}), ((DAY, "s", 1), {}), ((DAY, "s"), {"x": 1})):
@@ -154,7 +154,7 @@ def test_decorators_that_bring_nothing_hide_no_mistake(function: Any) -> None:
             signature.encode(args, kwargs)
 
 
-def test_a_schedule_can_call_a_handler_whose_decorator_brings_the_rest() -> None:
+def test_schedule_can_omit_injected_arguments() -> None:
     """Only what nobody brings is missing."""
     with App("memory://") as app:
 
@@ -165,7 +165,7 @@ def test_a_schedule_can_call_a_handler_whose_decorator_brings_the_rest() -> None
         assert list(app.declared)
 
 
-def test_a_file_may_leave_out_what_a_decorator_brings() -> None:
+def test_imported_file_can_omit_injected_arguments() -> None:
     """Columns fit a handler if a call with them does, and cells are read by all annotations that arguments may have."""
 
     @with_session

@@ -22,7 +22,7 @@ def bill(account: int, day: date = date(2026, 3, 1), *, copies: int = 1) -> int:
     return account
 
 
-def test_options_are_made_of_what_the_handler_gets(app: App) -> None:
+def test_options_are_derived_from_handler_arguments(app: App) -> None:
     """By place or by name, defaults included, and in the types of the annotations."""
     task = app.task(
         name="bill",
@@ -38,14 +38,14 @@ def test_options_are_made_of_what_the_handler_gets(app: App) -> None:
     assert [handle.duplicate for handle in again] == [False, True]
 
 
-def test_using_overrules_them(app: App) -> None:
+def test_using_overrides_decorator_options(app: App) -> None:
     """An option that is given for a task is not made, None included."""
     task = app.task(limit=lambda account: Limit("a", 1), partition=lambda account: "p", key=lambda account: "k")(bill)
     message = task.using(limit=None, ordered_by="x").using(key_ttl=60).message(7)
     assert (message.limit, message.partition, message.key, message.key_ttl) == (None, Partition("!x"), "k", 60_000_000)
 
 
-def test_they_may_be_fixed(app: App) -> None:
+def test_derived_options_accept_constants(app: App) -> None:
     """What is the same for all tasks of a handler needs no function."""
     message = app.task(limit=Limit("api", 5), partition="!all", key="one", key_ttl="1m")(bill).message(7)
     assert (message.limit, message.partition, message.key) == (Limit("api", 5), Partition("!all"), "one")
@@ -64,13 +64,13 @@ def test_they_may_be_fixed(app: App) -> None:
         ({"key_until": "finished"}, "key_until needs key"),
     ],
 )
-def test_a_function_that_could_not_be_called_is_refused_at_once(app: App, options: Any, match: str) -> None:
+def test_invalid_option_function_fails_at_registration(app: App, options: Any, match: str) -> None:
     """What is wrong with an option is said where the handler is registered."""
     with pytest.raises(InvalidArgument, match=match):
         app.task(name="bill", **options)(bill)
 
 
-def test_what_a_function_makes_is_checked(app: App) -> None:
+def test_derived_values_are_validated(app: App) -> None:
     """The error names option and handler, and nothing is published."""
     wrong = app.task(name="wrong", limit=lambda account: account)(bill)
     with pytest.raises(InvalidArgument, match="limit of wrong: limit 7 is not a Limit"):
@@ -81,7 +81,7 @@ def test_what_a_function_makes_is_checked(app: App) -> None:
     assert list(app.tasks()) == []
 
 
-def test_steps_take_what_is_known(app: App) -> None:
+def test_steps_derive_options_from_known_arguments(app: App) -> None:
     """A step has limit and partition, but no key; what needs the result of another step is refused."""
     task = app.task(name="bill", limit=lambda account: Limit(f"a{account}", 1), key=lambda account: "k")(bill)
     first = task.step(7)
@@ -92,7 +92,7 @@ def test_steps_take_what_is_known(app: App) -> None:
         task.step(task.step(9))
 
 
-def test_schedules_take_them_without_the_key(app: App) -> None:
+def test_schedules_derive_options_except_key(app: App) -> None:
     """Each tick is a task of its own, whatever key its handler gives."""
 
     @app.every("1h")

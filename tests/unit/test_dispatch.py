@@ -13,7 +13,7 @@ from taskmq.worker.pools.processes.dispatch import BATCH, room
     [(None, None, False), (0.011, None, False), (0.0001, 1.0, False), (0.0001, None, True)],
     ids=["no run time known", "long tasks", "a long one runs", "taken back"],
 )
-def test_a_child_has_one_job_when_more_would_wait(
+def test_child_gets_one_job_without_short_forecast(
     run_time: float | None, elapsed: float | None, distrust: bool, flying: int, sent: int
 ) -> None:
     """Without a forecast, or by one longer than 10 ms, or after a wrong one, a child gets a job when it has none."""
@@ -32,7 +32,7 @@ def test_a_batch_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("run_time", [None, 0.0001])
-def test_a_child_gets_no_more_than_it_may_still_run(run_time: float | None) -> None:
+def test_dispatch_respects_max_tasks_per_child(run_time: float | None) -> None:
     """max_tasks_per_child bounds what is sent, not only what has run."""
     assert room(1, 0, run_time, None) == 1
     assert room(0, 0, run_time, None) == 0

@@ -91,19 +91,19 @@ def task(**fields: Any) -> TaskInfo:
     ],
     ids=lambda facts: "",
 )
-def test_what_is_well_is_not_reported(facts: Facts) -> None:
+def test_healthy_values_are_not_reported(facts: Facts) -> None:
     """Nothing is said of what is within its bounds, or of what nobody can know."""
     assert [finding for check in checks.CHECKS for finding in check(facts)] == []
 
 
-def test_a_hold_without_tasks_behind_is_only_a_warning() -> None:
+def test_empty_held_partition_is_only_a_warning() -> None:
     """A held partition in which nothing waits keeps nothing from running yet."""
     (finding,) = checks.partitions(seen(stopped=stopped(held_by="0" * 32, waiting=0)))
     assert finding.level == "warning"
 
 
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
-def test_a_well_store_is_well(scheme: str, tmp_path: Path) -> None:
+def test_new_store_is_healthy(scheme: str, tmp_path: Path) -> None:
     """A new store has no fault, but that the memory store is what it is."""
     with App("memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db") as app:
         assert [finding.check for finding in app.doctor()] == (["durability"] if scheme == "memory" else [])
@@ -130,7 +130,7 @@ class Refusing(MemoryTransport):
         raise ValueError("surprise")
 
 
-def test_a_store_that_refuses_writes_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_only_store_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """A store that can be read and not written is an error; a check that fails does not stop the others."""
     monkeypatch.setattr("taskmq.app.open_store", lambda *_, **__: Refusing())
     with App("memory://") as app:
@@ -150,13 +150,13 @@ def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
         yield connection
 
 
-def test_a_journal_that_is_no_wal_is_found(connection: sqlite3.Connection) -> None:
+def test_non_wal_journal_is_reported(connection: sqlite3.Connection) -> None:
     """A database whose file system cannot do WAL stays in another mode; that is an error."""
     (finding,) = checkup.journal(connection)
     assert finding.text.startswith("the database is in journal mode delete although")
 
 
-def test_the_look_at_the_pages_is_bounded(
+def test_integrity_check_is_time_limited(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """A database too large to look at in time is not reported as damaged, and its connection goes on."""
@@ -173,7 +173,7 @@ def test_the_look_at_the_pages_is_bounded(
     ("path", "kind"),
     [("/data/q.db", "ext4"), ("/data/my share/q.db", "cifs"), ("/data2/q.db", "overlay"), ("/data/nfs/a/q.db", "nfs4")],
 )
-def test_the_nearest_mount_tells_the_file_system(
+def test_longest_mount_point_determines_file_system(
     path: str, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The longest mount point above a path counts, whole names only, with its escapes undone; the last one on top."""
@@ -185,18 +185,18 @@ def test_the_nearest_mount_tells_the_file_system(
     assert checkup.file_system(path) == kind
 
 
-def test_without_a_mount_table_nothing_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_mount_table_reports_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """On an operating system without a mount table the kind of file system is unknown, not wrong."""
     monkeypatch.setattr(checkup, "MOUNTS", tmp_path / "none")
     assert list(checkup.filesystem(str(tmp_path))) == []
 
 
-def test_a_log_that_is_not_there_is_small(tmp_path: Path) -> None:
+def test_missing_wal_file_counts_as_small(tmp_path: Path) -> None:
     """A database that nobody has open has no log."""
     assert list(checkup.log_size(str(tmp_path / "q.db"))) == []
 
 
-def test_the_store_is_asked_for_its_clock_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_response_is_not_clock_skew(monkeypatch: pytest.MonkeyPatch) -> None:
     """The two clocks are compared at the same moment: a slow answer is no wrong clock."""
     times = iter([NOW, NOW + 20 * SECOND])
     monkeypatch.setattr(facts, "_clock", lambda: next(times))

@@ -26,7 +26,7 @@ from taskmq._utils.durations import TEN_YEARS, Moment, microseconds, moment, sec
         (timedelta(minutes=1, microseconds=5), 60.000005),
     ],
 )
-def test_every_way_to_write_a_duration(written: Any, meant: float) -> None:
+def test_all_duration_formats_are_parsed(written: Any, meant: float) -> None:
     """Numbers are seconds, text has a unit, a timedelta is what it is."""
     assert seconds("delay", written, 0, TEN_YEARS) == pytest.approx(meant, abs=1e-9)
 
@@ -36,19 +36,19 @@ def test_every_way_to_write_a_duration(written: Any, meant: float) -> None:
     [-1, -0.001, "-5s", "", "soon", "5 years", "1e3", "٣s", math.nan, math.inf, "nan", True, None, [], 10**400, b"5s"],
     ids=repr,
 )
-def test_what_is_no_duration_is_refused(wrong: Any) -> None:
+def test_invalid_duration_is_rejected(wrong: Any) -> None:
     """Negative, endless and unreadable ones are refused, and the message names the option."""
     with pytest.raises(InvalidArgument, match=r"^delay "):
         seconds("delay", wrong, 0, TEN_YEARS)
 
 
-def test_the_range_is_said_in_the_message() -> None:
+def test_range_error_states_range() -> None:
     """A duration outside its range is told what the range is."""
     with pytest.raises(InvalidArgument, match=r"timeout '8d' is not within 1s to 1w"):
         seconds("timeout", "8d", 1.0, 604800.0)
 
 
-def test_microseconds_are_whole() -> None:
+def test_durations_are_integer_microseconds() -> None:
     """Durations inside taskmq are ints."""
     number = microseconds("delay", 0.0000014, 0, 1)
     assert (type(number), number) == (int, 1)
@@ -83,7 +83,7 @@ def test_a_zone_without_an_offset_is_naive() -> None:
         moment("run_after", datetime(2026, 3, 1, tzinfo=NoZone()))
 
 
-def test_a_duration_is_a_moment_from_now() -> None:
+def test_duration_stays_relative_to_store_clock() -> None:
     """A duration stays relative until the store's clock resolves it."""
     due = moment("run_after", "5m")
     assert due == Moment(300_000_000, relative=True)
@@ -91,7 +91,7 @@ def test_a_duration_is_a_moment_from_now() -> None:
     assert Moment(7, relative=False).at(1000) == 7
 
 
-def test_a_moment_is_at_most_ten_years_ahead() -> None:
+def test_timestamp_is_at_most_ten_years_ahead() -> None:
     """Eleven years from now are refused."""
     with pytest.raises(InvalidArgument, match="run_after"):
         moment("run_after", timedelta(days=4018))

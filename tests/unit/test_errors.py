@@ -17,7 +17,7 @@ def test_every_error_is_a_taskmq_error() -> None:
     assert all(issubclass(error, taskmq.TaskMQError) for error in tree().values())
 
 
-def test_the_drawn_tree_is_the_real_one() -> None:
+def test_documented_hierarchy_matches_classes() -> None:
     """The tree at the top of the module names every error, and nothing else."""
     drawn = set(re.findall(r"^[│ ]*(?:[├└]── )?([A-Z]\w+)", errors.__doc__ or "", re.MULTILINE)) - {"Every"}
     assert drawn == set(tree())
@@ -40,18 +40,18 @@ def test_every_error_is_public() -> None:
         (taskmq.StoreFull, taskmq.TransportError),
     ],
 )
-def test_errors_that_python_has_a_word_for_are_that_too(error: type[Exception], base: type[Exception]) -> None:
+def test_errors_subclass_matching_builtins(error: type[Exception], base: type[Exception]) -> None:
     """A caller who knows only Python's errors, or only the family, catches them as well."""
     assert issubclass(error, base)
 
 
-def test_retryable_says_whether_to_try_again() -> None:
+def test_only_transient_errors_are_retryable() -> None:
     """Only what may go away by itself is retryable."""
     retryable = {name for name, error in tree().items() if getattr(error, "retryable", False)}
     assert retryable == {"QueueFull", "ResultTimeout", "TransportUnavailable", "OutcomeUnknown", "StoreFull"}
 
 
-def test_errors_carry_their_facts_as_attributes() -> None:
+def test_errors_expose_details_as_attributes() -> None:
     """Nobody needs to take a message apart."""
     assert taskmq.PayloadTooLarge("x", size=3, limit=2).size == 3
     assert taskmq.IdempotencyConflict("x", key="k", task_id="t").task_id == "t"

@@ -99,7 +99,7 @@ def test_a_return_value_is_an_ack_with_json(app: App, executor: Executor) -> Non
     assert run(executor, add, 1, 2) == outcome.Ack(b'{"sum":3}')
 
 
-def test_none_is_no_result(app: App, executor: Executor) -> None:
+def test_none_return_stores_no_result(app: App, executor: Executor) -> None:
     """A handler that returns nothing leaves nothing to store."""
 
     @app.task
@@ -132,7 +132,7 @@ def test_a_coroutine_runs_on_the_loop(app: App, executor: Executor) -> None:
     assert run(executor, where, 7) == outcome.Ack(b"[7,true,1]")
 
 
-def test_the_context_is_that_of_the_task_and_gone_afterwards(app: App, executor: Executor) -> None:
+def test_context_is_set_only_during_task(app: App, executor: Executor) -> None:
     """Inside, current() is the running task; outside there is none again."""
     seen: list[Context] = []
 
@@ -161,7 +161,7 @@ def test_the_happy_path_writes_no_log(app: App, executor: Executor, caplog: pyte
 # ── failure ──
 
 
-def test_an_exception_is_tried_again_after_the_policy_s_delay(app: App, executor: Executor) -> None:
+def test_exception_is_retried_after_policy_delay(app: App, executor: Executor) -> None:
     """The outcome has the delay, the error in one line, and the traceback from the handler on."""
     handler = raising(app, ValueError("bad"), retry=Retry(backoff="linear", base=2, jitter=False))
     ended = run(executor, handler, attempt=2)
@@ -181,7 +181,7 @@ def test_jitter_draws_from_the_executor_s_randomness(app: App) -> None:
     assert 0 < one.delay == other.delay < 10_000_000
 
 
-def test_numbers_given_at_the_enqueue_win(app: App, executor: Executor) -> None:
+def test_enqueue_retry_settings_override_handler(app: App, executor: Executor) -> None:
     """The envelope's retry numbers replace the handler's; its classes stay."""
     handler = raising(app, ValueError(), retry=Retry(base=1, jitter=False, on=(ValueError,)))
     message = handler.using(retry=Retry(base=7, backoff="fixed", jitter=False)).message()
@@ -190,7 +190,7 @@ def test_numbers_given_at_the_enqueue_win(app: App, executor: Executor) -> None:
     assert ended.delay == 7_000_000
 
 
-def test_retry_numbers_of_another_writer_that_are_none_are_passed_over(app: App, executor: Executor) -> None:
+def test_invalid_retry_settings_fall_back_to_handler(app: App, executor: Executor) -> None:
     """Numbers this version does not understand fall back to the handler's."""
     handler = raising(app, ValueError(), retry=Retry(base=1, jitter=False))
     ended = executor.run(deliver(handler.message(), body=b'{"retry":{"backoff":"fibonacci"}}'))
@@ -208,9 +208,7 @@ def test_retry_numbers_of_another_writer_that_are_none_are_passed_over(app: App,
     ],
     ids=str,
 )
-def test_a_task_that_may_not_be_tried_again_is_dead(
-    app: App, executor: Executor, policy: Retry, attempt: int, reason: str
-) -> None:
+def test_non_retryable_task_is_dead(app: App, executor: Executor, policy: Retry, attempt: int, reason: str) -> None:
     """The reason says whether the budget is used up or the exception is not one to try again."""
     ended = run(executor, raising(app, ValueError("bad"), retry=policy), attempt=attempt)
     assert isinstance(ended, outcome.Dead)
@@ -243,14 +241,14 @@ class Unspeakable(Exception):
         raise RuntimeError("no words")
 
 
-def test_an_exception_without_words_is_named(app: App, executor: Executor) -> None:
+def test_unprintable_exception_is_reported(app: App, executor: Executor) -> None:
     """An exception whose text cannot be made is reported all the same."""
     ended = run(executor, raising(app, Unspeakable()))
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "Unspeakable: (its text cannot be made: __str__ raised RuntimeError)"
 
 
-def test_texts_are_cut_and_storable(app: App, executor: Executor) -> None:
+def test_error_strings_are_truncated_and_storable(app: App, executor: Executor) -> None:
     """A huge message is cut with a mark, a traceback has at most 8 KiB, and neither has what is no text."""
     ended = run(executor, raising(app, ValueError("\ud800\0" + "x" * 100_000)))
     assert isinstance(ended, outcome.Retry)
@@ -321,7 +319,7 @@ class BadResult:
         return object.__getattribute__(self, name)
 
 
-def test_nothing_a_handler_brings_gets_out_of_its_attempt(app: App, executor: Executor) -> None:
+def test_handler_failures_affect_only_their_task(app: App, executor: Executor) -> None:
     """Exceptions that cannot be described and results that end the process when looked at end only their own task."""
 
     @app.task
@@ -359,20 +357,20 @@ def test_retry_later_consumes_attempts(app: App, executor: Executor) -> None:
     assert (ended.reason, ended.error) == ("max_attempts", "TimeoutError: slow")
 
 
-def test_defer_consumes_none(app: App, executor: Executor) -> None:
+def test_defer_consumes_no_attempt(app: App, executor: Executor) -> None:
     """Defer is a defer even on the last attempt."""
     handler = raising(app, Defer(2, partition=True))
     assert run(executor, handler, attempt=3) == outcome.Defer(2_000_000, partition=True)
 
 
-def test_dead_gives_up_at_once(app: App, executor: Executor) -> None:
+def test_dead_skips_remaining_attempts(app: App, executor: Executor) -> None:
     """Dead is dead with its own reason, whatever attempts are left, and even if the policy would try it again."""
     ended = run(executor, raising(app, Dead("no such account"), retry=Retry(max_attempts=9)))
     assert isinstance(ended, outcome.Dead)
     assert ended.reason == "no such account"
 
 
-def test_signals_reach_from_coroutines_too(app: App, executor: Executor) -> None:
+def test_signals_work_in_coroutines(app: App, executor: Executor) -> None:
     """An async def raises the same signals."""
 
     @app.task
@@ -404,7 +402,7 @@ MISFITS = [b'{"args":["x"]}', b'{"args":[1,2]}', b'{"kwargs":{"m":1}}', b"{}"]
 
 
 @pytest.mark.parametrize("body", MISFITS)
-def test_arguments_that_do_not_fit_are_left_to_another_worker(app: App, executor: Executor, body: bytes) -> None:
+def test_signature_mismatch_is_left_to_another_worker(app: App, executor: Executor, body: bytes) -> None:
     """Its handler may be of another version: no attempt is made, and the task knows who could not call it, and why."""
     called: list[int] = []
 
@@ -423,7 +421,7 @@ def test_arguments_that_do_not_fit_are_left_to_another_worker(app: App, executor
     assert called == []
 
 
-def test_a_task_waits_an_hour_in_all_for_a_signature_that_it_fits(app: App, executor: Executor) -> None:
+def test_signature_mismatch_waits_one_hour_in_total(app: App, executor: Executor) -> None:
     """From the first worker on that could not call its handler. Then it is dead; a replay gives it an hour again."""
     message = app.task(name="h")(lambda: None).message()
     first = executor.run(deliver(message, body=b'{"args":[1]}', epoch=1))
@@ -439,7 +437,7 @@ def test_a_task_waits_an_hour_in_all_for_a_signature_that_it_fits(app: App, exec
     assert isinstance(executor.run(deliver(message, epoch=3, **later)), outcome.Leave)
 
 
-def test_the_version_of_a_misfit_names_every_signature_that_it_did_not_fit(app: App, executor: Executor) -> None:
+def test_mismatch_version_lists_all_failed_signatures(app: App, executor: Executor) -> None:
     """So a worker leaves out of its claims just what others of its version could not run; as long as a name may be."""
     message = app.task(name="h")(lambda: None).message()
     mark = app.handlers["h"].signature.mark
@@ -456,7 +454,7 @@ def test_the_version_of_a_misfit_names_every_signature_that_it_did_not_fit(app: 
 @pytest.mark.parametrize(
     "changes", [{"body": b"not JSON"}, {"body": b"\xff"}, {"body": b'{"args":[1]}', "version": "v1"}]
 )
-def test_arguments_that_fit_nobody_are_dead_at_once(app: App, executor: Executor, changes: dict[str, Any]) -> None:
+def test_unusable_arguments_are_dead_immediately(app: App, executor: Executor, changes: dict[str, Any]) -> None:
     """What is damaged no worker can read, and what has a version of its user's has found the worker for it."""
     message = app.task(name="h")(lambda: None).message()
     ended = executor.run(deliver(message, **changes))
@@ -464,7 +462,7 @@ def test_arguments_that_fit_nobody_are_dead_at_once(app: App, executor: Executor
     assert ended.reason == "arguments"
 
 
-def test_misfits_are_dead_at_once_if_they_are_not_to_wait() -> None:
+def test_zero_misfit_wait_fails_task_immediately() -> None:
     """``misfit_wait=0`` is for those who never have two versions at work."""
     with App("memory://", misfit_wait=0) as app:
         message = app.task(name="h")(lambda: None).message()
@@ -493,7 +491,7 @@ def test_a_coroutine_over_its_timeout_is_stopped(app: App, executor: Executor) -
     assert ended.error == "TimeoutError: the attempt took longer than its timeout of 0.001 s"
 
 
-def test_the_timeout_of_the_enqueue_wins(app: App, executor: Executor) -> None:
+def test_enqueue_timeout_overrides_handler(app: App, executor: Executor) -> None:
     """A timeout given at the enqueue replaces the handler's."""
 
     @app.task(timeout="1d")
@@ -504,7 +502,7 @@ def test_the_timeout_of_the_enqueue_wins(app: App, executor: Executor) -> None:
     assert isinstance(ended, outcome.Retry)
 
 
-def test_a_coroutine_s_own_timeout_error_is_its_own(app: App, executor: Executor) -> None:
+def test_handler_timeout_error_keeps_its_message(app: App, executor: Executor) -> None:
     """A TimeoutError of the handler keeps its text."""
 
     @app.task(timeout="1d")
@@ -516,7 +514,7 @@ def test_a_coroutine_s_own_timeout_error_is_its_own(app: App, executor: Executor
     assert ended.error == "TimeoutError: the remote side"
 
 
-def test_a_thread_over_its_timeout_is_told(app: App, executor: Executor, caplog: pytest.LogCaptureFixture) -> None:
+def test_thread_timeout_sets_cancelled_flag(app: App, executor: Executor, caplog: pytest.LogCaptureFixture) -> None:
     """A function cannot be stopped: its context says cancelled, and a warning is logged once."""
 
     @app.task(timeout=5)
@@ -623,7 +621,7 @@ def test_a_coroutine_cancelled_before_it_begins_does_not_begin(app: App, executo
 # ── hooks ──
 
 
-def test_hooks_see_what_happens_in_order(app: App, executor: Executor) -> None:
+def test_hooks_run_in_order(app: App, executor: Executor) -> None:
     """before_run, then failed and dead where they apply, then after_run, each with the task's context."""
     seen: list[tuple[Any, ...]] = []
     app.on("before_run")(lambda context: seen.append(("before_run", context.task_id)))
@@ -646,7 +644,7 @@ def test_hooks_see_what_happens_in_order(app: App, executor: Executor) -> None:
     ]
 
 
-def test_a_coroutine_that_comes_after_the_timeout_has_timed_out(app: App, executor: Executor) -> None:
+def test_coroutine_returned_after_timeout_times_out(app: App, executor: Executor) -> None:
     """A function that uses up the timeout and then returns a coroutine is not taken for one that was cancelled."""
 
     @app.task(timeout=0.01)
@@ -675,7 +673,7 @@ def test_a_hook_that_fails_loses_no_task(
     assert "broken hook" in caplog.text
 
 
-def test_a_fault_of_the_worker_itself_is_an_outcome(
+def test_internal_error_becomes_outcome(
     app: App, executor: Executor, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Run never raises, not even when taskmq is wrong."""

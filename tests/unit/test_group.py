@@ -60,7 +60,7 @@ class Desk:
             threading.Event().wait(0.001)
 
 
-def test_who_is_interrupted_while_leading_keeps_it_to_itself() -> None:
+def test_leader_interrupt_does_not_reach_followers() -> None:
     """The others of the group are not told, and get their answers from the next leader."""
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
@@ -114,7 +114,7 @@ def test_members_of_an_interrupted_group_are_called_again() -> None:
     assert answers == {"first": "first", leader: Interrupted, **others}
 
 
-def test_who_is_interrupted_while_waiting_leaves_the_line() -> None:
+def test_interrupted_waiter_leaves_queue() -> None:
     """Its place, and the lead if it has just got it, go to the next one."""
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)
@@ -142,7 +142,7 @@ def test_who_is_interrupted_while_waiting_leaves_the_line() -> None:
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("at", range(6))
-def test_a_lone_caller_may_be_interrupted_in_any_function(at: int, fails: bool) -> None:
+def test_interrupted_single_caller_releases_leadership(at: int, fails: bool) -> None:
     """Whether its call succeeds or fails, it does not keep the lead."""
     entered = count()
 
@@ -167,7 +167,7 @@ def test_a_lone_caller_may_be_interrupted_in_any_function(at: int, fails: bool) 
     assert group._leader is None
 
 
-def test_a_forked_child_starts_with_an_empty_line() -> None:
+def test_forked_child_starts_without_waiters() -> None:
     """A fork while another thread leads leaves no leader in the child: it leads itself."""
     desk, answers = Desk(), {}  # type: tuple[Desk, dict[str, object]]
     first = desk.start("first", answers)

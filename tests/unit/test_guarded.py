@@ -32,7 +32,7 @@ def runs(pid: int) -> bool:
         return False
 
 
-def test_a_process_ends_with_a_starter_that_is_killed(tmp_path: Path) -> None:
+def test_process_exits_when_parent_is_killed(tmp_path: Path) -> None:
     """Its folder goes, too; the end of the thread that started it is not the end."""
     folder = tmp_path / "data"
     folder.mkdir()
@@ -47,7 +47,7 @@ def test_a_process_ends_with_a_starter_that_is_killed(tmp_path: Path) -> None:
     wait_until(lambda: not folder.exists(), "its folder is still there")
 
 
-def test_a_process_that_has_ended_is_watched_no_more(tmp_path: Path) -> None:
+def test_exited_process_is_no_longer_watched(tmp_path: Path) -> None:
     """Whoever has its number next is left alone, and the folder stays for the next start."""
     process = GuardedProcess(["true"], str(tmp_path))
     watch = process._watch

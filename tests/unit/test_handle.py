@@ -83,7 +83,7 @@ def settle(app: App, outcome: Any) -> None:
     app.store.settle(Settle(items=[Settlement(delivery, outcome)]))
 
 
-def test_it_watches_as_long_as_it_takes(clock: FakeTime) -> None:
+def test_result_without_timeout_waits_until_finished(clock: FakeTime) -> None:
     """Without a timeout the store is asked to watch again and again, for a bounded time each, until the task ends."""
     script = Script(*[TaskState.RUNNING] * 3, TaskState.SUCCEEDED, result=7)
     script.clock = clock
@@ -91,12 +91,12 @@ def test_it_watches_as_long_as_it_takes(clock: FakeTime) -> None:
     assert script.watched == [handle.WATCH] * 3
 
 
-def test_a_result_that_is_there_needs_no_waiting(clock: FakeTime) -> None:
+def test_finished_result_returns_immediately(clock: FakeTime) -> None:
     """A task that has ended answers at the first look, even with no time to wait."""
     assert scripted(TaskState.SUCCEEDED, result=7).result(timeout=0) == 7
 
 
-def test_the_timeout_ends_the_waiting(clock: FakeTime) -> None:
+def test_result_raises_after_timeout(clock: FakeTime) -> None:
     """When the time is over ResultTimeout is raised, and the store is never asked to watch beyond it."""
     script = Script(TaskState.RUNNING)
     script.clock = clock
@@ -106,7 +106,7 @@ def test_the_timeout_ends_the_waiting(clock: FakeTime) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
-def test_the_store_wakes_who_waits(scheme: str, tmp_path: Path) -> None:
+def test_store_wakes_result_waiter(scheme: str, tmp_path: Path) -> None:
     """A result that comes while it is waited for ends the wait, although one watch would be as long as the test."""
     url = "memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db"
     with App(url) as app, pytest.MonkeyPatch.context() as patch:
@@ -146,14 +146,14 @@ def test_an_interrupt_ends_the_waiting(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("timeout", [-1, "soon", True], ids=repr)
-def test_a_timeout_is_a_duration(clock: FakeTime, timeout: Any) -> None:
+def test_invalid_timeout_is_rejected(clock: FakeTime, timeout: Any) -> None:
     """What is no duration is refused."""
     with pytest.raises(InvalidArgument, match="timeout"):
         scripted(TaskState.RUNNING).result(timeout=timeout)
 
 
 @pytest.mark.parametrize("state", [TaskState.FAILED, TaskState.CANCELLED, TaskState.EXPIRED])
-def test_a_task_without_success_raises(state: TaskState) -> None:
+def test_unsuccessful_task_raises_task_failed(state: TaskState) -> None:
     """TaskFailed carries state, reason and error."""
     with pytest.raises(TaskFailed, match=f"ended {state}: max_attempts: ValueError: x") as caught:
         scripted(state, reason="max_attempts", error="ValueError: x").result()
@@ -169,7 +169,7 @@ def test_aresult_waits_without_a_thread() -> None:
 
 
 @pytest.mark.parametrize("awaited", [False, True])
-def test_it_waits_through_an_outage(clock: FakeTime, caplog: pytest.LogCaptureFixture, awaited: bool) -> None:
+def test_result_waits_through_outage(clock: FakeTime, caplog: pytest.LogCaptureFixture, awaited: bool) -> None:
     """A store that loses an answer, is away and comes back gives the result, after one warning."""
     waited = scripted(OutcomeUnknown("lost"), TransportUnavailable("away"), TaskState.SUCCEEDED, result=7)
     assert (asyncio.run(waited.aresult()) if awaited else waited.result()) == 7
@@ -177,14 +177,14 @@ def test_it_waits_through_an_outage(clock: FakeTime, caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.parametrize(("error", "waited"), [(TransportUnavailable("away"), 10), (TransportError("closed"), 0)])
-def test_a_store_that_stays_away_raises_its_own_error(clock: FakeTime, error: Exception, waited: int) -> None:
+def test_prolonged_outage_raises_store_error(clock: FakeTime, error: Exception, waited: int) -> None:
     """An outage is raised after ten seconds, any other error of the store at once."""
     with pytest.raises(type(error)):
         scripted(error).result()
     assert clock.now == pytest.approx(waited, abs=handle.LONGEST_PAUSE)
 
 
-def test_each_outage_has_its_own_time(clock: FakeTime) -> None:
+def test_outage_timeout_resets_after_recovery(clock: FakeTime) -> None:
     """Two outages of some seconds each are waited through, though together they last longer than one may."""
     away = [TransportUnavailable("away")] * 30
     store: Any = Script(*away, TaskState.RUNNING, *away, TaskState.SUCCEEDED, result=7)
@@ -220,7 +220,7 @@ def test_state_follows_the_task(app: App) -> None:
     assert handle.info().error == "ValueError: x"
 
 
-def test_cancel_tells_the_state(app: App) -> None:
+def test_cancel_returns_state(app: App) -> None:
     """A waiting task is cancelled at once, and stays cancelled."""
     handle = app.ref("elsewhere").enqueue()
     assert handle.cancel() is TaskState.CANCELLED
@@ -228,7 +228,7 @@ def test_cancel_tells_the_state(app: App) -> None:
         handle.result()
 
 
-def test_a_task_that_is_not_there_raises(app: App) -> None:
+def test_missing_task_raises_task_not_found(app: App) -> None:
     """Every question about a task without a record raises TaskNotFound."""
     gone: Handle[Any] = Handle(app.store, ID, "q", duplicate=False)
     for question in (gone.info, gone.state, gone.cancel, gone.result):
@@ -236,7 +236,7 @@ def test_a_task_that_is_not_there_raises(app: App) -> None:
             question()
 
 
-def test_a_duplicate_is_the_first_task(app: App) -> None:
+def test_duplicate_returns_handle_of_original(app: App) -> None:
     """The same key and content give a handle of the same task, marked as a duplicate."""
     first = app.ref("elsewhere", key="k").enqueue(1)
     second = app.ref("elsewhere", key="k").enqueue(1)

@@ -13,7 +13,7 @@ from taskmq import Limit
 PAGE = Path(__file__).parents[2] / "docs" / "handlers.md"
 
 
-def test_the_handlers_of_the_page_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_handlers_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """What the page shows works when it is pasted, and does what the page says."""
     monkeypatch.setenv("TASKMQ_URL", "memory://")
     page: dict[str, Any] = {"__name__": "page"}

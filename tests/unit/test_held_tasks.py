@@ -29,7 +29,7 @@ def held_tasks(said: list[dict[str, Any]]) -> HeldTasks:
     return made
 
 
-def test_nothing_runs_before_it_is_started(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
+def test_task_runs_only_after_start_is_confirmed(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """A dispatched task is offered to the slots only when the server has confirmed its start."""
     assert said == [{"type": "start", **TOKEN}]
     assert held_tasks.queue.empty()
@@ -37,7 +37,7 @@ def test_nothing_runs_before_it_is_started(held_tasks: HeldTasks, said: list[dic
     assert not held_tasks.queue.get_nowait().execution.cancelled  # type: ignore[union-attr]
 
 
-def test_a_lease_lasts_from_when_it_was_asked_for(held_tasks: HeldTasks) -> None:
+def test_lease_counts_from_request_time(held_tasks: HeldTasks) -> None:
     """However late the answer came: the server counts from before it."""
     asked = time.monotonic() - 31
     held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, asked)
@@ -48,7 +48,7 @@ def test_a_lease_lasts_from_when_it_was_asked_for(held_tasks: HeldTasks) -> None
     assert (held.execution.lease_lost, held.execution.cancelled) == (False, False)
 
 
-def test_nothing_begins_whose_lease_is_over(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
+def test_task_with_expired_lease_does_not_start(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """A start that was confirmed too late is given up: somebody else may be running the task."""
     held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic() - 31)
     held = held_tasks.queue.get_nowait()
@@ -59,7 +59,7 @@ def test_nothing_begins_whose_lease_is_over(held_tasks: HeldTasks, said: list[di
     assert (said, len(held_tasks)) == ([], 0)
 
 
-def test_a_repeated_started_changes_the_lease_and_runs_nothing_twice(held_tasks: HeldTasks) -> None:
+def test_duplicate_started_updates_lease_and_runs_once(held_tasks: HeldTasks) -> None:
     """The same confirmation twice leads to one run."""
     for _ in range(2):
         held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
@@ -67,9 +67,7 @@ def test_a_repeated_started_changes_the_lease_and_runs_nothing_twice(held_tasks:
     assert held_tasks.queue.empty()
 
 
-def test_a_lost_lease_is_told_to_the_handler_and_its_result_is_dropped(
-    held_tasks: HeldTasks, said: list[dict[str, Any]]
-) -> None:
+def test_lost_lease_notifies_handler_and_drops_result(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """After a lost lease the handler is told, and nothing is sent about its end."""
     held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()
@@ -81,7 +79,7 @@ def test_a_lost_lease_is_told_to_the_handler_and_its_result_is_dropped(
     assert (said, len(held_tasks)) == ([], 0)
 
 
-def test_a_renewal_that_crosses_the_end_of_a_task_loses_nothing(
+def test_renewal_racing_finish_loses_nothing(
     held_tasks: HeldTasks, said: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     """The server had stored the end before it looked: the answer to it comes, and the next task of the run starts."""
@@ -101,9 +99,7 @@ def test_a_renewal_that_crosses_the_end_of_a_task_loses_nothing(
     assert caplog.records == []
 
 
-def test_a_result_stays_until_it_is_confirmed_and_is_said_again_at_resume(
-    held_tasks: HeldTasks, said: list[dict[str, Any]]
-) -> None:
+def test_unconfirmed_result_is_resent_on_resume(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """A result is sent again after a reconnect, until the server has answered it."""
     held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()

@@ -26,7 +26,7 @@ def test_an_id_is_a_uuid_7_of_its_millisecond(clock: SimpleNamespace) -> None:
         assert (made.hex, made.version, made.variant, made.int >> 80) == (text, 7, RFC_4122, clock.ms)
 
 
-def test_ids_grow_whatever_the_clock_does(clock: SimpleNamespace) -> None:
+def test_ids_increase_despite_clock_changes(clock: SimpleNamespace) -> None:
     """They do while it stands still or is set back, and when the counter of a millisecond is used up."""
     made = [ids.new_id(), ids.new_id()]
     clock.ms -= 5000

@@ -36,7 +36,7 @@ def test_stores_keep_the_digest_that_earlier_versions_compare(message: Message, 
     assert message.digests()[0] == kept
 
 
-def test_a_key_that_may_outlive_its_record_is_kept_without_labels() -> None:
+def test_key_outliving_record_is_stored_without_labels() -> None:
     """Else nobody could find out later that only a header differs; what earlier versions keep is known, too."""
     both = (BARE, "dca00f5b431e2cda604437371668a4bc")
     assert LABELLED.using(key_ttl="25h").message(1, a="x").digests() == both

@@ -48,7 +48,7 @@ def taken(queue: LocalQueue) -> Iterator[str]:
         yield found.delivery.id
 
 
-def test_look_gives_the_most_urgent_job_and_among_equals_the_first() -> None:
+def test_next_job_is_chosen_by_priority_then_fifo() -> None:
     """A more urgent job overtakes held ones; equal ones keep their order."""
     queue = LocalQueue(1)
     queue.put([job(0, name="a"), job(5, name="b"), job(0, name="c")], wake=0)
@@ -64,7 +64,7 @@ def test_jobs_of_aging_queues_keep_claim_order() -> None:
     assert list(taken(queue)) == ["strict", "old", "fresh"]
 
 
-def test_cleared_jobs_go_before_all_others() -> None:
+def test_jobs_marked_started_run_first() -> None:
     """A job that is marked as started in the store is not kept waiting."""
     queue = LocalQueue(1)
     queue.put([job(9, name="urgent")], wake=0)
@@ -93,7 +93,7 @@ def test_take_back_returns_the_last_first() -> None:
     assert queue.offered() == 0
 
 
-def test_take_back_spares_the_bands_above() -> None:
+def test_take_back_keeps_higher_priorities() -> None:
     """Handing back one band leaves more urgent jobs where they are."""
     queue = LocalQueue(1)
     queue.put([job(0, name="a"), job(5, name="b"), job(9, name="c")], wake=0)
@@ -102,7 +102,7 @@ def test_take_back_spares_the_bands_above() -> None:
 
 
 @pytest.mark.parametrize("outcome", [Retry(0, partition=True), Defer(0, partition=True)])
-def test_what_is_held_of_a_blocked_partition_goes_back(outcome: Outcome) -> None:
+def test_blocked_partition_jobs_are_released(outcome: Outcome) -> None:
     """Once a handler has blocked its partition, nothing held of it can start, and all of it is taken back."""
     queue = LocalQueue(1)
     first, second, other = job(name="1", partition="api"), job(name="2", partition="api"), job(name="x")
@@ -114,7 +114,7 @@ def test_what_is_held_of_a_blocked_partition_goes_back(outcome: Outcome) -> None
     assert names(queue.take_back_stopped()) == ["2"]
 
 
-def test_what_arrives_of_a_blocked_partition_cannot_start_until_the_store_knows() -> None:
+def test_late_jobs_of_blocked_partition_do_not_start() -> None:
     """A reserve that was under way when a handler blocked its partition brings nothing that starts."""
     queue = LocalQueue(1)
     blocker, early, late = (job(name=name, partition="api") for name in ("blocker", "early", "late"))
@@ -135,7 +135,7 @@ def test_a_retry_alone_blocks_no_parallel_partition() -> None:
     assert other.startable(0.0)
 
 
-def test_nothing_is_taken_from_a_closed_desk() -> None:
+def test_closed_queue_yields_no_jobs() -> None:
     """After closing, threads return and the jobs stay."""
     queue = LocalQueue(1)
     own = threading.Lock()

@@ -29,7 +29,7 @@ def pool() -> Iterator[ProcessesPool]:
         os.close(end)
 
 
-def test_a_ring_while_the_thread_takes_the_ring_before_is_not_the_last_one_heard(
+def test_wakeup_during_read_does_not_suppress_later_wakeups(
     pool: ProcessesPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A ring whose byte the reader swallows may not leave the mailbox in the belief that it still rings."""

@@ -19,7 +19,7 @@ def test_names_of_the_allowed_characters_pass(name: str) -> None:
 @pytest.mark.parametrize(
     "name", ["", "x" * 129, "two words", "ä", "a\n", "a,b", "a*", "\x00", None, 3, b"a", ["a"]], ids=repr
 )
-def test_other_names_are_refused(name: Any) -> None:
+def test_invalid_names_are_rejected(name: Any) -> None:
     """Anything else is refused, and the message says which name it was."""
     with pytest.raises(InvalidArgument, match=r"^queue "):
         check_name("queue", name)
@@ -47,7 +47,7 @@ def test_int_subclass_is_accepted_as_a_priority(priority: int) -> None:
 
 
 @pytest.mark.parametrize("priority", [-1, 10, 3.0, "3", True, False, None, 10**30, float("nan"), [3]], ids=repr)
-def test_what_only_looks_like_a_priority_is_refused(priority: Any) -> None:
+def test_invalid_priorities_are_rejected(priority: Any) -> None:
     """Floats, texts, booleans, None and numbers outside 0 to 9 are refused, also where Python finds them equal."""
     with pytest.raises(ValueError, match="not an integer from 0 to 9"):
         check_priority(priority)
@@ -62,7 +62,7 @@ def test_partition_codes_are_any_text_up_to_255_bytes(code: str) -> None:
 @pytest.mark.parametrize(
     "code", ["", "é" * 128, "a" * 256, "a\nb", "\x00", "\x7f", "\x85", "\ud800", None, 7, b"x"], ids=repr
 )
-def test_partition_codes_without_text_in_them_are_refused(code: Any) -> None:
+def test_invalid_partition_codes_are_rejected(code: Any) -> None:
     """Nothing, too much, control characters, lone surrogates and other types are refused."""
     with pytest.raises(InvalidArgument, match="partition code"):
         check_code(code)

@@ -26,7 +26,7 @@ def test_long_running_tasks_stop_the_prefetch_although_recent_ones_were_short() 
     assert prefetch.most_in_hand(8, None, 0.0001, 1.0) == 8
 
 
-def test_after_a_hand_back_nothing_is_prefetched() -> None:
+def test_prefetch_stops_after_release() -> None:
     """A forecast that has just been proved wrong is not used again."""
     assert prefetch.most_in_hand(8, None, 0.0001, None, distrust=True) == 8
 
@@ -37,7 +37,7 @@ def test_a_fixed_prefetch_is_that_number_whatever_happens(distrust: bool) -> Non
     assert prefetch.most_in_hand(4, 16, 60.0, 60.0, distrust) == 20
 
 
-def test_room_is_what_the_cap_leaves() -> None:
+def test_claim_size_excludes_in_flight_tasks() -> None:
     """Only what is not in hand yet is reserved."""
     assert prefetch.room(20, 12, 0) == 8
     assert prefetch.room(20, 20, 0) == 0
@@ -48,21 +48,21 @@ def test_a_freed_thread_may_always_reserve() -> None:
     assert prefetch.room(8, 200, 2) == 2
 
 
-def test_the_band_of_an_overheld_job_goes_back_with_all_below() -> None:
+def test_overheld_job_is_released_with_lower_priorities() -> None:
     """What is handed back never leaves a less urgent job behind that would overtake it."""
     assert prefetch.first_overheld([None, 0.99, 0.97, 0.995], 1.0) == 2
     assert prefetch.first_overheld([0.99, None, 0.985], 1.0) is None
     assert prefetch.first_overheld([], 1.0) is None
 
 
-def test_lone_outcomes_are_settled_at_once() -> None:
+def test_isolated_outcomes_are_settled_immediately() -> None:
     """Outcomes that come 1 ms apart or more do not wait for company."""
     assert prefetch.wait_for_company(None, 100) is None
     assert prefetch.wait_for_company(0.001, 100) is None
     assert prefetch.wait_for_company(0.0001, 1) is None
 
 
-def test_close_outcomes_wait_for_half_of_what_is_in_hand() -> None:
+def test_frequent_outcomes_wait_for_half_of_in_flight_tasks() -> None:
     """Outcomes that come close together are settled when half of what is in hand has ended."""
     assert prefetch.wait_for_company(0.0001, 264) == 132
     assert prefetch.wait_for_company(0.0001, 3) == 1
@@ -83,7 +83,7 @@ def test_smoothing_a_batch_is_smoothing_its_values_one_by_one() -> None:
     assert one_by_one == pytest.approx(prefetch.smooth(1.0, 3.0, 7))
 
 
-def test_one_thread_is_woken_for_brisk_jobs_and_all_for_others() -> None:
+def test_short_jobs_wake_one_thread_and_long_jobs_wake_all() -> None:
     """Jobs too short to wait for anything wake one thread; others as many as there are jobs."""
     assert prefetch.threads_to_wake(100, 0.99) == 1
     assert prefetch.threads_to_wake(100, 0.5) == 100

@@ -23,7 +23,7 @@ SHOP = """
 """
 
 
-def test_the_page_is_true(pytester: pytest.Pytester) -> None:
+def test_documented_examples_pass(pytester: pytest.Pytester) -> None:
     """The files of the page, as they stand there, are tests that pass."""
     shop, tests, _ = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
     (settings,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
@@ -69,7 +69,7 @@ class Coroutines(TestCase):
 """
 
 
-def test_the_page_is_true_for_django(tmp_path: Path) -> None:
+def test_documented_django_examples_pass(tmp_path: Path) -> None:
     """Tasks run in the transaction of a TestCase, with Django's own test runner and without the example's database."""
     page = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)[2]
     for name, text in {"test_coroutines.py": COROUTINES, "test_accounts.py": page}.items():
@@ -82,7 +82,7 @@ def test_the_page_is_true_for_django(tmp_path: Path) -> None:
     assert not (tmp_path / "shop.db").exists()
 
 
-def test_who_does_not_use_it_pays_nothing(tmp_path: Path) -> None:
+def test_unused_plugin_imports_nothing_else(tmp_path: Path) -> None:
     """A run of pytest imports nothing of taskmq but the plugin, and Sandbox nothing that starts servers."""
     code = """if True:
         import sys, pytest
@@ -99,7 +99,7 @@ def test_who_does_not_use_it_pays_nothing(tmp_path: Path) -> None:
     )
 
 
-def test_the_setting_covers_what_forgets_the_fixture(pytester: pytest.Pytester) -> None:
+def test_setting_isolates_tests_without_fixture(pytester: pytest.Pytester) -> None:
     """Tests that ask for nothing, TestCases and fixtures of the session never touch the app's own store."""
     pytester.makepyfile(
         shop=SHOP,

@@ -44,7 +44,7 @@ def test_replies_of_any_size_and_kind_arrive_in_order() -> None:
     opened.close()
 
 
-def test_a_server_that_is_silent_too_long_leaves_the_outcome_unknown() -> None:
+def test_reply_timeout_leaves_outcome_unknown() -> None:
     """The timeout of the URL holds for each reply, and the connection is not used again."""
     opened = server(socket_timeout="0.1")
     connection = opened.take()
@@ -67,7 +67,7 @@ def test_a_connection_is_used_for_a_minute_at_most(monkeypatch: pytest.MonkeyPat
     opened.close()
 
 
-def test_a_connection_in_use_is_closed_when_it_comes_back_to_a_closed_store() -> None:
+def test_busy_connection_closes_on_return_to_closed_store() -> None:
     """Also when the store is closed by another thread."""
     opened = server()
     connection = opened.take()
@@ -79,7 +79,7 @@ def test_a_connection_in_use_is_closed_when_it_comes_back_to_a_closed_store() ->
         pipeline.exchange("", connection, [("PING",)])
 
 
-def test_a_store_that_nobody_closes_takes_its_connections_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_garbage_collected_store_closes_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a warning, also when a collection in between has put its parts into another order."""
     complaints: list[Any] = []
     monkeypatch.setattr(sys, "unraisablehook", complaints.append)
@@ -102,7 +102,7 @@ def test_without_hiredis_everything_goes_through_the_driver(monkeypatch: pytest.
     store.close()
 
 
-def test_an_empty_answer_says_that_all_messages_are_new() -> None:
+def test_empty_response_means_all_messages_are_new() -> None:
     """As one that names no holder of a key does."""
     sent = [message(), message()]
     wanted = [Receipt(one.id, False) for one in sent]

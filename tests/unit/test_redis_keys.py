@@ -51,12 +51,12 @@ def test_keys_are_injective(a: str, queue_a: str, text_a: str, b: str, queue_b: 
 
 
 @given(names, names)
-def test_namespaces_are_apart(a: str, b: str) -> None:
+def test_namespaces_have_distinct_prefixes(a: str, b: str) -> None:
     """No two namespaces have one prefix."""
     assert (namespaced("taskmq:", a) == namespaced("taskmq:", b)) == (a == b)
 
 
-def test_the_library_knows_every_script() -> None:
+def test_library_registers_every_script() -> None:
     """Each script is registered under a name that carries the library's digest, and can be run as a plain script."""
     whole = library()
     source = whole.source().decode()
@@ -123,14 +123,14 @@ def _writes(body: str) -> bool:
     return bool(set(CALLED.findall(body)) - READING) or bool(re.search(r"redis\.call\(unpack\((?!wanted|ids)", body))
 
 
-def test_every_writing_command_is_rehearsed() -> None:
+def test_permission_check_covers_every_write_command() -> None:
     """What a user needs to be permitted is known: exactly what the scripts write with."""
     text = library().text
     named = {*re.findall(r"(?:write\(|= \{|, \{)'([A-Z]{3,})'", text), *CALLED.findall(text)}
     assert named - READING == set(WRITES)
 
 
-def test_every_key_of_the_scripts_is_known() -> None:
+def test_flush_recognizes_every_script_key() -> None:
     """Whatever key a script builds begins with a word that ``flush`` knows as ours."""
     text = library().text
     named = set(re.findall(r"(?:K2?\(|queue_set\(\w+, |sets_of_specs\(q, |[HP] \.\. )'(\w+)[:']", text))
@@ -140,7 +140,7 @@ def test_every_key_of_the_scripts_is_known() -> None:
     assert named <= set(ALONE) | set(NAMED)
 
 
-def test_a_flush_of_a_cluster_knows_its_own_keys() -> None:
+def test_cluster_flush_matches_only_taskmq_keys() -> None:
     """What a cluster keeps in slots is taskmq's; a longer prefix and other programs' keys are not."""
     keys = Keys("taskmq:", "q:{")
     own = [keys.of_queue("state", "q"), keys.of_spec("line", 1, "q"), keys.task("01"), keys.partition("q", b"}:x")]

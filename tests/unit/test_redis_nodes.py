@@ -27,14 +27,14 @@ def heard(step: Step, *answers: Any) -> Any:
     return step.reply
 
 
-def test_a_bundle_travels_as_it_was_packed_and_is_answered_by_a_list() -> None:
+def test_prepacked_bundle_returns_list_of_replies() -> None:
     """The bytes that were packed ahead are sent, and each command's reply stands in the list."""
     step = Step(7, bundle=BUNDLE)
     assert sent(step) == ([BUNDLE.packed], 2)
     assert heard(step, b"A", [], "another's") == [b"A", []]
 
 
-def test_each_command_of_a_bundle_that_was_sent_on_asks_first() -> None:
+def test_redirected_bundle_sends_asking_per_command() -> None:
     """A node that is taking over a slot accepts a command only behind ASKING."""
     step = Step(7, bundle=BUNDLE)
     step.asked = ("host", 1)
@@ -43,13 +43,13 @@ def test_each_command_of_a_bundle_that_was_sent_on_asks_first() -> None:
     assert step.asked is None
 
 
-def test_an_error_to_one_command_is_the_reply_to_the_bundle() -> None:
+def test_command_error_fails_bundle() -> None:
     """A bundle succeeds as a whole or shows its error."""
     error = TryAgainError("later")
     assert heard(Step(7, bundle=BUNDLE), b"A", error, "another's") is error
 
 
-def test_a_lone_command_that_was_sent_on_asks_first() -> None:
+def test_redirected_command_sends_asking() -> None:
     """The same holds for a single command, and the reply to ASKING is left out."""
     step = Step(7, ("GET", "a"))
     step.asked = ("host", 1)

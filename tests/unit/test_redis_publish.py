@@ -34,7 +34,7 @@ def message(queue: str = "q", key: str | None = None, body: bytes = b"{}") -> Me
     return Message(id=new_id(), queue=queue, handler="h", body=body, key=key)
 
 
-def test_publishes_together_are_stored_in_order(store: RedisTransport) -> None:
+def test_concurrent_publishes_are_stored_in_order(store: RedisTransport) -> None:
     """Each caller gets the receipts of its own messages, and tasks run in the order of the callers."""
     calls = [Call([message(), message()]), Call([message()]), Call([message(key="k"), message()])]
     store._publish_together(calls)
@@ -44,7 +44,7 @@ def test_publishes_together_are_stored_in_order(store: RedisTransport) -> None:
     assert [delivery.id for delivery in claimed] == wanted
 
 
-def test_a_refused_publish_concerns_its_own_caller_alone(store: RedisTransport) -> None:
+def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None:
     """A conflict and a full queue are raised to who caused them; what came together with them is stored."""
     store.configure_queues({"small": QueueConfig(max_queued=1)})
     calls = [
@@ -83,6 +83,6 @@ def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> 
     assert exchange.call_count == 2
 
 
-def test_only_plain_messages_are_packed_ahead() -> None:
+def test_only_fast_path_messages_are_prepacked() -> None:
     """One with an idempotency key goes the usual way."""
     assert records.packed(message(key="k"), PUBLISH.function, "p:", 0) is None

@@ -46,7 +46,7 @@ def claim(store: RedisTransport, queues: list[str] = QUEUES) -> list[str]:
     return [d.id for d in store.reserve(Reserve(queues=queues, limit=10, worker="w")).deliveries]
 
 
-def test_a_set_finds_what_comes_into_any_of_its_queues(store: RedisTransport) -> None:
+def test_set_claim_finds_tasks_in_any_member_queue(store: RedisTransport) -> None:
     """The first claims tell the server the queues' names; later ones find tasks by the set alone, and no others."""
     for round_ in range(4):
         published = [publish(store, f"q{7 * round_}"), publish(store, f"q{59 - round_}")]
@@ -55,7 +55,7 @@ def test_a_set_finds_what_comes_into_any_of_its_queues(store: RedisTransport) ->
         assert claim(store, ["elsewhere"]) == [other]
 
 
-def test_queues_whose_tasks_have_ended_are_not_looked_at(store: RedisTransport) -> None:
+def test_drained_queues_are_not_scanned(store: RedisTransport) -> None:
     """One claim that finds nothing forgets them, though their leases would last; one with a running task stays."""
     for queue in QUEUES:
         publish(store, queue)
@@ -70,7 +70,7 @@ def test_queues_whose_tasks_have_ended_are_not_looked_at(store: RedisTransport) 
     assert store._runner.command("SMEMBERS", f"{store._prefix}live") in ([b"q7"], {b"q7"})
 
 
-def test_housekeeping_goes_round_very_many_queues(store: RedisTransport, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_housekeeping_rotates_through_large_queue_set(store: RedisTransport, monkeypatch: pytest.MonkeyPatch) -> None:
     """A round looks after some of them, again where a batch was not all, and the next ones follow until all had it."""
     monkeypatch.setattr(transport, "ROUND", 4)
     late = [
@@ -86,7 +86,7 @@ def test_housekeeping_goes_round_very_many_queues(store: RedisTransport, monkeyp
 
 
 @pytest.mark.parametrize("store", ["on", pytest.param("off", marks=exhaustive)], indirect=True)
-def test_one_call_may_name_more_than_lua_can_unpack(store: RedisTransport) -> None:
+def test_call_can_exceed_lua_unpack_limit(store: RedisTransport) -> None:
     """A server's Lua has room for 8,000 values on its stack; ids and queues may be more."""
     task = publish(store, "q8000")
     queues = [f"q{number}" for number in range(8_100)]
@@ -99,7 +99,7 @@ def test_one_call_may_name_more_than_lua_can_unpack(store: RedisTransport) -> No
     assert store.purge(ids) == 0
 
 
-def test_a_set_that_is_gone_is_told_again(store: RedisTransport) -> None:
+def test_missing_set_is_registered_again(store: RedisTransport) -> None:
     """After a flush, a failover or a long pause the server knows no set; then a claim costs two round trips more."""
     for _ in range(3):
         claim(store)
@@ -138,7 +138,7 @@ def test_a_claim_reads_as_much_from_a_large_set_as_from_a_small_one(monkeypatch:
     assert effort(200) == effort(60)
 
 
-def test_what_an_earlier_version_publishes_is_found() -> None:
+def test_tasks_from_earlier_version_are_found() -> None:
     """States without a mark are ranked, and a change that nobody has told is noticed after five seconds."""
     clock = FakeClock()
     with closing(open_url(redis_server().url(f"{secrets.token_hex(4)}:"), clock=clock)) as store:
@@ -170,7 +170,7 @@ def test_a_set_is_kept_only_while_it_is_used() -> None:
         store.flush()
 
 
-def test_a_purge_leaves_what_a_cancel_leaves() -> None:
+def test_purge_and_cancel_leave_same_state() -> None:
     """Records and counts are the same, for plain tasks and for those with an expiry or a retention of their own."""
     kinds: list[dict[str, Any]] = [{}, {"priority": 3}, {"retention": 0}, {"expires": Moment(9, relative=True)}]
     messages = [Message(id=new_id(), queue="q", handler="hg"[i % 2], body=b"{}", **kinds[i % 4]) for i in range(200)]
@@ -185,7 +185,7 @@ def test_a_purge_leaves_what_a_cancel_leaves() -> None:
     assert left[0] == left[1]
 
 
-def test_a_full_server_that_evicts_every_set_is_worked_off() -> None:
+def test_claims_work_when_server_evicts_every_set() -> None:
     """Where nothing with a lifetime outlasts a call, waits and claims from many queues still find the tasks."""
     with own_server("--maxmemory-policy", "volatile-lru") as server, closing(open_url(server.url())) as store:
         wanted = publish(store, "q5")

@@ -15,9 +15,7 @@ from tests.support.servers import redis_server
 
 
 @pytest.mark.parametrize("choosy", [False, True])
-def test_only_a_worker_that_leaves_tasks_to_others_looks_before_it_claims(
-    monkeypatch: pytest.MonkeyPatch, choosy: bool
-) -> None:
+def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatch, choosy: bool) -> None:
     """A token ends the wait of a worker that has rested at once, unless the task may be one that it leaves."""
     monkeypatch.setattr(wakeup, "RESTED", -1.0)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
@@ -33,7 +31,7 @@ def test_only_a_worker_that_leaves_tasks_to_others_looks_before_it_claims(
     store.close()
 
 
-def test_a_wait_for_what_falls_due_at_once_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_for_imminent_task_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Redis 6.2 would wait for ever if it were asked to wait for one millisecond."""
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     asked: list[float] = []

@@ -26,7 +26,7 @@ from taskmq.transport.sql.mysql.drivers import mysqldb_driver, pymysql_driver
         ("memory://name", "write memory://"),
     ],
 )
-def test_a_url_that_opens_nothing_is_refused(url: str, words: str) -> None:
+def test_unsupported_url_is_rejected(url: str, words: str) -> None:
     """The message names the URL, never its password, and what would do."""
     with pytest.raises(ConfigError, match=words) as caught:
         open_store(url)
@@ -49,7 +49,7 @@ def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
         ("mariadb://me@127.0.0.1/db", pymysql_driver, "pymysql", r"pip install 'PyMySQL\[rsa\]>=1.1'"),
     ],
 )
-def test_a_missing_driver_of_mysql_is_told(
+def test_missing_mysql_driver_error_names_package(
     monkeypatch: pytest.MonkeyPatch, url: str, driver: Any, module: str, words: str
 ) -> None:
     """Each URL says what to install for it."""

@@ -59,7 +59,7 @@ def test_durations_may_be_written_as_text_or_timedelta() -> None:
     assert (policy.delay(1, Random()), policy.cap_s) == (250_000, 120.0)
 
 
-def test_never_wins_over_on() -> None:
+def test_never_list_overrides_on_list() -> None:
     """An exception that both lists cover is not tried again; one that neither covers is not, either."""
     policy = Retry(on=(OSError, ValueError), never=(FileNotFoundError,))
     assert policy.retries(ConnectionError())
@@ -68,7 +68,7 @@ def test_never_wins_over_on() -> None:
     assert not policy.retries(KeyError())
 
 
-def test_the_default_tries_every_exception_again_but_no_exit() -> None:
+def test_default_retries_exceptions_but_not_exits() -> None:
     """Without lists every Exception is tried again, SystemExit and KeyboardInterrupt are not."""
     assert Retry().retries(RuntimeError())
     assert not Retry().retries(SystemExit())

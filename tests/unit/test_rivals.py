@@ -39,7 +39,7 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
 
 @settings(max_examples=size(150, 500), derandomize=True, deadline=None)
 @given(QUEUES, st.integers(1, 6))
-def test_the_first_few_queues_are_enough(wanted: list[Wanted], n: int) -> None:
+def test_top_ranked_queues_give_same_claims_as_all(wanted: list[Wanted], n: int) -> None:
     """Tasks, their order and what is written back are the same, whoever was idle, served most or is more urgent."""
     want = _taken(claim.choose([_queue(number, one) for number, one in enumerate(wanted)], n))
     queues = [_queue(number, one) for number, one in enumerate(wanted)]

@@ -45,7 +45,7 @@ def app(tmp_path: Path) -> Iterator[App]:
 # ── the store ──
 
 
-def test_the_app_is_lent_an_empty_store_and_gets_its_own_back(tmp_path: Path) -> None:
+def test_sandbox_swaps_in_empty_store_and_restores_original(tmp_path: Path) -> None:
     """Each sandbox begins empty, also inside of another, and afterwards the app is on the store that it had before."""
     with App(f"sqlite:///{tmp_path}/own.db") as app:
         send = app.task(lambda to: to, name="send")
@@ -73,7 +73,7 @@ def test_the_app_may_be_closed_by_the_code_under_test(app: App) -> None:
             assert handle.result() == "ada"
 
 
-def test_queues_are_as_the_app_has_them(tmp_path: Path) -> None:
+def test_sandbox_uses_app_queue_config(tmp_path: Path) -> None:
     """What the app's configuration says of queues holds."""
     app = App(f"sqlite:///{tmp_path}/own.db", queues={"default": QueueConfig(max_queued=1)})
     send = app.task(lambda: None, name="send")
@@ -102,7 +102,7 @@ def test_a_pool_of_processes_is_refused(app: App) -> None:
 # ── running ──
 
 
-def test_what_is_due_runs_by_the_rule_of_claims(app: App) -> None:
+def test_due_tasks_run_in_claim_order(app: App) -> None:
     """The more urgent task is first, tasks of tasks run as well, and each attempt is counted."""
     seen = []
 
@@ -120,7 +120,7 @@ def test_what_is_due_runs_by_the_rule_of_claims(app: App) -> None:
     assert seen == ["first", "second", "child"]
 
 
-def test_what_a_handler_raises_reaches_the_test(app: App) -> None:
+def test_handler_exception_reaches_test(app: App) -> None:
     """It is the same exception with the handler's frames alone; another run goes on with the other tasks."""
     fault = LookupError("no such customer")
 
@@ -160,7 +160,7 @@ def test_retries_need_no_waiting(app: App) -> None:
         assert (info.result, info.started_at - info.created_at) == (3, 180_000_000)
 
 
-def test_deaths_without_an_exception_are_raised_too(app: App) -> None:
+def test_dead_task_without_exception_raises(app: App) -> None:
     """A task that nobody can call, and a result that is no JSON, end the run; a RetryLater does not, until the last."""
 
     @app.task
@@ -185,7 +185,7 @@ def test_deaths_without_an_exception_are_raised_too(app: App) -> None:
             tasks.run()
 
 
-def test_what_is_no_failure_of_a_handler_always_ends_the_run(app: App) -> None:
+def test_pytest_fail_in_handler_always_stops_run(app: App) -> None:
     """pytest.fail in a handler fails the test, also where errors are not to be raised."""
     check = app.task(lambda: pytest.fail("wrong"), name="check")
     with Sandbox(app) as tasks:
@@ -203,7 +203,7 @@ def test_context_variables_of_the_test_are_not_seen(app: App) -> None:
         assert work.enqueue().result() == "none"
 
 
-def test_a_circle_of_tasks_ends(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endless_task_chain_raises(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """A handler that always enqueues itself gives an error, and no test that never ends."""
     monkeypatch.setattr(inline, "MOST", 20)
 
@@ -228,7 +228,7 @@ def test_unknown_handlers_are_left_alone(app: App) -> None:
 # ── time ──
 
 
-def test_moments_of_the_code_under_test_count_by_its_own_clock(app: App) -> None:
+def test_datetimes_are_relative_to_caller_clock(app: App) -> None:
     """A handler that runs again "in five minutes", worked out with datetime.now(), runs 13 times in an hour."""
 
     @app.task
@@ -243,7 +243,7 @@ def test_moments_of_the_code_under_test_count_by_its_own_clock(app: App) -> None
         assert (again.id, again.duplicate) == (first.id, True)
 
 
-def test_schedules_fire_when_time_goes_by(app: App) -> None:
+def test_schedules_fire_when_time_advances(app: App) -> None:
     """Each tick has its task at its time, and a schedule that is paused has none."""
     ticks = []
 
@@ -258,7 +258,7 @@ def test_schedules_fire_when_time_goes_by(app: App) -> None:
         assert tasks.run("1h") == 0
 
 
-def test_time_can_go_by_without_a_worker(app: App) -> None:
+def test_time_can_advance_without_running_tasks(app: App) -> None:
     """What expires meanwhile does not run."""
     send = app.task(lambda: None, name="send")
     with Sandbox(app) as tasks:
@@ -309,7 +309,7 @@ def test_coroutines_that_wait_for_results_run_what_is_due(app: App) -> None:
         asyncio.run(check())
 
 
-def test_a_result_that_takes_time_is_not_waited_for(app: App) -> None:
+def test_delayed_result_raises_timeout_immediately(app: App) -> None:
     """result() raises ResultTimeout at once, with what the handler has raised and why the task does not run."""
 
     @app.task
@@ -325,7 +325,7 @@ def test_a_result_that_takes_time_is_not_waited_for(app: App) -> None:
         assert len(tasks.enqueued(fail)) == 2
 
 
-def test_a_worker_works_as_ever(app: App) -> None:
+def test_real_worker_runs_in_sandbox(app: App) -> None:
     """Who waits for results has them from a worker if there is one; turning the clock wakes that."""
 
     @app.task
@@ -346,7 +346,7 @@ def test_a_worker_works_as_ever(app: App) -> None:
 # ── coroutines ──
 
 
-def test_a_test_that_is_a_coroutine_has_handlers_on_its_own_loop(app: App) -> None:
+def test_async_test_runs_handlers_on_its_loop(app: App) -> None:
     """Coroutines run on the loop of the test, functions in a thread without one; run() is refused there."""
     loops = []
 
@@ -390,7 +390,7 @@ def test_coroutines_share_a_loop_and_are_ended_by_their_timeout(app: App) -> Non
     assert len(loops) == 1
 
 
-def test_functions_are_told_that_their_timeout_is_over(app: App) -> None:
+def test_function_timeout_sets_cancelled_flag(app: App) -> None:
     """current().cancelled says so, as in a worker's thread."""
 
     @app.task(timeout=0.01)
@@ -430,7 +430,7 @@ def test_hooks_are_called_as_by_a_worker(app: App, caplog: pytest.LogCaptureFixt
 # ── looking ──
 
 
-def test_what_was_enqueued_is_told_as_the_code_says_it(app: App) -> None:
+def test_enqueued_calls_show_bound_arguments_and_options(app: App) -> None:
     """Arguments have their names, defaults and types, as the handler gets them; options are those of using."""
 
     @app.task(queue="mail", aliases=["old.send"])
@@ -476,7 +476,7 @@ def test_a_failed_assertion_shows_what_was_enqueued(app: App) -> None:
     ]
 
 
-def test_what_is_no_app_and_no_task_is_refused(app: App) -> None:
+def test_invalid_app_or_task_is_rejected(app: App) -> None:
     """Names and plain functions would match nothing, and a sandbox that was left is over."""
     with pytest.raises(InvalidArgument, match="is not an App"):
         Sandbox("shop:app")  # type: ignore[arg-type]
@@ -492,7 +492,7 @@ def test_what_is_no_app_and_no_task_is_refused(app: App) -> None:
 # ── current() ──
 
 
-def test_a_handler_that_asks_for_its_task_can_be_called(app: App) -> None:
+def test_running_provides_task_context(app: App) -> None:
     """running() gives current() an answer with the task's options; outside of it there is none."""
 
     @app.task(queue="mail")

@@ -70,7 +70,7 @@ def kept(decided: Decided) -> Schedule:
 
 
 @pytest.mark.parametrize(("misfire", "hourly", "each_minute"), [("once", 1, 1), ("all", 1, 60), ("skip", 0, 1)])
-def test_ticks_that_nobody_decided_in_time(misfire: Misfire, hourly: int, each_minute: int) -> None:
+def test_missed_ticks_follow_misfire_policy(misfire: Misfire, hourly: int, each_minute: int) -> None:
     """Nobody was there from 02:30:30 to 03:30:30: the newest is made up, or all of them, or what is not late."""
     for trigger, expected in ((HOURLY, hourly), (EACH_MINUTE, each_minute)):
         schedule = made(Definition(task=TASK, trigger=trigger, misfire=misfire), at("02:30:30"))
@@ -82,7 +82,7 @@ def test_ticks_that_nobody_decided_in_time(misfire: Misfire, hourly: int, each_m
         assert look(kept(decided), at("03:30:31")).messages == []
 
 
-def test_the_newest_thousand_are_made_up() -> None:
+def test_catch_up_is_limited_to_newest_thousand_ticks() -> None:
     """Of more ticks than that, the older ones are missed, and the history says from when to when."""
     schedule = made(Definition(task=TASK, trigger=Interval(SECOND), misfire="all"), at("02:00"))
     decided = look(schedule, at("12:00"))
@@ -110,7 +110,7 @@ def test_the_newest_ticks_are_found_from_the_end(trigger: Cron | Interval | Once
     ("overlap", "unfinished", "fires"),
     [("skip", 0, True), ("skip", 1, False), ("queue", 1, True), ("queue", 2, False), ("allow", 2, True)],
 )
-def test_a_tick_while_tasks_are_unfinished(overlap: Overlap, unfinished: int, fires: bool) -> None:
+def test_overlap_policy_applies_to_unfinished_tasks(overlap: Overlap, unfinished: int, fires: bool) -> None:
     """It is left out, or one may wait in an ordered partition, or it does not matter."""
     schedule = made(Definition(task=TASK, trigger=EACH_MINUTE, overlap=overlap), at("01:00"))
     schedule = kept(look(kept(look(schedule, at("01:01"))), at("01:02")))
@@ -149,7 +149,7 @@ def test_jitter_delays_the_start() -> None:
     assert delay("s", 5, 0) == 0
 
 
-def test_a_clock_that_is_set() -> None:
+def test_clock_jumps_do_not_repeat_or_delay_ticks() -> None:
     """Back ten minutes: nothing twice. A year ahead and back: the next tick is on time."""
     schedule = kept(look(made(Definition(task=TASK, trigger=EACH_MINUTE), at("01:00")), at("01:20")))
     assert look(schedule, at("01:10")).messages == []
@@ -162,7 +162,7 @@ def test_a_clock_that_is_set() -> None:
     assert fired(look(kept(back), at("01:31"))) == [at("01:31")]
 
 
-def test_which_version_is_in_force() -> None:
+def test_active_version_follows_live_workers() -> None:
     """v1 workers, then one of v2, a v1 restarted, all v2 gone: v1, v2, v2, v1; each fires its own values."""
     one = Definition(task=TASK, trigger=EACH_MINUTE)
     two = Definition(task=Message(id="", queue="reports", handler="h", body=b"{}", priority=9), trigger=EACH_MINUTE)
@@ -181,7 +181,7 @@ def test_which_version_is_in_force() -> None:
     assert [version.number for version in kept(decided).versions] == [1, 2]
 
 
-def test_a_rolling_rollback() -> None:
+def test_rollback_applies_after_newer_workers_exit() -> None:
     """v1 comes while v2 still lives: somebody looks each minute, and v1 counts from when v2 has left."""
     one = Definition(task=TASK, trigger=EACH_MINUTE, misfire="all")
     two = Definition(task=TASK, trigger=Cron("0 0 1 1 *"))
@@ -201,7 +201,7 @@ def test_a_rolling_rollback() -> None:
     assert fired(look(kept(left), at("03:02"), {v1})) == [at("03:02")]
 
 
-def test_what_nobody_declares_rests() -> None:
+def test_undeclared_schedule_is_dormant() -> None:
     """Its ticks are not decided, and made up when it is declared again; after seven days it is forgotten."""
     definition = Definition(task=TASK, trigger=HOURLY)
     schedule = declare(None, "s", definition, at("00:30"), ())
@@ -217,7 +217,7 @@ def test_what_nobody_declares_rests() -> None:
     assert look(kept(decided), at("01:00") + FORGET).schedule is None
 
 
-def test_a_schedule_that_rests_is_looked_at_ever_later() -> None:
+def test_dormant_schedule_is_polled_with_backoff() -> None:
     """A minute after it came to rest, as its worker may only be late; then ever later, up to an hour."""
     definition = Definition(task=TASK, trigger=HOURLY)
     schedule = declare(None, "s", definition, at("00:30"), ())
@@ -232,7 +232,7 @@ def test_a_schedule_that_rests_is_looked_at_ever_later() -> None:
     assert max(pauses) == 60
 
 
-def test_a_run_by_hand_is_no_tick_before() -> None:
+def test_manual_run_does_not_affect_overlap() -> None:
     """Overlap counts the tasks of ticks: two runs by hand do not hide one that is unfinished."""
     schedule = kept(look(made(Definition(task=TASK, trigger=EACH_MINUTE), at("01:00")), at("01:01")))
     running = schedule.state.tasks
@@ -241,7 +241,7 @@ def test_a_run_by_hand_is_no_tick_before() -> None:
     assert not look(schedule, at("01:02"), unfinished=running).messages
 
 
-def test_what_is_made_by_hand_stays() -> None:
+def test_manual_schedule_persists_without_workers() -> None:
     """No worker declares it; the same content is no new version, other content is one."""
     one, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=HOURLY, jitter=SECOND)
     schedule = made(one, at("00:30"))
@@ -252,7 +252,7 @@ def test_what_is_made_by_hand_stays() -> None:
     assert len(look(changed, at("01:00")).messages) == 1
 
 
-def test_the_same_content_is_told_by_values() -> None:
+def test_definitions_are_compared_by_value() -> None:
     """Whether a default was left out or computed; another queue, a trigger or any option is other content."""
     plain = Definition(task=TASK, trigger=HOURLY)
     assert plain.digest() == Definition(task=TASK, trigger=HOURLY, most=int("1000"), grace=int("60000000")).digest()
@@ -266,7 +266,7 @@ def test_the_same_content_is_told_by_values() -> None:
     assert len({one.digest() for one in (plain, *others)}) == 6
 
 
-def test_a_changed_or_resumed_schedule_counts_from_then() -> None:
+def test_change_or_resume_skips_earlier_ticks() -> None:
     """What fell before is not made up, except a tick that is just being decided."""
     one, two = Definition(task=TASK, trigger=HOURLY), Definition(task=TASK, trigger=EACH_MINUTE)
     changed = define(made(one, at("00:30")), "s", two, at("01:30:00.5"))
@@ -292,7 +292,7 @@ def test_an_interval_counts_from_the_epoch() -> None:
         assert next(ticks(definition, at(begin))) == at("01:05")
 
 
-def test_one_moment_fires_once() -> None:
+def test_one_off_schedule_fires_once() -> None:
     """Also when it had just passed; then nobody looks at it any more."""
     for begin in ("00:59", "01:00:01"):
         schedule = made(Definition(task=TASK, trigger=Once(at("01:00"))), at(begin))
@@ -302,13 +302,13 @@ def test_one_moment_fires_once() -> None:
         assert look(kept(decided), at("01:00:02")).messages == []
 
 
-def test_bounds_of_a_definition() -> None:
+def test_ticks_stay_between_start_and_end() -> None:
     """No tick lies before its start or behind its end."""
     definition = Definition(task=TASK, trigger=EACH_MINUTE, start_at=at("01:10"), end_at=at("01:12"))
     assert list(ticks(definition, at("01:00"))) == [at("01:10"), at("01:11"), at("01:12")]
 
 
-def test_everybody_looks_at_least_hourly() -> None:
+def test_schedules_are_polled_at_least_hourly() -> None:
     """At different minutes, whatever the next tick is: the rules of zones may have changed."""
     found = set()
     for n in range(50):

@@ -45,7 +45,7 @@ def bill(amount: int) -> None: ...
 # ── the examples ──
 
 
-def test_a_worker_runs_what_is_declared(tmp_path: Path) -> None:
+def test_worker_runs_declared_schedule(tmp_path: Path) -> None:
     """A handler that says when it runs, runs then, and knows the time it stands for, in its schedule's zone."""
     app = App(f"sqlite:///{tmp_path}/q.db")
     ran, seen = threading.Event(), []
@@ -67,7 +67,7 @@ def test_a_worker_runs_what_is_declared(tmp_path: Path) -> None:
     assert poll.name == "poll"
 
 
-def test_a_plain_call_and_other_tasks_have_no_tick() -> None:
+def test_unscheduled_tasks_have_no_tick() -> None:
     """What no schedule has made stands for no time; @app.every alone registers the handler."""
     app, seen = App("memory://"), []
 
@@ -81,7 +81,7 @@ def test_a_plain_call_and_other_tasks_have_no_tick() -> None:
     assert seen == [None]
 
 
-def test_a_schedule_for_one_moment(app: App, clock: FakeClock) -> None:
+def test_one_off_schedule_is_created_idempotently(app: App, clock: FakeClock) -> None:
     """``app.schedule`` with a message makes it at once; the same call again changes nothing."""
     task = app.task(name="open")(bill)
     for _ in range(2):
@@ -94,7 +94,7 @@ def test_a_schedule_for_one_moment(app: App, clock: FakeClock) -> None:
     assert (info.status, len(info.versions)) == ("over", 1)
 
 
-def test_a_schedule_is_steered_by_hand(app: App, clock: FakeClock) -> None:
+def test_schedule_can_be_paused_and_resumed(app: App, clock: FakeClock) -> None:
     """Paused it makes nothing, resumed it goes on; ``next`` tells its own time zone."""
     job = app.schedule("bill", app.task(name="bill")(bill).message(5), cron="0 15 * * *", tz="Europe/Warsaw")
     warsaw = ZoneInfo("Europe/Warsaw")
@@ -115,7 +115,7 @@ def test_a_schedule_is_steered_by_hand(app: App, clock: FakeClock) -> None:
         job.info()
 
 
-def test_a_run_by_hand(app: App) -> None:
+def test_manual_run_ignores_pause_and_overlap(app: App) -> None:
     """It publishes now, whatever pause and overlap say; a past tick that is made up twice is one task."""
     job = app.schedule("bill", app.task(name="bill")(bill).message(5), every="1h", overlap="skip")
     job.pause()
@@ -132,7 +132,7 @@ def test_a_run_by_hand(app: App) -> None:
         job.run(at=NOON + timedelta(hours=1))
 
 
-def test_a_declared_schedule_can_be_steered_before_a_worker_has_run(app: App) -> None:
+def test_declared_schedule_is_manageable_before_worker_starts(app: App) -> None:
     """It is added then, and rests until a worker declares it."""
 
     @app.cron("@daily", name="nightly")
@@ -199,7 +199,7 @@ def refused(app: App, call: Callable[[Any], object]) -> str:
         (lambda app: app.schedule("x").next(0), "count 0 is not an integer from 1 to 1,000"),
     ],
 )
-def test_a_wrong_schedule_is_refused(app: App, call: Callable[[Any], object], text: str) -> None:
+def test_invalid_schedule_is_rejected(app: App, call: Callable[[Any], object], text: str) -> None:
     """The message says what to write instead, and nothing is stored."""
     assert text in refused(app, call)
 
@@ -215,7 +215,7 @@ def test_late_argument_error_names_the_schedule(app: App) -> None:
         app.declared["monthly"]()
 
 
-def test_two_schedules_of_one_name(app: App) -> None:
+def test_duplicate_schedule_name_is_rejected(app: App) -> None:
     """The second declaration is refused where it is made."""
     poll = app.every("1h")(app.task(name="poll")(lambda: None))
     with pytest.raises(ConfigError, match="two schedules are named"):
@@ -225,7 +225,7 @@ def test_two_schedules_of_one_name(app: App) -> None:
 # ── stores ──
 
 
-def test_a_store_without_schedules_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that is older than schedules works for all else; a schedule on it is refused with the reason."""
     for verb in ("write_schedules", "schedules", "due_schedules"):
         monkeypatch.delattr(MemoryTransport, verb)
@@ -260,7 +260,7 @@ def test_a_damaged_schedule_stops_no_others(app: App, clock: FakeClock, caplog: 
     assert [record.getMessage()[:23] for record in caplog.records] == ["schedule bad is damaged"]
 
 
-def test_many_change_one_schedule_at_once(app: App) -> None:
+def test_concurrent_schedule_changes_are_not_lost(app: App) -> None:
     """Each change is made on what the others have left: nothing is lost."""
     job = app.schedule("x", ready(app), every="1h")
 
@@ -276,7 +276,7 @@ def test_many_change_one_schedule_at_once(app: App) -> None:
     assert len(job.info().decisions) == 40
 
 
-def test_a_late_tick_is_told(app: App, clock: FakeClock) -> None:
+def test_info_reports_late_tick(app: App, clock: FakeClock) -> None:
     """While nobody decides it, ``info`` says so; ``next`` tells what is to come."""
     job = app.schedule("x", ready(app), every="1m")
     clock.advance(90)
@@ -284,7 +284,7 @@ def test_a_late_tick_is_told(app: App, clock: FakeClock) -> None:
     assert job.next(1) == [NOON + timedelta(minutes=2)]
 
 
-def test_a_look_that_finds_nothing_writes_nothing(app: App) -> None:
+def test_idle_poll_writes_nothing(app: App) -> None:
     """Schedules that are not due stay as they are."""
     app.schedule("x", ready(app), every="1h")
     decide_due(app.store)
@@ -294,7 +294,7 @@ def test_a_look_that_finds_nothing_writes_nothing(app: App) -> None:
     assert store.schedules() == rows
 
 
-def test_a_zone_that_this_machine_lacks_stops_no_others(
+def test_missing_time_zone_does_not_block_other_schedules(
     app: App, clock: FakeClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its schedule is left for a machine that knows the zone, is told once, and can be listed and changed."""
@@ -337,7 +337,7 @@ def test_a_past_tick_that_has_fired_is_not_made_again(app: App, clock: FakeClock
     assert len(list(app.tasks())) == 1
 
 
-def test_a_run_that_cannot_be_noted_is_a_run(
+def test_manual_run_succeeds_when_history_write_fails(
     app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its task is published, so its handle is returned; the log says what the history lacks."""
@@ -347,7 +347,7 @@ def test_a_run_that_cannot_be_noted_is_a_run(
     assert "is not in the history of schedule x" in caplog.text
 
 
-def test_ticks_that_a_queue_has_no_room_for_come_bit_by_bit(app: App, clock: FakeClock) -> None:
+def test_ticks_are_enqueued_as_full_queue_drains(app: App, clock: FakeClock) -> None:
     """The oldest that fit are published, and the others as room comes, though the ones before are unfinished."""
     app.queue("default").configure(max_queued=4)
     job = app.schedule("x", ready(app), every="1m", misfire="all")

@@ -40,7 +40,7 @@ TASK = {"queue": "q", "handler": "h"}
         ({"deadline_ms": 1}, '{"deadline_ms":1,"handler":"h"}'),
     ],
 )
-def test_the_canonical_text_is_the_contract_s(more: dict[str, Any], text: str) -> None:
+def test_canonical_json_matches_contract(more: dict[str, Any], text: str) -> None:
     """Defaults are left out, times are in UTC and keys are sorted, so other languages get the same digest."""
     fields = {**TASK, **more}
     assert canonical(fields).decode() == text
@@ -64,7 +64,7 @@ def value(rng: random.Random, depth: int = 0) -> Any:
     return {str(value(rng, 4)): value(rng, depth + 1) for _ in range(rng.randrange(4))}
 
 
-def test_the_quick_writer_writes_what_the_slow_one_does() -> None:
+def test_fast_and_slow_encoders_agree() -> None:
     """On random content both encoders give the same bytes."""
     rng = random.Random(7)
     exact = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":"))

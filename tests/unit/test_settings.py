@@ -68,7 +68,7 @@ def in_effect(name: str) -> Any:
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-def test_the_environment_goes_before_the_project(name: str, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_overrides_pyproject(name: str, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each setting can be named by TASKMQ_…, else in [tool.taskmq] of ./pyproject.toml; a nearer place wins."""
     variable, toml, value = VALUES[name]
     project.write_text(f"[tool.taskmq]\n{name} = {toml}\n")
@@ -78,7 +78,7 @@ def test_the_environment_goes_before_the_project(name: str, project: Path, monke
     assert in_effect(name) == value
 
 
-def test_arguments_go_before_all(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arguments_override_all_other_sources(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What code or the command line says holds, whatever is around."""
     monkeypatch.setenv("TASKMQ_LEASE", "5")
     monkeypatch.setenv("TASKMQ_CONCURRENCY", "5")
@@ -101,14 +101,14 @@ def test_arguments_go_before_all(project: Path, monkeypatch: pytest.MonkeyPatch)
         ("queue = {mail = 3}", "does not map queue names"),
     ],
 )
-def test_what_means_nothing_is_refused(project: Path, section: str, told: str) -> None:
+def test_invalid_keys_and_values_are_rejected(project: Path, section: str, told: str) -> None:
     """A wrong key is told with the nearest right one, a wrong value with its place."""
     project.write_text(f"[tool.taskmq]\n{section}\n")
     with pytest.raises(ConfigError, match=told):
         find(section.split()[0] if section.split()[0] in SETTINGS else "url")
 
 
-def test_variables_of_others_are_left_alone(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unrelated_variables_are_ignored(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kubernetes sets these for a service called taskmq; a slip of the pen in one of ours is refused all the same."""
     for name in ("SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_HTTP", "PORT", "PORT_80_TCP", "PORT_80_TCP_ADDR"):
         monkeypatch.setenv(f"TASKMQ_{name}", "tcp://10.0.0.1:80")
@@ -120,7 +120,7 @@ def test_variables_of_others_are_left_alone(project: Path, monkeypatch: pytest.M
         App("memory://").worker(queues="q")
 
 
-def test_the_default_file_is_told(
+def test_default_database_path_is_logged(
     project: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The log has the whole path of a file that is named in part; as a warning if it is new and no store is named."""

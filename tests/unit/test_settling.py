@@ -86,7 +86,7 @@ def test_outcomes_are_settled_in_the_order_they_ended(bench: Bench) -> None:
     assert [name for name, _ in bench.pending()] == ["a", "b", "c"]
 
 
-def test_what_is_held_of_a_blocked_partition_goes_back_behind_what_blocked_it(bench: Bench) -> None:
+def test_blocked_partition_jobs_are_released_after_blocker(bench: Bench) -> None:
     """The outcome that blocks a partition is settled first, then what the worker held of it, last first."""
     blocker, *held = [bench.job(name, partition="api") for name in ("1", "2", "3")]
     bench.queue.put(held, wake=0)
@@ -95,7 +95,7 @@ def test_what_is_held_of_a_blocked_partition_goes_back_behind_what_blocked_it(be
     assert bench.pending() == [("1", "Retry"), ("3", "Yield"), ("2", "Yield")]
 
 
-def test_a_refused_outcome_is_reported(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+def test_rejected_outcome_logs_lease_lost(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     """When a lease was lost, a warning says LeaseLost and nothing counts as succeeded."""
     bench.end(bench.job(), Ack())
     bench.settling.collect()
@@ -106,7 +106,7 @@ def test_a_refused_outcome_is_reported(bench: Bench, caplog: pytest.LogCaptureFi
     assert bench.stats.succeeded == 0
 
 
-def test_a_refused_hand_back_is_no_loss(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+def test_rejected_release_is_not_lost_lease(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     """What went back to its line without us answers False, and nobody is alarmed."""
     bench.settling.give_back([bench.job(), bench.job()])
     bench.answer(False, True)
@@ -115,7 +115,7 @@ def test_a_refused_hand_back_is_no_loss(bench: Bench, caplog: pytest.LogCaptureF
     assert bench.stats.lost == 0
 
 
-def test_a_refusal_after_a_lost_answer_is_no_alarm(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
+def test_rejection_after_lost_response_is_not_reported(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     """An outcome that may have been applied the first time is not reported as a lost lease."""
     bench.end(bench.job(), Ack())
     bench.settling.collect()
@@ -125,7 +125,7 @@ def test_a_refusal_after_a_lost_answer_is_no_alarm(bench: Bench, caplog: pytest.
     assert caplog.text == ""
 
 
-def test_what_was_answered_leaves_the_ledger(bench: Bench) -> None:
+def test_heartbeats_stop_after_settle_is_confirmed(bench: Bench) -> None:
     """Heartbeats stop for a job when its settle is answered, not before."""
     job = bench.job()
     bench.end(job, Ack())
@@ -147,7 +147,7 @@ def test_a_job_lost_before_its_start_is_dropped(bench: Bench) -> None:
     assert bench.stats.lost == 1
 
 
-def test_the_late_result_of_a_given_up_job_is_dropped(bench: Bench) -> None:
+def test_late_result_of_abandoned_job_is_dropped(bench: Bench) -> None:
     """What was given back at the end of grace is settled once."""
     job = bench.job("late")
     job.started = 1.0
@@ -205,12 +205,12 @@ def test_only_a_last_attempt_must_be_marked() -> None:
     assert not jobs_of([delivery(attempt=3, max_attempts=3)], SENT, RECEIVED)[0].cleared
 
 
-def test_yield_is_one_value() -> None:
+def test_yield_outcome_is_singleton() -> None:
     """Handing back needs no object of its own for each task."""
     assert Yield() == YIELD
 
 
-def test_the_meter_counts_ends_and_waits_by_queue() -> None:
+def test_counters_track_outcomes_and_waits_by_queue() -> None:
     """Each confirmed end is counted for its queue, with the wait of first attempts; beyond 200 pairs together."""
     meter = Meter()
     for queue, attempt, waited, how in (("q", 1, 0, SUCCEEDED), ("q", 2, 9, FAILED), ("q", 1, 7200, DEAD)):
@@ -235,7 +235,7 @@ def test_each_job_of_a_claim_has_its_own_lease() -> None:
     assert [job.usable_until - SENT for job in jobs] == [2, 30, 5, 30]
 
 
-def test_neighbours_are_counted_by_their_own_waits() -> None:
+def test_batched_jobs_are_bucketed_by_own_wait_time() -> None:
     """In one batch, a wait that equals a bound counts below it, and a microsecond more counts above it."""
     waits = [WAITS[1], WAITS[1] + 1, WAITS[1], 0, WAITS[-1] + 1]
     jobs, meter = jobs_of([delivery() for _ in waits], SENT, RECEIVED), Meter()

@@ -104,7 +104,7 @@ def test_the_wire_keeps_arguments_as_they_were_given() -> None:
         (("a",), {"m": 2}, "unexpected keyword argument 'm'"),
     ],
 )
-def test_what_python_would_refuse_is_refused(args: Any, kwargs: Any, match: str) -> None:
+def test_invalid_python_call_is_rejected(args: Any, kwargs: Any, match: str) -> None:
     """A call that Python could not make is refused in one line with the handler and the mismatch."""
     refuse(match, send, *args, **kwargs)
 
@@ -142,7 +142,7 @@ def test_a_keyword_may_be_named_like_a_positional_only_parameter() -> None:
     assert there_and_back(handler, 1, a="x") == ([1], {"a": "x"})
 
 
-def test_nothing_known_about_a_handler_means_any_json() -> None:
+def test_unknown_handler_accepts_any_json() -> None:
     """Without a function every name and number of arguments goes, but only JSON data."""
     signature = Signature("elsewhere", None)
     assert signature.decode(*signature.encode((1, "a"), {"x": [None]})) == ([1, "a"], {"x": [None]})
@@ -244,7 +244,7 @@ def test_a_value_that_does_not_fit_is_refused_at_once(annotation: Any, value: An
     assert "argument 'x: " in refuse("x", handler, value)
 
 
-def test_the_message_says_what_was_expected() -> None:
+def test_error_states_expected_type() -> None:
     """Parameter, annotation, handler, and what came instead are all there."""
     assert refuse("n", send, "a", "2") == "argument 'n: int' of m.f: expected `int`, got `str`"
 
@@ -272,7 +272,7 @@ def test_json_data_needs_no_annotation() -> None:
 
 
 @pytest.mark.parametrize("value", ["\ud800", ["a\udfff"], {"\ud800": 1}, object(), send, {(1, 2): 3}], ids=kind)
-def test_what_json_cannot_say_is_refused(value: Any) -> None:
+def test_non_json_argument_is_rejected(value: Any) -> None:
     """Lone surrogates and objects without a JSON form are refused with the parameter's name."""
 
     def handler(x: Any) -> None: ...
@@ -296,7 +296,7 @@ def test_a_list_that_contains_itself_is_refused() -> None:
     refuse("cannot be sent as JSON", lambda x: None, endless)
 
 
-def test_an_annotation_that_cannot_be_resolved_is_none() -> None:
+def test_unresolvable_annotation_is_ignored() -> None:
     """A name imported for type checkers only leaves that parameter unchecked, and the others checked."""
 
     def handler(x: Unknown, n: int) -> None: ...
@@ -306,7 +306,7 @@ def test_an_annotation_that_cannot_be_resolved_is_none() -> None:
     refuse("annotate", handler, NAIVE, 2)
 
 
-def test_an_annotation_without_a_decoder_is_none() -> None:
+def test_annotation_without_decoder_is_ignored() -> None:
     """A union that JSON cannot tell apart checks no more than that it is JSON data."""
 
     def handler(x: Order | Item | Checked) -> None: ...
@@ -327,7 +327,7 @@ def test_annotations_of_any_kind_compile() -> None:
     refuse("argument 'n: int'", handler, "1")
 
 
-def test_a_class_that_checks_itself_may_raise_what_it_likes() -> None:
+def test_dataclass_validation_error_is_signature_mismatch() -> None:
     """An error of a dataclass's own check is reported as any other misfit."""
 
     def handler(x: Checked) -> None: ...
@@ -381,7 +381,7 @@ def test_a_result_comes_back_in_the_annotated_type() -> None:
     assert signature.decode_result(msgspec.json.decode(stored)) == NAIVE
 
 
-def test_no_result_is_none() -> None:
+def test_none_result_is_not_stored() -> None:
     """None is stored as no result at all."""
     assert result_of(int).encode_result(None) is None
 
@@ -394,7 +394,7 @@ def test_a_result_of_another_type_is_kept_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("value", [math.nan, {"a": [math.inf]}, Order(1, math.nan), object(), "\ud800"], ids=kind)
-def test_a_result_that_json_cannot_say_is_refused(value: Any) -> None:
+def test_non_json_result_is_rejected(value: Any) -> None:
     """NaN, Infinity and objects without a JSON form are no results."""
     with pytest.raises(InvalidArgument, match=r"the result of m\.f cannot be sent as JSON"):
         result_of(Any).encode_result(value)
@@ -407,7 +407,7 @@ def two(x: int | str, y: bool = False) -> None: ...
 
 
 @pytest.mark.parametrize("args", [(1,), ("ä", True), (2**70,)], ids=["int", "text", "long"])
-def test_a_call_that_needs_no_look_has_the_body_of_one_that_is_looked_at(args: tuple[Any, ...]) -> None:
+def test_fast_path_encoding_matches_checked_encoding(args: tuple[Any, ...]) -> None:
     """Plain values that fit their annotations are encoded at once, to the same bytes."""
     signature = Signature("m.f", two)
     wire_args, wire_kwargs = signature.encode(args, {})
@@ -415,6 +415,6 @@ def test_a_call_that_needs_no_look_has_the_body_of_one_that_is_looked_at(args: t
 
 
 @pytest.mark.parametrize("args", [(), (1.5,), (None,), (1, 2), (1, True, 3), ("\ud800",)], ids=repr)
-def test_what_may_not_fit_is_looked_at(args: tuple[Any, ...]) -> None:
+def test_uncertain_arguments_use_checked_encoding(args: tuple[Any, ...]) -> None:
     """Missing, superfluous and other values are left to ``encode``, which has the words for them."""
     assert Signature("m.f", two).body(args) is None

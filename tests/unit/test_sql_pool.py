@@ -20,7 +20,7 @@ def pool(size: int = 1, patience: float = 30.0) -> Pool[Connection]:
     return Pool(Connection, lambda _: True, lambda *_: True, size, patience)
 
 
-def test_connections_go_round_in_the_order_of_asking() -> None:
+def test_connections_are_granted_in_fifo_order() -> None:
     """Who gives one back and asks again at once stands behind those who wait."""
     shared = pool()
     order: list[str] = []
@@ -44,7 +44,7 @@ def test_connections_go_round_in_the_order_of_asking() -> None:
     assert order == ["first", "second", "again"]
 
 
-def test_nobody_waits_for_longer_than_the_patience() -> None:
+def test_busy_pool_times_out() -> None:
     """A busy pool is one clear error, and the turn is not lost."""
     shared = pool(patience=0.01)
     with shared.connection(), pytest.raises(TransportUnavailable, match="all 1 connections"), shared.connection():
@@ -53,7 +53,7 @@ def test_nobody_waits_for_longer_than_the_patience() -> None:
         pass
 
 
-def test_a_failed_connect_gives_its_turn_back() -> None:
+def test_failed_connect_releases_slot() -> None:
     """When the server cannot be reached, the next caller may try."""
     tries: list[Any] = []
 

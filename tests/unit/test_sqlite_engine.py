@@ -57,7 +57,7 @@ def test_a_bad_url_is_refused_in_one_line(url: str, words: str) -> None:
     assert "\n" not in str(caught.value)
 
 
-def test_strangers_cannot_read_a_new_file(tmp_path: Path) -> None:
+def test_new_file_is_not_world_readable(tmp_path: Path) -> None:
     """A group shares it as the umask says, nobody else reads its database, log or index; an old file keeps its mode."""
     (tmp_path / "old.db").touch(mode=0o604)
     for name, umask, mode in (("own", 0o077, 0o600), ("shared", 0o002, 0o660), ("old", 0o022, 0o604)):
@@ -78,7 +78,7 @@ def test_three_slashes_are_relative_and_four_absolute(monkeypatch: pytest.Monkey
     assert Settings("sqlite:////var/x.db").path == "/var/x.db"
 
 
-def test_a_file_that_is_no_database_is_refused(tmp_path: Path) -> None:
+def test_non_database_file_is_rejected(tmp_path: Path) -> None:
     """Opening a text file names the file and leaves it alone."""
     path = tmp_path / "notes.db"
     path.write_text("dear diary, " * 100)
@@ -125,7 +125,7 @@ def public() -> Iterator[Path]:
 
 @pytest.mark.skipif(os.name != "posix" or os.getuid() != 0, reason="needs root to drop its rights")
 @pytest.mark.parametrize("place", ["q.db", "made.db", "closed/q.db", "closed/inner/q.db"])
-def test_an_unwritable_place_is_one_clear_error(public: Path, place: str) -> None:
+def test_unwritable_path_raises_clear_error(public: Path, place: str) -> None:
     """A directory or file that may not be written or entered is named, with what to check."""
     path = public / place
     if place.startswith("closed"):
@@ -194,7 +194,7 @@ def test_a_killed_writer_leaves_nothing_behind(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_closed_store_says_so(tmp_path: Path) -> None:
+def test_closed_store_raises_transport_error(tmp_path: Path) -> None:
     """After close every verb raises TransportError; closing again is harmless."""
     store = open_store(f"sqlite:///{tmp_path}/q.db")
     store.close()
@@ -240,7 +240,7 @@ def turnstile(tmp_path: Path) -> Iterator[Turnstile]:
     turnstile.close()
 
 
-def test_callers_who_come_together_share_a_commit(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
+def test_concurrent_callers_share_commit(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
     """While one transaction is under way the others gather, and all of them are committed by the next one."""
     writer = Writer(connection, turnstile, ForkGate())
     commits: list[str] = []
@@ -269,7 +269,7 @@ def test_callers_who_come_together_share_a_commit(connection: sqlite3.Connection
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (8,)
 
 
-def test_one_callers_error_is_its_own(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
+def test_caller_error_does_not_affect_shared_commit(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
     """In a shared transaction a failing caller is undone and told; the others are committed."""
     writer = Writer(connection, turnstile, ForkGate())
     inside, go_on = threading.Event(), threading.Event()
@@ -303,7 +303,7 @@ def test_one_callers_error_is_its_own(connection: sqlite3.Connection, turnstile:
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (8,)
 
 
-def test_a_failed_commit_is_told_to_everybody(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
+def test_failed_commit_raises_for_all_callers(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
     """When the shared COMMIT fails nothing of the group stands, and every caller hears it."""
     connection.execute("PRAGMA foreign_keys=1")
     connection.execute("CREATE TABLE p (id INTEGER PRIMARY KEY)")

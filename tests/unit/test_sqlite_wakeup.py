@@ -72,7 +72,7 @@ def test_a_commit_of_another_connection_ends_the_wait(file: File, trusted: bool)
     assert while_waiting(file, bell, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
 
 
-def test_a_wake_ends_the_wait_with_nothing(file: File) -> None:
+def test_wake_ends_wait_without_work(file: File) -> None:
     """``wake`` is for the end of a worker: the wait returns, and says that there is no work."""
     bell = Wakeup()
     assert not while_waiting(file, bell, lambda _: bell.wake())
@@ -84,7 +84,7 @@ def test_a_wait_ends_when_its_time_is_over(file: File) -> None:
 
 
 @LINUX
-def test_a_quiet_file_is_hardly_looked_at(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_file_is_rarely_polled(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
     """While nothing is written the wait sleeps for long, and it is told of the first write."""
     sleeps: list[float] = []
     sleep = InotifySleeper.sleep
@@ -101,7 +101,7 @@ def test_a_quiet_file_is_hardly_looked_at(file: File, monkeypatch: pytest.Monkey
 
 
 @LINUX
-def test_a_kernel_that_does_not_tell_is_not_trusted_again(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
     """A commit that shows up without a word makes this wait, and all later ones, look by themselves."""
 
     def silent(self: InotifySleeper, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
@@ -118,7 +118,7 @@ def test_a_kernel_that_does_not_tell_is_not_trusted_again(file: File, monkeypatc
 
 
 @LINUX
-def test_a_commit_that_comes_long_after_the_word_is_believed(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_commit_keeps_notifications_enabled(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
     """A disk that takes its time between the write and the commit does not cost the kernel its trust."""
     monkeypatch.setattr(wakeup, "QUIET", 0.0)
     monkeypatch.setattr(wakeup, "UNTOLD", 0.01)
@@ -134,7 +134,7 @@ def test_a_commit_that_comes_long_after_the_word_is_believed(file: File, monkeyp
 
 
 @LINUX
-def test_watches_are_used_again(file: File) -> None:
+def test_file_watches_are_reused(file: File) -> None:
     """One wait after another costs the kernel one watch."""
     bell = Wakeup()
     with file.connection() as keeps_the_wal:

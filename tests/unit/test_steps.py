@@ -57,7 +57,7 @@ UNKNOWN = "the result of shop.fetch is not known yet: pass the step to another s
         lambda step: step(),
     ],
 )
-def test_a_step_is_no_result(shop: Shop, use: Callable[[Any], Any]) -> None:
+def test_using_step_as_result_raises_type_error(shop: Shop, use: Callable[[Any], Any]) -> None:
     """What would be done to a result that is not there yet raises TypeError, with the way out."""
     with pytest.raises(TypeError, match=UNKNOWN):
         use(shop.fetch.step(7))
@@ -122,14 +122,14 @@ def _fan(shop: Shop) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_a_wrong_step_is_refused(shop: Shop, name: str) -> None:
+def test_invalid_step_is_rejected(shop: Shop, name: str) -> None:
     """Wrong steps and starts raise InvalidArgument, which names the way out."""
     use, words = WRONG[name]
     with pytest.raises(InvalidArgument, match=re.escape(words)):
         use(shop)
 
 
-def test_large_arguments_are_refused_when_they_are_written_down(shop: Shop) -> None:
+def test_large_arguments_are_rejected_at_step_creation(shop: Shop) -> None:
     """The arguments of a step have the same bound as those of any task."""
     with pytest.raises(PayloadTooLarge, match=r"the arguments of shop\.charge are"):
         shop.charge.step("x" * 1001)
@@ -144,7 +144,7 @@ def test_a_step_is_started_once() -> None:
         shop.app.start(shop.charge.step(step))
 
 
-def test_an_old_worker_is_named_before_anything_is_stored(shop: Shop) -> None:
+def test_outdated_worker_blocks_workflow_start(shop: Shop) -> None:
     """While any worker would end steps without counting them, be it by its maintenance, start raises ConfigError."""
     old = WorkerInfo(
         id="w1",
@@ -162,7 +162,7 @@ def test_an_old_worker_is_named_before_anything_is_stored(shop: Shop) -> None:
         shop.app.start(shop.fetch.step(7))
 
 
-def test_a_store_without_workflows_says_so(shop: Shop) -> None:
+def test_store_without_workflow_support_rejects_start(shop: Shop) -> None:
     """A store that was written before there were workflows takes plain tasks, and refuses a start by name."""
 
     class Older:

@@ -28,7 +28,7 @@ class Counted:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_counting_opens_what_a_look_at_all_states_would_open(seed: int) -> None:
+def test_counters_and_full_scan_release_same_steps(seed: int) -> None:
     """Through ends, failures, cancels and replays of random workflows the counts say which steps may run."""
     for program in range(150):
         rng = random.Random(1000 * seed + program)
@@ -56,7 +56,7 @@ def test_a_batch_with_a_callback_is_three_stages() -> None:
     ]
 
 
-def test_a_steps_id_tells_its_workflow_and_number() -> None:
+def test_step_id_encodes_workflow_and_number() -> None:
     """Workflow and number come back out of a step's id, which is a UUID of version 8; a plain task's is none."""
     workflow = new_workflow()
     task_id = step_id(workflow, 1_000_000)

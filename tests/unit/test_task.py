@@ -70,7 +70,7 @@ def test_a_script_is_named_as_when_it_is_imported(monkeypatch: pytest.MonkeyPatc
     assert app.task(send).name == "shop.send"
 
 
-def test_a_program_that_no_file_has_is_main(monkeypatch: pytest.MonkeyPatch, app: App) -> None:
+def test_program_from_stdin_is_named_main(monkeypatch: pytest.MonkeyPatch, app: App) -> None:
     """What ``python -`` reads from a pipe may have handlers, as an interactive session may."""
     program = ModuleType("__main__")
     program.__file__ = "<stdin>"
@@ -100,7 +100,7 @@ def test_a_script_in_a_package_is_named_with_it(monkeypatch: pytest.MonkeyPatch,
     assert default_name(send) == "jobs.mail.send"
 
 
-def test_defaults_are_those_of_the_design(send: Task[..., Any]) -> None:
+def test_default_options_match_design(send: Task[..., Any]) -> None:
     """Without options: queue default, priority 0, three attempts, nothing else."""
     message = send.message("a")
     assert (message.queue, message.priority, message.max_attempts) == ("default", 0, 3)
@@ -122,7 +122,7 @@ def test_options_of_the_handler_go_into_every_message(app: App) -> None:
     assert (fetch.queue, fetch.priority) == ("mail", 3)
 
 
-def test_what_the_worker_decides_is_not_published(app: App) -> None:
+def test_worker_side_options_are_not_enqueued(app: App) -> None:
     """Timeout and retry classes stay in code, so a new deployment changes them for waiting tasks, too."""
 
     @app.task(name="f", timeout="30s", pool="threads", retry=Retry(never=(ValueError,)))
@@ -149,13 +149,13 @@ def test_what_the_worker_decides_is_not_published(app: App) -> None:
     ],
     ids=str,
 )
-def test_wrong_options_of_a_handler_are_refused(app: App, wrong: Any) -> None:
+def test_invalid_handler_options_are_rejected(app: App, wrong: Any) -> None:
     """Every option of @app.task is checked where it is written."""
     with pytest.raises(InvalidArgument):
         app.task(**wrong)(lambda: None)
 
 
-def test_an_unknown_option_is_told_the_nearest_one(app: App) -> None:
+def test_unknown_option_suggests_closest_name(app: App) -> None:
     """A typing error is refused with the name that was probably meant."""
     with pytest.raises(InvalidArgument, match="no option 'priorty': did you mean 'priority'"):
         app.task(priorty=3)(lambda: None)  # type: ignore[call-overload]
@@ -195,7 +195,7 @@ def test_each_option_becomes_its_field(send: Task[..., Any], options: Any, field
     assert getattr(send.using(**options).message("a"), field) == value
 
 
-def test_what_the_handler_needs_travels_in_the_envelope(send: Task[..., Any]) -> None:
+def test_envelope_carries_timeout_retry_headers_and_tags(send: Task[..., Any]) -> None:
     """Timeout, retry numbers, headers and tags are in the body."""
     options: Any = {"timeout": 5, "headers": {"trace": "1"}, "tags": ["a"]}
     message = send.using(retry=Retry(base="2s", backoff="fixed"), **options).message("a")
@@ -213,7 +213,7 @@ def test_later_options_win_over_earlier_ones(send: Task[..., Any]) -> None:
 
 
 @pytest.mark.parametrize("priority", [-1, 10, 3.0, "3", True, None, 10**30], ids=repr)
-def test_priorities_that_are_none_are_refused(send: Task[..., Any], priority: Any) -> None:
+def test_invalid_priorities_are_rejected(send: Task[..., Any], priority: Any) -> None:
     """A priority is an int from 0 to 9 and nothing that looks like one."""
     with pytest.raises(ValueError, match="priority"):
         send.using(priority=priority)
@@ -281,14 +281,14 @@ def test_headers_and_tags_have_4_kib_together(send: Task[..., Any]) -> None:
     [((), {}), ((3,), {}), (("a", "2"), {}), (("a", 2.0), {}), (("a",), {"m": 1}), (("a", 1, 2), {}), ((b"a",), {})],
     ids=str,
 )
-def test_arguments_that_do_not_fit_publish_nothing(app: App, send: Task[..., Any], args: Any, kwargs: Any) -> None:
+def test_mismatched_arguments_enqueue_nothing(app: App, send: Task[..., Any], args: Any, kwargs: Any) -> None:
     """They are refused at the enqueue, and the store stays empty."""
     with pytest.raises(InvalidArgument, match=r"test_task\.send"):
         send.enqueue(*args, **kwargs)
     assert list(app.tasks()) == []
 
 
-def test_a_payload_above_the_limit_is_refused_with_both_numbers() -> None:
+def test_oversized_payload_error_states_size_and_limit() -> None:
     """The default limit is 256 KiB of the whole body; the error has size and limit."""
     with App("memory://") as app:
         ref = app.ref("x")
@@ -299,7 +299,7 @@ def test_a_payload_above_the_limit_is_refused_with_both_numbers() -> None:
         assert (caught.value.size, caught.value.limit) == (size + 1, size)
 
 
-def test_the_limit_can_be_set() -> None:
+def test_max_payload_is_configurable() -> None:
     """Config.max_payload is the limit."""
     with App(Config(url="memory://", max_payload=20)) as app, pytest.raises(PayloadTooLarge):
         app.ref("x").message("a" * 20)
@@ -338,14 +338,14 @@ def test_enqueue_stores_the_task(app: App, send: Task[..., Any]) -> None:
     assert (info.handler, info.priority, info.args, info.kwargs) == (send.name, 2, ["a"], {"n": 2})
 
 
-def test_aenqueue_does_the_same(app: App, send: Task[..., Any]) -> None:
+def test_aenqueue_matches_enqueue(app: App, send: Task[..., Any]) -> None:
     """The twin for coroutines gives the same handle, and the same errors."""
     assert asyncio.run(send.aenqueue("a")).queue == "default"
     with pytest.raises(InvalidArgument):
         asyncio.run(send.aenqueue(3))
 
 
-def test_ids_grow(send: Task[..., Any]) -> None:
+def test_ids_increase_monotonically(send: Task[..., Any]) -> None:
     """An id is 32 lower-case hex digits, and later ones are greater."""
     first, second = send.message("a").id, send.message("a").id
     assert first < second

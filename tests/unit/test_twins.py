@@ -48,14 +48,14 @@ def app() -> Iterator[App]:
 @pytest.mark.parametrize(
     "kind", [App, BoundTask, Handle, TaskQuery, QueueControl, PartitionControl, DeadLetters, Schedule]
 )
-def test_every_call_that_waits_has_a_twin(kind: Any) -> None:
+def test_every_blocking_call_has_async_variant(kind: Any) -> None:
     """Whatever asks the store can be awaited under the same name with an ``a`` before it."""
     calls = {name for name, _ in inspect.getmembers(kind, inspect.isfunction) if not name.startswith("_")}
     twins = {name for name in calls if name[1:] in calls and name.startswith("a")}
     assert twins == {f"a{name}" for name in calls - twins - ASKS_NOTHING.get(kind, set()) - RUNS_A_WORKER}
 
 
-def test_twins_do_the_same_in_another_thread(app: App) -> None:
+def test_async_variants_match_and_run_in_thread(app: App) -> None:
     """They give the same values and errors, and the event loop's thread never asks the store."""
     seen: set[threading.Thread] = set()
     app.on("before_enqueue")(lambda message: seen.add(threading.current_thread()))
@@ -90,7 +90,7 @@ def test_a_handle_can_be_made_of_an_id(app: App) -> None:
     assert handle.result() == date(2026, 3, 1)
 
 
-def test_a_handle_needs_an_id_and_no_store() -> None:
+def test_handle_validates_id_without_opening_store() -> None:
     """What is no id is refused at once; a store that cannot be opened matters only when the handle is used."""
     app = App("sqlite:////nowhere/at/all/q.db")
     assert repr(app.handle("0" * 32)) == f"<Handle of task {'0' * 32}>"

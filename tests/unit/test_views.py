@@ -26,7 +26,7 @@ def info(**fields: Any) -> TaskInfo:
         (Progress(2000, note="rows"), "2000: rows"),
     ],
 )
-def test_progress_is_told_in_words(progress: Progress, text: str) -> None:
+def test_progress_is_formatted_for_display(progress: Progress, text: str) -> None:
     """What is known of done, total and note is shown, with the share where there is one."""
     assert progress_text(progress) == text
 

@@ -52,7 +52,7 @@ def site() -> Iterator[Site]:
     assert not site.thread.is_alive()
 
 
-def test_it_waits_only_when_armed_and_tells_once(site: Site) -> None:
+def test_waiter_waits_when_armed_and_notifies_once(site: Site) -> None:
     """Armed twice it waits once; when that wait ends it wakes the fetch loop, which hears of it once."""
     assert not site.waiter.heard()
     site.waiter.arm(fruitless=False)
@@ -66,7 +66,7 @@ def test_it_waits_only_when_armed_and_tells_once(site: Site) -> None:
     assert len(site.store.waits.items) == 1
 
 
-def test_it_can_be_armed_again(site: Site) -> None:
+def test_waiter_can_be_rearmed(site: Site) -> None:
     """Each arming brings one wait."""
     site.store.alarm.set()
     for number in range(1, 4):
@@ -75,7 +75,7 @@ def test_it_can_be_armed_again(site: Site) -> None:
     assert len(site.store.waits.items) == 3
 
 
-def test_a_failing_store_makes_the_fetch_loop_look(site: Site) -> None:
+def test_store_error_wakes_fetch_loop(site: Site) -> None:
     """A wait that fails counts as an alarm: the fetch loop has its own patience with the store."""
     site.store.fails = True
     site.store.alarm.set()
@@ -93,7 +93,7 @@ def test_stop_cuts_a_wait_short(site: Site) -> None:
     assert not site.thread.is_alive()
 
 
-def test_false_alarms_are_answered_by_growing_pauses() -> None:
+def test_spurious_wakeups_back_off() -> None:
     """A store whose wait returns at once although nothing can be claimed is not asked in a circle."""
     assert [pause_before(n) for n in range(6)] == [0.0, 0.0, 0.0, 0.001, 0.002, 0.004]
     assert pause_before(1000) == 0.25

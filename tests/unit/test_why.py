@@ -260,7 +260,7 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
         (waiting(), Gates(QueueStats(name="q", config=RATED)), "no worker subscribes"),
     ],
 )
-def test_why_names_the_gate_and_its_numbers(task: TaskInfo, gates: Gates, words: str) -> None:
+def test_why_names_limit_and_its_values(task: TaskInfo, gates: Gates, words: str) -> None:
     """A task at a limit, at max_running or at a rate is told which one, with its numbers; an open gate is not told."""
     text = why(gates, task)  # type: ignore[arg-type]
     assert re.search(words, text), text
@@ -300,7 +300,7 @@ def test_reasons_go_through_all_rules_in_order() -> None:
     ],
     ids=["paused", "full", "rate", "empty", "nobody", "free", "busy"],
 )
-def test_a_queue_s_standing_is_what_holds_it_back(queue: QueueStats, words: str) -> None:
+def test_queue_status_explains_what_blocks_it(queue: QueueStats, words: str) -> None:
     """A queue that stands still is told why, and one that goes how busy its workers are."""
     common = {"host": "h", "pid": 1, "pool": "threads", "concurrency": 4, "version": "1", "started_at": 0}
     workers = [

@@ -26,7 +26,7 @@ def dead(app: App) -> int:
     return app.queue("mail").stats().dead
 
 
-def test_pause_is_taken_back_by_undo(app: App) -> None:
+def test_undo_resumes_paused_queue(app: App) -> None:
     """A queue is paused at once, and the next page offers to undo it."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/queues/mail?state=failed"))
@@ -38,7 +38,7 @@ def test_pause_is_taken_back_by_undo(app: App) -> None:
     assert not app.queue("mail").stats().config.paused
 
 
-def test_ten_first_then_the_rest(app: App) -> None:
+def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
     """A bulk retry tries the ten oldest, shows what became of them, and then queues the rest batch by batch."""
     with opened(app) as visitor:
         page = visitor.get("/failures")
@@ -57,7 +57,7 @@ def test_ten_first_then_the_rest(app: App) -> None:
     assert dead(app) == 0
 
 
-def test_a_batch_leads_to_the_next(app: App) -> None:
+def test_bulk_action_continues_with_next_batch(app: App) -> None:
     """As long as something is left a page says how far it is, and its form goes on from there."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/bulk/delete", queue="mail", pace="10"))
@@ -72,7 +72,7 @@ def test_a_batch_leads_to_the_next(app: App) -> None:
     assert dead(app) == 0
 
 
-def test_what_fails_later_is_not_touched(app: App) -> None:
+def test_bulk_retry_ignores_later_failures(app: App) -> None:
     """A retry means the tasks that had failed when somebody looked, not those that fail while it goes on."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/retry?queue=mail"))
@@ -84,7 +84,7 @@ def test_what_fails_later_is_not_touched(app: App) -> None:
     assert [task.args for task in app.tasks(queue="mail", state="FAILED")] == [["new"]]
 
 
-def test_only_one_kind_is_meant(app: App) -> None:
+def test_group_retry_leaves_other_groups(app: App) -> None:
     """A retry of one group leaves tasks that failed otherwise where they are."""
     app.queue("mail").purge()
     app.ref("shop.send", queue="mail").enqueue("other")
@@ -112,7 +112,7 @@ def test_errors_of_several_lines_are_retried(app: App) -> None:
     assert dead(app) == DEAD
 
 
-def test_cancel_all_that_waits(app: App) -> None:
+def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
     """Everything that waits in a queue is cancelled, and what runs goes on."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/cancel?queue=mail"))
@@ -122,7 +122,7 @@ def test_cancel_all_that_waits(app: App) -> None:
     assert (stats.ready, stats.scheduled, stats.running) == (0, 0, 1)
 
 
-def test_heads_of_partitions(app: App) -> None:
+def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
     """A dead head is tried again, or the partition goes on without it, after a question."""
     with opened(app) as visitor:
         (found,) = app.store.partitions("orders", stopped=True)
@@ -138,7 +138,7 @@ def test_heads_of_partitions(app: App) -> None:
     assert app.store.partitions("orders", stopped=True) == []
 
 
-def test_settings_that_somebody_else_has_changed(app: App) -> None:
+def test_concurrent_settings_change_is_detected(app: App) -> None:
     """A setting is changed only if it still is what the form showed; else both values are told."""
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/queues/mail/settings"))
@@ -154,7 +154,7 @@ def test_settings_that_somebody_else_has_changed(app: App) -> None:
     assert (config.max_running, config.weight, str(config.rate), config.order) == (60, 5, "5 in 60 s", "aging")
 
 
-def test_schedules(app: App) -> None:
+def test_schedule_can_be_run_paused_and_resumed(app: App) -> None:
     """A schedule is run now, paused and resumed."""
     with opened(app) as visitor:
         visitor.follow(visitor.post("/do/run_schedule", schedule="sync-stock"))
@@ -180,21 +180,21 @@ def test_schedules(app: App) -> None:
     ],
     ids=str,
 )
-def test_forms_of_other_sites_do_nothing(app: App, headers: dict[str, str]) -> None:
+def test_cross_site_forms_are_rejected(app: App, headers: dict[str, str]) -> None:
     """A form that another site has sent, or nobody knows who, is refused."""
     with opened(app) as visitor:
         assert visitor.post("/do/pause_queue", headers, queue="mail").status == 403
     assert not app.queue("mail").stats().config.paused
 
 
-def test_over_plain_http_the_origin_counts(app: App) -> None:
+def test_origin_is_checked_over_http(app: App) -> None:
     """Without TLS, where browsers do not say more, a form from the same host and port is ours."""
     with opened(app) as visitor:
         headers = {"origin": "http://dash.example:8787", "host": "dash.example:8787"}
         assert visitor.post("/do/pause_queue", headers, queue="mail").status == 303
 
 
-def test_who_may_only_look_can_do_nothing(app: App) -> None:
+def test_read_only_user_cannot_act(app: App) -> None:
     """Without the right to act a form is refused, wherever it comes from."""
     with opened(app, act=False) as visitor:
         assert visitor.post("/do/pause_queue", OWN, queue="mail").status == 403
@@ -204,7 +204,7 @@ def test_who_may_only_look_can_do_nothing(app: App) -> None:
 @pytest.mark.parametrize(
     "back", ["//evil.example/x", "https://evil.example", "/\\evil.example", "//[", "\\\\evil.example"]
 )
-def test_nobody_is_led_away(app: App, back: str) -> None:
+def test_redirect_stays_within_dashboard(app: App, back: str) -> None:
     """Whatever a form says, the page after an action is one of the dashboard's."""
     with opened(app) as visitor:
         place = visitor.post("/do/pause_queue", queue="mail", back=back).headers["location"]
@@ -212,7 +212,7 @@ def test_nobody_is_led_away(app: App, back: str) -> None:
     assert not place.startswith(("//", "/\\"))
 
 
-def test_each_action_is_told_to_the_log(app: App, caplog: pytest.LogCaptureFixture) -> None:
+def test_every_action_is_logged(app: App, caplog: pytest.LogCaptureFixture) -> None:
     """The log says who has done what to which tasks, and to how many."""
     with opened(app) as visitor, caplog.at_level(logging.INFO, "taskmq.web"):
         visitor.post("/do/pause_queue", queue="mail")
@@ -223,7 +223,7 @@ def test_each_action_is_told_to_the_log(app: App, caplog: pytest.LogCaptureFixtu
     assert second.endswith("error='TimeoutError', 10")
 
 
-def test_unknown_actions(app: App) -> None:
+def test_unknown_action_is_rejected(app: App) -> None:
     """A form for something that cannot be done is refused by name."""
     with opened(app) as visitor:
         assert visitor.post("/do/burn").status == 404
@@ -231,7 +231,7 @@ def test_unknown_actions(app: App) -> None:
         assert visitor.post("/do/retry_task", task="x").status == 400
 
 
-def test_ten_first_sent_again_retries_nothing(app: App) -> None:
+def test_resubmitted_retry_of_ten_retries_nothing(app: App) -> None:
     """Sent again, "Retry 10" shows the same ten and retries no task, not even one that has failed again."""
     app.queue("mail").purge()
     with opened(app) as visitor:

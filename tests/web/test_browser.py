@@ -82,7 +82,7 @@ def tab_to(page: Page, text: str) -> None:
     raise AssertionError(f"{text} cannot be reached by Tab")
 
 
-def test_ten_are_retried_by_keyboard_alone(browser: Browser, shop: tuple[App, str]) -> None:
+def test_bulk_retry_works_with_keyboard_only(browser: Browser, shop: tuple[App, str]) -> None:
     """Somebody signs in, finds the failing group, and retries ten and then the rest, without a mouse."""
     app, address = shop
     with signed_in(browser, address) as page:
@@ -121,7 +121,7 @@ def test_focus_and_selection_survive_a_refresh(browser: Browser, shop: tuple[App
         assert page.inner_text("#hold") == "Resume updates"
 
 
-def test_an_open_page_comes_back_with_its_store(browser: Browser, shop: tuple[App, str]) -> None:
+def test_open_page_recovers_after_store_outage(browser: Browser, shop: tuple[App, str]) -> None:
     """A page that could only say that the store is away shows everything again once it is back."""
     _, address = shop
     with signed_in(browser, address) as page:
@@ -152,7 +152,7 @@ def test_a_double_click_acts_once(browser: Browser, shop: tuple[App, str]) -> No
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), pytest.param(1280, "light", marks=exhaustive)])
-def test_everybody_can_use_every_page(browser: Browser, shop: tuple[App, str], width: int, scheme: str) -> None:
+def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str], width: int, scheme: str) -> None:
     """On a phone at night and on a desk by day no page has a finding of axe-core, or is wider than the screen."""
     app, address = shop
     app.ref("shop.send", queue="mail", priority=9).enqueue("x" * 300)

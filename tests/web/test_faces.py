@@ -34,7 +34,7 @@ def dashboard() -> Iterator[Dashboard]:
         dashboard.close()
 
 
-def test_mounted_into_starlette(dashboard: Dashboard) -> None:
+def test_dashboard_mounts_in_starlette(dashboard: Dashboard) -> None:
     """Below a path of a Starlette or FastAPI application pages, files and forms work."""
     client = TestClient(Starlette(routes=[Mount("/ops", dashboard.asgi)]), follow_redirects=False)
     page = client.get("/ops/queues/mail")
@@ -50,7 +50,7 @@ def test_mounted_into_starlette(dashboard: Dashboard) -> None:
     assert client.post("/ops/do/pause_queue", json={"queue": "mail"}, headers=OWN).status_code == 415
 
 
-def test_as_wsgi(dashboard: Dashboard) -> None:
+def test_dashboard_runs_as_wsgi_app(dashboard: Dashboard) -> None:
     """A WSGI server that checks every rule of PEP 3333 finds nothing, for pages and for forms."""
 
     def ask(path: str, body: bytes = b"") -> tuple[str, bytes]:
@@ -75,7 +75,7 @@ def test_as_wsgi(dashboard: Dashboard) -> None:
     assert ask("/do/pause_queue", b"queue=mail")[0] == "303 See Other"
 
 
-def test_as_a_view_of_django(dashboard: Dashboard) -> None:
+def test_dashboard_runs_as_django_view(dashboard: Dashboard) -> None:
     """A view of Django serves all pages below its path, and takes forms without Django's token."""
     import django
     from django.conf import settings
@@ -122,7 +122,7 @@ def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
     assert key.access(Request(method="GET", path="/", headers={"cookie": forged, **local})) is None
 
 
-def test_dashboards_of_one_host_sign_nobody_out() -> None:
+def test_dashboards_on_one_host_keep_separate_sessions() -> None:
     """Who is signed in to two dashboards at two ports of a host stays so, whatever else is among the cookies."""
     keys = {"localhost:8787": Key(), "localhost:8788": Key()}
     cookies = ['theme={"dark": [1, 2]}', "x"]
@@ -146,7 +146,9 @@ def test_dashboards_of_one_host_sign_nobody_out() -> None:
     ],
     ids=str,
 )
-def test_who_may_read_metrics(dashboard: Dashboard, client: str, headers: dict[str, str], given: bool) -> None:
+def test_metrics_require_local_client_or_token(
+    dashboard: Dashboard, client: str, headers: dict[str, str], given: bool
+) -> None:
     """Metrics are for programs of this machine, and for those with the token; not for whom a proxy lets through."""
     request = Request(method="GET", path="/metrics", client=client, headers=headers)
     response = Door(dashboard, Key(), "of-metrics-0123456").answer(request)
@@ -184,7 +186,7 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     assert door.access(lee) is None, "a session ends with its password"
 
 
-def test_a_proxy_names_people(dashboard: Dashboard) -> None:
+def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
     """The header of a proxy counts if the request comes from it, and from nobody else."""
     door = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
     said = {"x-forwarded-user": "kim"}
@@ -199,7 +201,7 @@ def test_a_proxy_names_people(dashboard: Dashboard) -> None:
 @pytest.mark.parametrize(
     ("text_of_file", "said"), [(None, "be read"), ("", "has no users"), ("#x:y\n", "has no users")]
 )
-def test_password_files_that_let_nobody_in(tmp_path: Path, text_of_file: str | None, said: str) -> None:
+def test_missing_or_empty_password_file_fails_startup(tmp_path: Path, text_of_file: str | None, said: str) -> None:
     """A password file that is not there, or has no users, is an error at the start."""
     file = tmp_path / "team"
     if text_of_file is not None:
@@ -208,7 +210,7 @@ def test_password_files_that_let_nobody_in(tmp_path: Path, text_of_file: str | N
         Passwords(file)
 
 
-def test_without_its_server_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_uvicorn_prints_install_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where uvicorn is missing, ``taskmq web`` ends with the command that installs it."""
     monkeypatch.delitem(sys.modules, "taskmq.web.server", raising=False)
     monkeypatch.setitem(sys.modules, "uvicorn", None)

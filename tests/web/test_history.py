@@ -42,7 +42,7 @@ class Dashboards:
                 one.tick()
 
 
-def test_one_of_several_dashboards_writes_and_another_follows_it() -> None:
+def test_one_dashboard_writes_history_with_failover() -> None:
     """Each moment is written once, and after the death of who wrote another one goes on before a chart has a gap."""
     here = Dashboards()
     here.go_on(600)
@@ -55,7 +55,7 @@ def test_one_of_several_dashboards_writes_and_another_follows_it() -> None:
     assert drawn.line.count("M") == 1
 
 
-def test_old_samples_make_room() -> None:
+def test_old_samples_are_overwritten() -> None:
     """A ring holds three hours in steps of 15 seconds, the other one a week in steps of five minutes."""
     here = Dashboards()
     here.go_on(4 * 3600)
@@ -65,7 +65,7 @@ def test_old_samples_make_room() -> None:
         assert len(known.samples(WEEK)) == 49
 
 
-def test_taskmq_web_writes_before_anybody_looks(tmp_path: Path) -> None:
+def test_history_is_recorded_without_visitors(tmp_path: Path) -> None:
     """Who opens the dashboard at night sees what happened since it was started."""
     url = f"sqlite:///{tmp_path / 'shop.db'}"
     words = ["--url", url, "--listen", "127.0.0.1:0"]
@@ -77,7 +77,7 @@ def test_taskmq_web_writes_before_anybody_looks(tmp_path: Path) -> None:
         web.terminate()
 
 
-def test_what_workers_count_without_a_name_is_in_the_sum() -> None:
+def test_totals_include_unnamed_queue_counts() -> None:
     """Attempts of workers with very many queues are missing in no total."""
     known, now = (
         Snapshot(minute * 60_000_000, [], [worker(totals={"": Totals(succeeded=minute * 7, failed=minute)})])

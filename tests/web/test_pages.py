@@ -65,7 +65,7 @@ def test_every_link_leads_to_a_page(app: App) -> None:
     assert {"/schedules", "/workflows", "/workers", "/confirm/skip_head", "/confirm/cancel_task"} <= kinds
 
 
-def test_users_text_stays_text(app: App) -> None:
+def test_task_text_is_escaped(app: App) -> None:
     """No page has an element, or a sign that turns the direction of text, which came out of a task."""
     with opened(app) as visitor:
         pages = [page for page in every_page(visitor).values() if page.kind.startswith("text/html")]
@@ -100,7 +100,7 @@ def test_no_template_marks_text_as_safe() -> None:
         assert not re.search(r"\|\s*safe|autoescape|style=|<script>|onclick", html), template.name
 
 
-def test_secrets_are_covered(app: App) -> None:
+def test_secrets_are_redacted(app: App) -> None:
     """Values of arguments and results that are named like a secret are on no page, and in no download."""
     with opened(app) as visitor:
         task = next(task for task in app.tasks(queue="mail") if task.kwargs.get("password"))
@@ -128,7 +128,7 @@ def test_secrets_are_covered(app: App) -> None:
         ("/bulk/burn?queue=mail", 404, "There is no action burn"),
     ],
 )
-def test_wrong_links_say_what_is_wrong(app: App, link: str, status: int, said: str) -> None:
+def test_invalid_link_shows_error(app: App, link: str, status: int, said: str) -> None:
     """A wrong parameter, or something that is not there, is named in a sentence."""
     with opened(app) as visitor:
         page = visitor.get(link)
@@ -136,7 +136,7 @@ def test_wrong_links_say_what_is_wrong(app: App, link: str, status: int, said: s
     assert said in text(page)
 
 
-def test_a_page_that_is_still_the_same_is_not_sent_again(app: App) -> None:
+def test_unchanged_page_is_not_resent(app: App) -> None:
     """A browser that has a page gets nothing but the time, as long as nothing else has changed."""
     with opened(app) as visitor:
         page = visitor.get("/schedules?tz=Europe/Amsterdam")
@@ -147,7 +147,7 @@ def test_a_page_that_is_still_the_same_is_not_sent_again(app: App) -> None:
     assert other.status == 200
 
 
-def test_nobody_gets_in_without_a_decision(app: App) -> None:
+def test_dashboard_requires_access_rule(app: App) -> None:
     """Who is not let in sees nothing of the store, and a dashboard cannot be made without a rule about that."""
     with pytest.raises(TypeError, match="access"):
         Dashboard(app)  # type: ignore[call-arg]
@@ -156,7 +156,7 @@ def test_nobody_gets_in_without_a_decision(app: App) -> None:
     assert "mail" not in text(page)
 
 
-def test_who_may_only_look_gets_no_buttons(app: App) -> None:
+def test_read_only_user_sees_no_buttons(app: App) -> None:
     """Without the right to act no page has a form that changes something."""
     with opened(app, act=False) as visitor:
         pages = every_page(visitor)
@@ -164,7 +164,7 @@ def test_who_may_only_look_gets_no_buttons(app: App) -> None:
     assert not any('method="post"' in page.body.decode() for page in pages.values())
 
 
-def test_a_store_that_is_down_leaves_its_last_state(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overview_shows_last_state_during_outage(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """While the store is away the overview shows how it stood, with the time of that, and says so."""
     dashboard = Dashboard(app, access=lambda request: Access("kim"))
     visitor = Visitor(dashboard.answer)
@@ -195,7 +195,7 @@ def test_a_store_that_lists_no_tasks_has_pages_of_queues(app: App, monkeypatch: 
     assert "The tasks cannot be shown: RabbitMQ shows no waiting tasks" in text(page)
 
 
-def test_groups_follow_their_queues(app: App) -> None:
+def test_failure_groups_include_new_queues(app: App) -> None:
     """Failures that are read anew are those of all queues that there are by then."""
     groups = Groups(app.store)
     assert {group.kind.queue for group in groups.get(Snapshot.read(app.store)).groups} == {"mail", "orders"}
@@ -235,7 +235,7 @@ def test_links_stay_where_the_dashboard_is_mounted(app: App) -> None:
     assert {place.split("/")[1:3] == ["ops", "tasks"] for place in places if not place.startswith("#")} == {True}
 
 
-def test_a_task_leads_to_the_one_that_it_waits_for(app: App) -> None:
+def test_task_links_to_its_blocker(app: App) -> None:
     """Where a sentence about a task names another one, that is a link."""
     (stopped,) = app.store.partitions("orders", stopped=True)
     behind = next(task for task in app.tasks(queue="orders", state="QUEUED"))
@@ -244,7 +244,7 @@ def test_a_task_leads_to_the_one_that_it_waits_for(app: App) -> None:
     assert f"/tasks/{stopped.held_by}" in links(page)
 
 
-def test_a_time_zone_stays(app: App) -> None:
+def test_time_zone_persists_across_links(app: App) -> None:
     """Who has chosen a time zone keeps it with each link and form."""
     with opened(app) as visitor:
         for link in ("/", "/partitions", "/failures", "/queues/mail"):
@@ -291,7 +291,7 @@ def test_an_error_of_one_huge_word_is_grouped(app: App) -> None:
 
 
 @pytest.mark.parametrize("decision", [False, "", True])
-def test_nothing_but_an_access_lets_in(app: App, decision: object) -> None:
+def test_only_access_object_grants_access(app: App, decision: object) -> None:
     """A rule that returns something else than an Access opens neither pages nor downloads."""
     task = next(iter(app.tasks(queue="mail")))
     visitor = Visitor(Dashboard(app, access=lambda request: decision).answer)  # type: ignore[arg-type, return-value]
@@ -299,7 +299,7 @@ def test_nothing_but_an_access_lets_in(app: App, decision: object) -> None:
     assert visitor.get("/").status == 403
 
 
-def test_secrets_given_by_position_are_covered(app: App) -> None:
+def test_positional_secrets_are_redacted(app: App) -> None:
     """A parameter that is named like a secret is covered however it was passed, and so is a header's key."""
 
     @app.task(queue="logins")
@@ -329,7 +329,7 @@ def test_a_store_is_asked_again_soon_after_a_timeout(monkeypatch: pytest.MonkeyP
     assert shared.get() == "back"
 
 
-def test_a_wrong_way_back_is_a_wrong_link(app: App) -> None:
+def test_invalid_return_url_is_handled_as_invalid_link(app: App) -> None:
     """Whatever parameters a form's way back has, the page there says what it makes of them."""
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/pause_queue", queue="mail", back="/?path=1"))
@@ -346,7 +346,7 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
     assert places["See the queue"] == "/queues/imports"
 
 
-def test_the_head_start_of_a_priority_is_no_wait() -> None:
+def test_priority_offset_is_not_shown_as_wait_time() -> None:
     """In an aging queue an urgent task that has just come has not waited for minutes."""
     with App("memory://", queues={"mail": QueueConfig(order="aging")}) as app, opened(app) as visitor:
         app.ref("shop.send", queue="mail", priority=9).enqueue()
@@ -362,7 +362,7 @@ def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
     assert (f"3 Jan {due.year}, 21:00" in said, "T12:00" in said) == (True, False)
 
 
-def test_a_damaged_task_says_so(tmp_path: Path) -> None:
+def test_damaged_task_is_flagged(tmp_path: Path) -> None:
     """A waiting task whose arguments cannot be read does not pass for one that has none."""
     with App(f"sqlite:///{tmp_path}/shop.db") as app, opened(app) as visitor:
         task = app.ref("shop.send").enqueue("Ada")
@@ -390,14 +390,14 @@ def test_the_badge_counts_stopped_partitions(app: App) -> None:
         ("orders", "FAILED", "Other failures in orders"),
     ],
 )
-def test_a_task_says_where_to_go_next(app: App, queue: str, state: str, said: str) -> None:
+def test_task_page_suggests_next_action(app: App, queue: str, state: str, said: str) -> None:
     """A waiting task says what would let it run, and a dead one how many others failed the same way."""
     task = next(iter(app.tasks(queue=queue, state=state)))
     with opened(app) as visitor:
         assert said in text(visitor.get(f"/tasks/{task.id}"))
 
 
-def test_workers_show_what_they_do_a_minute(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_workers_page_shows_tasks_per_minute(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that has done 700 tasks between reports 20 seconds apart does 2,100 a minute."""
     dashboard = Dashboard(app, access=lambda request: Access("kim"))
     dashboard._history.stop()
