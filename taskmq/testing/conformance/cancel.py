@@ -1,4 +1,4 @@
-"""Cancel: at once where a task waits, by request where it runs (§2)."""
+"""Cancellation: a waiting task is cancelled immediately, and a running task is asked to stop (§2)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ CANCELLED = TaskState.CANCELLED
 
 
 def cancel_ends_a_waiting_task_at_once(kit: Kit) -> None:
-    """QUEUED, SCHEDULED and RETRYING tasks are CANCELLED at once and never run (§2)."""
+    """QUEUED, SCHEDULED and RETRYING tasks are CANCELLED immediately and never run (§2)."""
     kit.publish("retrying")
     kit.claim()
     kit.retry("retrying", delay=10)
@@ -27,7 +27,7 @@ def cancel_ends_a_waiting_task_at_once(kit: Kit) -> None:
 
 
 def cancel_answers_in_order_and_for_the_unknown(kit: Kit) -> None:
-    """The answer is each task's state now, None for what is not there (base.py)."""
+    """``cancel`` returns each task's resulting state, in order, with None for unknown ids (base.py)."""
     kit.publish("done", "running")
     kit.claim()
     kit.ack("done")
@@ -53,7 +53,7 @@ def cancel_changes_no_terminal_state(kit: Kit) -> None:
 
 
 def cancel_asks_a_running_task_to_stop(kit: Kit) -> None:
-    """A RUNNING task gets a request, which its worker sees at its next heartbeat (§2)."""
+    """Cancelling a RUNNING task records a request, which its worker receives with the next heartbeat (§2)."""
     kit.publish("A", "B")
     kit.claim(2)
     assert (kit.renew("A").cancel, kit.info("A").cancel_requested) == (False, False)
@@ -73,7 +73,7 @@ def cancel_gives_way_to_an_ack(kit: Kit) -> None:
 
 
 def cancel_decides_every_other_outcome(kit: Kit) -> None:
-    """With a cancel request pending every outcome but ack ends CANCELLED (§2)."""
+    """With a cancel request pending, every outcome except ack results in CANCELLED (§2)."""
     for outcome in (Retry(0), Retry(10), Defer(0), Yield(), Dead("failed")):
         kit.publish("A")
         kit.claim()
@@ -86,7 +86,7 @@ def cancel_decides_every_other_outcome(kit: Kit) -> None:
 
 
 def cancel_decides_an_ended_lease(kit: Kit) -> None:
-    """With a cancel request pending the end of the lease ends CANCELLED, blamed or not (§2)."""
+    """With a cancel request pending, lease expiry results in CANCELLED, whether or not the task started (§2)."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.cancel("A", "B")
@@ -96,7 +96,7 @@ def cancel_decides_an_ended_lease(kit: Kit) -> None:
 
 
 def cancel_request_ends_with_its_task(kit: Kit) -> None:
-    """A request concerns its own task only: the next one of the same worker knows nothing of it (§2)."""
+    """A cancel request does not affect the same worker's next task (§2)."""
     kit.publish("A", "B")
     kit.claim()
     kit.cancel("A")
@@ -106,14 +106,14 @@ def cancel_request_ends_with_its_task(kit: Kit) -> None:
 
 
 def cancel_of_a_head_lets_its_partition_go_on(kit: Kit) -> None:
-    """The next task of an ordered partition goes when its waiting head is cancelled (§6)."""
+    """An ordered partition continues with its next task when its waiting head is cancelled (§6)."""
     kit.publish("A", "B", partition="!x")
     kit.cancel("A")
     assert kit.claim() == ["B"]
 
 
 def cancel_of_a_running_head_lets_its_partition_go_on(kit: Kit) -> None:
-    """A cancelled running head frees its ordered partition when it comes back, whatever it came back with (§6)."""
+    """A cancelled running head frees its ordered partition when it is settled, whatever the outcome (§6)."""
     ends: list[Callable[[str], None]] = [kit.retry, kit.die, kit.hand_back]
     kit.configure(on_dead="hold")
     for number, end in enumerate(ends):
@@ -133,7 +133,7 @@ def cancel_of_the_middle_keeps_the_order(kit: Kit) -> None:
 
 
 def cancel_leaves_no_partition_behind(kit: Kit) -> None:
-    """A partition whose last task was cancelled is gone (§6)."""
+    """A partition is removed when its last task is cancelled (§6)."""
     kit.publish("A", partition="!x")
     kit.publish("B", partition="y", delay=10)
     kit.cancel("A", "B")
@@ -141,7 +141,7 @@ def cancel_leaves_no_partition_behind(kit: Kit) -> None:
 
 
 def cancel_of_a_blocked_head_leaves_no_partition_behind(kit: Kit) -> None:
-    """When the delay of a cancelled retry is over, nothing is left of its partition (§6)."""
+    """No record of a partition remains after the delay of its cancelled retry has passed (§6)."""
     kit.publish("A", partition="!x")
     kit.claim()
     kit.retry("A", delay=10)
@@ -162,7 +162,7 @@ def cancel_takes_the_same_task_twice(kit: Kit) -> None:
 
 
 def cancel_of_the_head_that_blocks_frees_its_partition(kit: Kit) -> None:
-    """What an ordered partition waits for is gone, so it waits no more (§6)."""
+    """Cancelling the head that blocks an ordered partition unblocks the partition (§6)."""
     kit.publish("A", "B", partition="!x")
     assert kit.claim() == ["A"]
     kit.settle("A", Retry(300 * SECOND))

@@ -1,4 +1,4 @@
-"""Operators' hands on partitions and queues (§6, §8; base.py)."""
+"""Operator actions on partitions and queues (§6, §8; base.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from taskmq.testing.conformance.kit import Kit
 
 
 def pause_partition_stops_only_it(kit: Kit) -> None:
-    """A paused partition gives nothing, all others go on; resumed, it goes on in order (base.py)."""
+    """Pausing a partition stops only its tasks, which continue in order after it is resumed (base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.publish("C", partition="!y")
     kit.publish("D")
@@ -19,7 +19,7 @@ def pause_partition_stops_only_it(kit: Kit) -> None:
 
 
 def pause_partition_holds_for_tasks_to_come(kit: Kit) -> None:
-    """A partition can be paused before it has any task, and shows that it is (base.py)."""
+    """A partition can be paused before it has any tasks, and is then listed as paused (base.py)."""
     kit.store.pause_partition("q", "x", True)
     info = kit.partition("x")
     assert info is not None
@@ -33,7 +33,7 @@ def pause_partition_holds_for_tasks_to_come(kit: Kit) -> None:
 
 
 def resume_partition_leaves_nothing_behind(kit: Kit) -> None:
-    """A resumed partition without tasks is forgotten like any empty one (§6)."""
+    """Resuming an empty partition removes its record (§6)."""
     kit.store.pause_partition("q", "!x", True)
     kit.store.pause_partition("q", "!x", False)
     kit.store.pause_partition("q", "!y", False)
@@ -41,7 +41,7 @@ def resume_partition_leaves_nothing_behind(kit: Kit) -> None:
 
 
 def pause_partition_lets_what_runs_end(kit: Kit) -> None:
-    """Tasks in a worker's hands are not touched; a retried one waits with the others (base.py)."""
+    """Pausing a partition does not affect tasks in flight, but their retries wait (base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     kit.store.pause_partition("q", "!x", True)
@@ -52,7 +52,7 @@ def pause_partition_lets_what_runs_end(kit: Kit) -> None:
 
 
 def release_tries_the_head_again_in_its_place(kit: Kit) -> None:
-    """Released, a held partition starts with its dead head again, with a new budget, then goes on in order (§6)."""
+    """Releasing a held partition retries its dead head with a new retry budget, then continues in order (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x", max_attempts=2)
     kit.claim()
@@ -63,14 +63,14 @@ def release_tries_the_head_again_in_its_place(kit: Kit) -> None:
 
 
 def release_without_a_hold_does_nothing(kit: Kit) -> None:
-    """Where nothing is held there is nothing to release (base.py)."""
+    """Releasing a partition that is not held does nothing (base.py)."""
     kit.publish("A", partition="!x")
     assert [kit.store.release_partition("q", code) for code in ("!x", "!unknown")] == [False, False]
     assert kit.claim() == ["A"]
 
 
 def skip_frees_a_held_partition(kit: Kit) -> None:
-    """Skipped, the dead head stays dead and the next one goes (§6)."""
+    """Skipping a dead head leaves it dead and releases the next task (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x")
     kit.claim()
@@ -80,7 +80,7 @@ def skip_frees_a_held_partition(kit: Kit) -> None:
 
 
 def skip_makes_a_blocked_head_dead(kit: Kit) -> None:
-    """A head that waits for its retry is made dead, and the partition goes on at once (§6; base.py)."""
+    """Skipping a head that is waiting for a retry dead-letters it and unblocks the partition (§6; base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     kit.retry("A", delay=3600)
@@ -90,7 +90,7 @@ def skip_makes_a_blocked_head_dead(kit: Kit) -> None:
 
 
 def skip_leaves_a_running_head_alone(kit: Kit) -> None:
-    """A head in a worker's hands is not skipped (base.py)."""
+    """A claimed head cannot be skipped (base.py)."""
     kit.publish("A", partition="!x")
     kit.claim()
     assert not kit.store.skip_head("q", "!x")
@@ -99,7 +99,7 @@ def skip_leaves_a_running_head_alone(kit: Kit) -> None:
 
 
 def replay_of_a_held_head_frees_its_partition(kit: Kit) -> None:
-    """Who replays the dead head has dealt with it: the partition goes on, the head behind those who waited (§6)."""
+    """Replaying the dead head releases its partition and puts the head behind the waiting tasks (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", "B", partition="!x")
     kit.claim()
@@ -109,7 +109,7 @@ def replay_of_a_held_head_frees_its_partition(kit: Kit) -> None:
 
 
 def replay_of_a_held_head_that_is_alone_works(kit: Kit) -> None:
-    """Also when nothing else is in the partition: it ends and is born again in one step (§6)."""
+    """A dead head can be replayed even if it is the only task in its held partition (§6)."""
     kit.configure(on_dead="hold")
     kit.publish("A", partition="!x")
     kit.claim()
@@ -120,7 +120,7 @@ def replay_of_a_held_head_that_is_alone_works(kit: Kit) -> None:
 
 
 def delete_queue_waits_for_its_tasks(kit: Kit) -> None:
-    """A queue with unfinished tasks is not deleted; without them it goes, its history and keys too (base.py)."""
+    """A queue can be deleted only without unfinished tasks; its history and keys are deleted too (base.py)."""
     kit.configure(weight=7)
     kit.publish("A", key="k")
     assert not kit.store.delete_queue("q")

@@ -42,7 +42,7 @@ def _exactly(kit: Kit, count: int, *queues: str) -> list[str]:
 
 
 def _all_done(kit: Kit, holds: list[list[Hold]], most: int, *queues: str, published: int) -> None:
-    """Assert that at most ``most`` tasks were in flight at once, and that the remaining tasks each run once."""
+    """Assert that at most ``most`` tasks were in flight concurrently, and that the remaining tasks each run once."""
     flat = [hold for mine in holds for hold in mine]
     done = {kit.name(task_id) for task_id in each_once(flat)}
     assert 0 < most_at_once(flat) <= most

@@ -1,4 +1,4 @@
-"""Dead letters: listed, replayed with a new budget, purged (§2)."""
+"""Listing, replaying and purging dead letters (§2)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FAILED, QUEUED = TaskState.FAILED, TaskState.QUEUED
 
 
 def _dead(kit: Kit, *names: str, **options: Any) -> None:
-    """Publish these and have them die."""
+    """Enqueue the named tasks and move them to the dead letters."""
     for name in names:
         kit.publish(name, **options)
         assert kit.claim() == [name]
@@ -56,7 +56,7 @@ def replay_gives_a_new_budget(kit: Kit) -> None:
 
 
 def replay_gives_a_poisoned_task_a_new_budget(kit: Kit) -> None:
-    """The expiries counted for poison start anew, too (§2)."""
+    """A replay also resets the count of expired leases used for poison detection (§2)."""
     kit.publish("A", max_attempts=50)
     for _ in range(10):
         kit.claim()
@@ -80,7 +80,7 @@ def replay_keeps_the_epoch_growing(kit: Kit) -> None:
 
 
 def replay_moves_to_another_queue(kit: Kit) -> None:
-    """A dead letter may be replayed into another queue, by that queue's rules (§2)."""
+    """A dead letter can be replayed into another queue, whose settings then apply (§2)."""
     _dead(kit, "A")
     kit.configure("other", order="aging")
     assert kit.replay("A", queue="other") == [True]
@@ -92,7 +92,7 @@ def replay_moves_to_another_queue(kit: Kit) -> None:
 
 
 def replay_keeps_the_partition(kit: Kit) -> None:
-    """A replayed task is in its partition again, here or in another queue (§2)."""
+    """A replayed task keeps its partition, in the same queue or another one (§2)."""
     kit.publish("A", "B", partition="!x")
     for _ in range(2):
         (name,) = kit.claim()
@@ -122,7 +122,7 @@ def replay_refuses_what_is_not_dead(kit: Kit) -> None:
 
 
 def replay_answers_each_id(kit: Kit) -> None:
-    """One that cannot be replayed does not stop the others (base.py)."""
+    """An id that cannot be replayed does not prevent the others from being replayed (base.py)."""
     _dead(kit, "A", "B")
     kit.publish("alive")
     assert kit.replay("A", "alive", "B") == [True, False, True]
@@ -130,7 +130,7 @@ def replay_answers_each_id(kit: Kit) -> None:
 
 
 def replay_twice_queues_once(kit: Kit) -> None:
-    """A second replay finds nothing dead: there is one task, and it runs once (§2)."""
+    """Replaying a task twice enqueues it once (§2)."""
     _dead(kit, "A")
     assert (kit.replay("A"), kit.replay("A")) == ([True], [False])
     assert kit.claim(9) == ["A"]
@@ -145,7 +145,7 @@ def replay_keeps_a_key_for_its_task(kit: Kit) -> None:
 
 
 def replay_survives_the_old_retention(kit: Kit) -> None:
-    """A replayed task is no longer deleted at the end of the retention that began with its death (§10.1)."""
+    """A replayed task is not deleted when its retention period as a dead letter ends (§10.1)."""
     _dead(kit, "A", retention=60)
     kit.replay("A")
     kit.advance(3600)
@@ -154,7 +154,7 @@ def replay_survives_the_old_retention(kit: Kit) -> None:
 
 
 def purge_deletes_ended_tasks_only(kit: Kit) -> None:
-    """Purging deletes records of ended tasks and counts them; what waits or runs stays (base.py)."""
+    """A purge deletes and counts finished tasks only; waiting and running tasks remain (base.py)."""
     _dead(kit, "dead")
     kit.publish("running", "done")
     kit.claim(2)
@@ -168,7 +168,7 @@ def purge_deletes_ended_tasks_only(kit: Kit) -> None:
 
 
 def replay_takes_its_key_again(kit: Kit) -> None:
-    """One key, one task: while the revived task is unfinished its key is taken, whatever its life was (§7, §10)."""
+    """A replayed task holds its key again while it is unfinished, whatever the key's lifetime was (§7, §10)."""
     for until in ("retention", "finished"):
         kit.publish(f"A-{until}", key=until, key_until=until)
         assert f"A-{until}" in kit.claim(9)
@@ -180,7 +180,7 @@ def replay_takes_its_key_again(kit: Kit) -> None:
 
 
 def replay_leaves_a_key_to_who_took_it(kit: Kit) -> None:
-    """A key that another task has taken meanwhile stays that task's (§7)."""
+    """A replay does not take its key back from another task that has acquired it (§7)."""
     kit.publish("A", key="k", key_until="finished")
     assert kit.claim() == ["A"]
     kit.settle("A", Dead("failed"))

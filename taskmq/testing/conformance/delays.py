@@ -1,4 +1,4 @@
-"""Delays: what is not due is not in line, and nobody waits for it (§4, §6)."""
+"""Delays: a task that is not due cannot be claimed and blocks no other task (§4, §6)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskmq.testing.conformance.kit import SECOND, Kit, names
 
 
 def reserve_waits_for_the_due_time(kit: Kit) -> None:
-    """A delayed task is SCHEDULED and not claimed before its time, and QUEUED and claimed from then on (§2, §4)."""
+    """A delayed task is SCHEDULED until it is due, then QUEUED and claimable (§2, §4)."""
     kit.publish("A", delay=10)
     kit.advance(9.999999)
     assert (kit.state("A"), kit.claim()) == (TaskState.SCHEDULED, [])
@@ -25,14 +25,14 @@ def reserve_takes_a_time_in_the_past_for_now(kit: Kit) -> None:
 
 
 def reserve_passes_over_what_is_not_due(kit: Kit) -> None:
-    """An urgent task that is not due lets the others go first (§4, third row of the table)."""
+    """A high-priority task that is not due does not block other tasks (§4, third row of the table)."""
     kit.publish("urgent", priority=9, delay=3600)
     kit.publish("ready")
     assert kit.claim(9) == ["ready"]
 
 
 def reserve_puts_a_due_task_where_its_seq_says(kit: Kit) -> None:
-    """In a strict queue a task that became due stands where it was published, not at the end (§4)."""
+    """In a strict queue, a task that becomes due takes its position by enqueue order (§4)."""
     kit.publish("A", delay=5)
     kit.publish("B")
     kit.publish("C", delay=3)
@@ -41,7 +41,7 @@ def reserve_puts_a_due_task_where_its_seq_says(kit: Kit) -> None:
 
 
 def reserve_does_not_depend_on_when_a_promoter_ran(kit: Kit) -> None:
-    """A queue that is asked every second and one that is asked at the end give the same answer (§4)."""
+    """Claim order is the same whether the queue is polled every second or only at the end (§4)."""
     for queue in ("tended", "left"):
         kit.publish(f"{queue} A", queue=queue, delay=5)
         kit.publish(f"{queue} B", queue=queue, delay=2, priority=1)
@@ -56,7 +56,7 @@ def reserve_does_not_depend_on_when_a_promoter_ran(kit: Kit) -> None:
 
 
 def reserve_promotes_without_maintenance(kit: Kit) -> None:
-    """Every claim first promotes what is due in its queues, so nobody depends on a promoter (§11)."""
+    """Every claim first promotes the due tasks of its queues, so no separate promoter is needed (§11)."""
     kit.publish("A", "B", delay=1)
     kit.advance(1)
     assert kit.claim(1) == ["A"]
@@ -64,7 +64,7 @@ def reserve_promotes_without_maintenance(kit: Kit) -> None:
 
 
 def maintain_promotes_what_is_due(kit: Kit) -> None:
-    """Housekeeping promotes and says how much (base.py)."""
+    """Maintenance promotes due tasks and reports the count (base.py)."""
     kit.publish("A", "B", delay=1)
     assert kit.maintain().promoted == 0
     kit.advance(1)
@@ -73,7 +73,7 @@ def maintain_promotes_what_is_due(kit: Kit) -> None:
 
 
 def reserve_loses_nothing_when_many_fall_due_at_once(kit: Kit) -> None:
-    """More tasks than one promotion takes are all claimed in the end, each once (§10.1, §11)."""
+    """If more tasks become due than one promotion handles, each is still claimed exactly once (§10.1, §11)."""
     wanted = names("T", 700)
     kit.publish(*wanted, delay=1)
     kit.advance(1)
@@ -82,7 +82,7 @@ def reserve_loses_nothing_when_many_fall_due_at_once(kit: Kit) -> None:
 
 
 def reserve_keeps_delayed_tasks_of_every_queue(kit: Kit) -> None:
-    """Claiming one queue neither promotes nor loses what waits in another (§4)."""
+    """Claiming from one queue neither promotes nor loses another queue's delayed tasks (§4)."""
     kit.publish("A", queue="one", delay=1)
     kit.publish("B", queue="two", delay=1)
     kit.advance(2)
@@ -91,7 +91,7 @@ def reserve_keeps_delayed_tasks_of_every_queue(kit: Kit) -> None:
 
 
 def reserve_tells_when_the_next_task_falls_due(kit: Kit) -> None:
-    """An empty answer says when it is worth asking again (base.py, Reserved)."""
+    """An empty claim reports when the next task is due (base.py, Reserved)."""
     assert kit.reserve().next_due is None
     kit.publish("late", delay=20)
     kit.publish("soon", delay=10)
@@ -99,7 +99,7 @@ def reserve_tells_when_the_next_task_falls_due(kit: Kit) -> None:
 
 
 def reserve_tells_when_a_blocked_partition_goes_on(kit: Kit) -> None:
-    """A partition that waits for a retry is something to wake up for (base.py, Reserved)."""
+    """An empty claim reports when a partition that is blocked by a retry continues (base.py, Reserved)."""
     kit.publish("A", partition="!x")
     kit.claim()
     kit.retry("A", delay=7)
@@ -107,7 +107,7 @@ def reserve_tells_when_a_blocked_partition_goes_on(kit: Kit) -> None:
 
 
 def reserve_tells_when_a_lease_ends(kit: Kit) -> None:
-    """A lease that may end is something to wake up for (base.py, Reserved)."""
+    """An empty claim reports when the next lease expires (base.py, Reserved)."""
     kit.publish("A")
     kit.claim(1, lease=12)
     assert kit.reserve().next_due == kit.now + 12 * SECOND

@@ -12,7 +12,7 @@ EXPIRED = TaskState.EXPIRED
 
 
 def expires_ends_a_task_that_was_not_started(kit: Kit) -> None:
-    """A task not started by then becomes EXPIRED and never runs (§2)."""
+    """A task that is not started by ``expires`` becomes EXPIRED and never runs (§2)."""
     kit.publish("A", expires=10)
     kit.advance(10)
     assert kit.claim() == []
@@ -22,7 +22,7 @@ def expires_ends_a_task_that_was_not_started(kit: Kit) -> None:
 
 
 def expires_lets_a_task_run_before(kit: Kit) -> None:
-    """Until then the task is claimed like any other (§2)."""
+    """Before ``expires``, the task is claimed like any other (§2)."""
     kit.publish("A", expires=10)
     kit.advance(9)
     assert kit.claim() == ["A"]
@@ -33,7 +33,7 @@ def expires_lets_a_task_run_before(kit: Kit) -> None:
 
 
 def expires_spares_what_was_started_in_time(kit: Kit) -> None:
-    """What was started in time may run beyond ``expires``: finishing is the deadline's business (§2)."""
+    """A task that started in time may run past ``expires``; only ``deadline`` limits when it finishes (§2)."""
     kit.publish("A", expires=10)
     kit.claim()
     kit.start("A")
@@ -45,7 +45,7 @@ def expires_spares_what_was_started_in_time(kit: Kit) -> None:
 
 
 def expires_ends_what_is_handed_back_too_late(kit: Kit) -> None:
-    """A worker that holds it unstarted yields it; the next claim expires it (§2)."""
+    """If a worker yields an unstarted task after ``expires``, the next claim expires it (§2)."""
     kit.publish("A", expires=10)
     kit.claim()
     kit.advance(10)
@@ -55,7 +55,7 @@ def expires_ends_what_is_handed_back_too_late(kit: Kit) -> None:
 
 
 def expires_is_noticed_by_maintenance(kit: Kit) -> None:
-    """Nobody needs to claim: housekeeping expires, too (§2)."""
+    """Maintenance expires tasks without any claim (§2)."""
     kit.publish("A", expires=10)
     kit.advance(10)
     kit.maintain()
@@ -71,7 +71,7 @@ def expires_ends_a_scheduled_task(kit: Kit) -> None:
 
 
 def expires_spares_a_retry_of_what_was_started_in_time(kit: Kit) -> None:
-    """A task that was started by then has met ``expires``: its later attempts run (§2)."""
+    """A task that started before ``expires`` can still be retried after it (§2)."""
     kit.publish("A", expires=10)
     kit.claim()
     kit.start("A")
@@ -100,7 +100,7 @@ def expires_takes_no_turn_of_a_partition(kit: Kit) -> None:
 
 
 def expires_of_a_crowd_hides_no_work(kit: Kit) -> None:
-    """However many have expired, a worker that asks while the claim says ``more`` finds what lives (§11)."""
+    """Claiming again while ``more`` is set finds work behind any number of expired tasks (§11)."""
     kit.publish(*names("late ", 900), expires=10)
     kit.publish("A")
     kit.advance(10)
@@ -119,7 +119,7 @@ def deadline_ends_a_task_that_waits(kit: Kit) -> None:
 
 
 def deadline_ends_a_task_when_its_worker_reports_late(kit: Kit) -> None:
-    """Not finished by then: EXPIRED when the worker reports anything but success (§2)."""
+    """After its deadline, a task becomes EXPIRED when its worker reports any outcome except success (§2)."""
     reports: list[Callable[[str], None]] = [kit.retry, lambda name: kit.defer(name, 0), kit.hand_back, kit.die]
     for number, report in enumerate(reports):
         name = f"A{number}"
@@ -133,7 +133,7 @@ def deadline_ends_a_task_when_its_worker_reports_late(kit: Kit) -> None:
 
 
 def deadline_ends_a_task_when_its_lease_ends(kit: Kit) -> None:
-    """Not finished by then: EXPIRED when the lease ends (§2)."""
+    """After its deadline, a running task becomes EXPIRED when its lease expires (§2)."""
     kit.publish("A", deadline=10)
     kit.claim()
     kit.advance(LEASE)
@@ -141,7 +141,7 @@ def deadline_ends_a_task_when_its_lease_ends(kit: Kit) -> None:
 
 
 def deadline_gives_way_to_an_ack(kit: Kit) -> None:
-    """An ack that comes before anything else has ended the task wins (§2)."""
+    """An ack after the deadline succeeds if the task has not been expired yet (§2)."""
     kit.publish("A", deadline=10)
     kit.claim()
     kit.advance(15)
@@ -150,7 +150,7 @@ def deadline_gives_way_to_an_ack(kit: Kit) -> None:
 
 
 def deadline_allows_retries_before(kit: Kit) -> None:
-    """Before the deadline a retry is a retry; one that falls due after it never runs (§2)."""
+    """Retries run normally before the deadline, but one that becomes due after it never runs (§2)."""
     kit.publish("A", deadline=10)
     kit.claim()
     kit.retry("A", delay=5)
@@ -162,7 +162,7 @@ def deadline_allows_retries_before(kit: Kit) -> None:
 
 
 def deadline_of_a_head_lets_its_partition_go_on(kit: Kit) -> None:
-    """When the head of an ordered partition expires, the next one goes (§2, §6)."""
+    """An ordered partition continues with its next task when its head expires (§2, §6)."""
     kit.publish("A", partition="!x", deadline=10)
     kit.publish("B", partition="!x")
     kit.claim()
@@ -173,7 +173,7 @@ def deadline_of_a_head_lets_its_partition_go_on(kit: Kit) -> None:
 
 
 def expires_ends_more_partitions_than_a_claim_takes(kit: Kit) -> None:
-    """However many partitions end because their tasks came too late, the living ones are found (§11, claims)."""
+    """Claims find runnable partitions behind any number of partitions whose tasks have expired (§11, claims)."""
     kit.publish("plain", "plain2")
     for number in range(12):
         kit.publish(f"late{number}", partition=f"!late{number}", expires=5)
@@ -183,7 +183,7 @@ def expires_ends_more_partitions_than_a_claim_takes(kit: Kit) -> None:
 
 
 def maintain_tells_of_more_that_expired(kit: Kit) -> None:
-    """One bounded round ends as many late tasks as it may, and says so (base.py, Maintain)."""
+    """One maintenance call expires tasks up to its limit and reports that more remain (base.py, Maintain)."""
     kit.publish(*names("late", 5), expires=1)
     kit.advance(2)
     first = kit.store.maintain(Maintain(limit=3))

@@ -220,6 +220,6 @@ def reserve_is_fair_across_stores(kit: Kit) -> None:
 
 
 def _serve(kit: Kit, queue: str, count: int) -> None:
-    """Enqueue and claim ``count`` tasks in this queue alone to raise its ``served`` count."""
+    """Enqueue and complete ``count`` tasks in this queue alone to raise its ``served`` count."""
     kit.publish(*names(f"{queue}-old ", count), queue=queue)
     kit.work_off(queue, n=count)

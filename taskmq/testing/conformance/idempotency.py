@@ -1,4 +1,4 @@
-"""Idempotent publish: one key, one task, and when a key is free again (§7)."""
+"""Idempotent enqueueing: each key creates one task until the key is freed (§7)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _conflict(kit: Kit, messages: Sequence[Message]) -> IdempotencyConflict:
 
 
 def _is_free(kit: Kit, key: str = "k") -> bool:
-    """Whether a message with this key and new content is accepted."""
+    """Return whether a message with this key and new content is accepted."""
     try:
         return not kit.publish("probe", key=key, handler="probe")[0].duplicate
     except IdempotencyConflict:
@@ -47,7 +47,7 @@ def publish_with_a_known_key_and_other_content_conflicts(kit: Kit) -> None:
 
 
 def publish_compares_everything_that_matters(kit: Kit) -> None:
-    """Handler, arguments, priority, partition, timing, budget, limit and retention are content, and named (§7)."""
+    """Conflicts name a differing handler, arguments, priority, partition, timing, budget, limit or retention (§7)."""
     kit.publish("A", key="k")
     others: list[tuple[str, dict[str, Any]]] = [
         *(("handler", {"handler": "other"}), ("version", {"version": "2"}), ("arguments", {"args": [0]})),
@@ -61,7 +61,7 @@ def publish_compares_everything_that_matters(kit: Kit) -> None:
 
 
 def publish_does_not_compare_labels(kit: Kit) -> None:
-    """With other headers, tags or another timeout it is a duplicate, whichever came first, also in one batch (§7)."""
+    """Messages that differ only in headers, tags or timeout are duplicates, in either order or in one batch (§7)."""
     labels: list[dict[str, Any]] = [
         *({}, {"headers": {"traceparent": "1"}}, {"headers": {"traceparent": "2"}, "tags": ("a", "b")}),
         *({"timeout": 5}, {"timeout": 6, "tags": ("a",)}),
@@ -78,7 +78,7 @@ def publish_does_not_compare_labels(kit: Kit) -> None:
 
 
 def publish_names_every_task_whose_content_differs(kit: Kit) -> None:
-    """A conflict among duplicates with other labels is still one, and names the task that it is with (§7)."""
+    """A conflict is detected among duplicates with different headers or tags, and names the existing task (§7)."""
     kit.publish("A", key="a", headers={"x": "1"})
     kit.publish("B", key="b", headers={"x": "1"})
     batch = [kit.message("C", key="a", headers={"x": "2"}), kit.message("D", key="b", headers={"x": "2"}, priority=1)]
@@ -96,7 +96,7 @@ def publish_compares_what_a_partition_and_a_limit_are_given(kit: Kit) -> None:
 
 
 def publish_takes_defaults_for_absent(kit: Kit) -> None:
-    """Defaults count as absent: saying them does not make other content (§7)."""
+    """Passing a default value explicitly is the same content as omitting it (§7)."""
     kit.publish("A", key="k")
     explicit = kit.message("B", key="k", priority=0, max_attempts=3, delay=0, tags=(), key_until="retention")
     (receipt,) = kit.publish_all([explicit])
@@ -104,7 +104,7 @@ def publish_takes_defaults_for_absent(kit: Kit) -> None:
 
 
 def publish_sent_again_is_stored_once(kit: Kit) -> None:
-    """A publish whose answer was lost may be sent again: the same message is one task (§7, §10.7)."""
+    """Repeating an enqueue whose response was lost does not create a second task (§7, §10.7)."""
     first, second = kit.message("A"), kit.message("B")
     kit.publish_all([first])
     receipts = kit.publish_all([first, second])
@@ -113,14 +113,14 @@ def publish_sent_again_is_stored_once(kit: Kit) -> None:
 
 
 def publish_of_one_message_twice_in_a_batch_is_one_task(kit: Kit) -> None:
-    """A message that stands twice in a batch is stored once (§10.7)."""
+    """A message that appears twice in a batch is stored once (§10.7)."""
     message = kit.message("A")
     assert [receipt.duplicate for receipt in kit.publish_all([message, message])] == [False, True]
     assert kit.claim(9) == ["A"]
 
 
 def publish_sent_again_after_the_end_is_not_run_again(kit: Kit) -> None:
-    """Sent again after its task has ended, a message is still that task (§10.7)."""
+    """Enqueueing a message again after its task has finished does not create a second task (§10.7)."""
     message = kit.message("A")
     kit.publish_all([message])
     kit.claim()
@@ -137,7 +137,7 @@ def publish_keeps_keys_apart_by_queue(kit: Kit) -> None:
 
 
 def publish_compares_keys_as_bytes(kit: Kit) -> None:
-    """Keys are compared as bytes: case, a blank at the end and the form of an accent make another key (§8, names)."""
+    """Keys are compared as bytes, so case, trailing spaces and Unicode normalization are significant (§8, names)."""
     keys = ["key", "Key", "key ", " key", "k\u00e9y", "ke\u0301y", "кеу", "k%y", "k_y", "k" * 512, "ż" * 256]
     for number, key in enumerate(keys):
         assert not kit.publish(f"T{number}", key=key, args=[number])[0].duplicate, repr(key)
@@ -163,7 +163,7 @@ def publish_finds_conflicts_inside_one_batch(kit: Kit) -> None:
 
 
 def publish_refuses_the_whole_batch_on_a_conflict(kit: Kit) -> None:
-    """A conflict refuses the whole batch, its new keys included (§7)."""
+    """A conflict rejects the whole batch, including its new keys (§7)."""
     kit.publish("A", key="k", args=[1])
     batch = [kit.message("B"), kit.message("C", key="new"), kit.message("D", key="k", args=[2]), kit.message("E")]
     assert _conflict(kit, batch).task_id == kit.id("A")
@@ -173,7 +173,7 @@ def publish_refuses_the_whole_batch_on_a_conflict(kit: Kit) -> None:
 
 
 def publish_of_a_batch_is_atomic_over_queues(kit: Kit) -> None:
-    """A conflict in one queue refuses the messages for the other queues of the batch, too (§7)."""
+    """A conflict in one queue also rejects the batch's messages for other queues (§7)."""
     kit.publish("A", queue="one", key="k", args=[1])
     _conflict(kit, [kit.message("B", "two"), kit.message("C", "one", key="k", args=[2])])
     assert kit.state("B") is None
@@ -181,7 +181,7 @@ def publish_of_a_batch_is_atomic_over_queues(kit: Kit) -> None:
 
 
 def publish_takes_a_batch_of_duplicates_twice(kit: Kit) -> None:
-    """Sending a whole batch again changes nothing and answers with the first ids (§7)."""
+    """Repeating a whole batch changes nothing and returns the original ids (§7)."""
     first = kit.publish_all([kit.message(name, key=name) for name in "ABC"])
     again = kit.publish_all([kit.message(f"{name}2", key=name) for name in "ABC"])
     assert [receipt.id for receipt in again] == [receipt.id for receipt in first]
@@ -190,7 +190,7 @@ def publish_takes_a_batch_of_duplicates_twice(kit: Kit) -> None:
 
 
 def publish_keeps_a_key_taken_while_its_task_lives(kit: Kit) -> None:
-    """A key stays taken while its task waits, runs, retries and is kept (§7)."""
+    """A key stays in use while its task is waiting, running, retrying or retained (§7)."""
     kit.publish("A", key="k")
     kit.claim()
     assert kit.publish("B", key="k")[0].id == kit.id("A")
@@ -217,7 +217,7 @@ def publish_frees_a_key_with_the_record(kit: Kit) -> None:
 
 
 def publish_frees_a_key_at_once_without_retention(kit: Kit) -> None:
-    """Without retention record and key go at the end of the task (§7)."""
+    """Without retention, the record and key are deleted when the task finishes (§7)."""
     kit.publish("A", key="k", retention=0)
     kit.claim()
     kit.ack("A")
@@ -225,7 +225,7 @@ def publish_frees_a_key_at_once_without_retention(kit: Kit) -> None:
 
 
 def publish_frees_a_key_after_its_ttl(kit: Kit) -> None:
-    """With ``key_ttl`` a key is freed so long after acceptance, whatever its task does (§7)."""
+    """A key is freed ``key_ttl`` after the task was enqueued, regardless of the task's state (§7)."""
     kit.publish("A", key="k", key_ttl=60)
     kit.advance(59)
     assert not _is_free(kit)
@@ -235,7 +235,7 @@ def publish_frees_a_key_after_its_ttl(kit: Kit) -> None:
 
 
 def publish_keeps_a_key_for_its_ttl_beyond_the_record(kit: Kit) -> None:
-    """With ``key_ttl`` a key outlives its task's record; a conflict says that what differs cannot be known (§7)."""
+    """With ``key_ttl``, a key can outlive its task's record; a conflict then cannot name the differences (§7)."""
     kit.publish("A", key="k", key_ttl=60, retention=0, tags=["a"])
     kit.claim()
     kit.ack("A")
@@ -251,7 +251,7 @@ def publish_keeps_a_key_for_its_ttl_beyond_the_record(kit: Kit) -> None:
 
 
 def publish_keeps_the_new_owner_of_a_key_when_the_old_task_ends(kit: Kit) -> None:
-    """A key taken over after its ttl is the new task's: the old one's end does not free it (§7, §10.7)."""
+    """When a new task reuses a key after its ttl, finishing the old task does not free the key (§7, §10.7)."""
     kit.publish("A", key="k", key_ttl=60, args=[1])
     kit.advance(60)
     kit.publish("B", key="k", args=[2])
@@ -301,7 +301,7 @@ def publish_keeps_the_keys_of_tasks_that_did_not_succeed(kit: Kit) -> None:
 
 
 def publish_of_a_duplicate_changes_nothing(kit: Kit) -> None:
-    """A duplicate changes neither the place nor the times of the first task (§7)."""
+    """A duplicate changes neither the position nor the timestamps of the original task (§7)."""
     kit.publish("A", key="k", delay=10)
     kit.publish("B", delay=10)
     before = kit.info("A")

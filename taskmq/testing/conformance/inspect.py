@@ -1,4 +1,4 @@
-"""What operators see: get, find, stats and partitions (base.py, Inspect)."""
+"""Inspecting a store with get, find, stats and partitions (base.py, Inspect)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from taskmq.transport.base import Find
 
 
 def get_answers_in_order_and_for_the_unknown(kit: Kit) -> None:
-    """``get`` answers each id in order, None for what is not there (base.py)."""
+    """``get`` returns one result per id, in order, with None for unknown ids (base.py)."""
     kit.publish("A", "B")
     kit.message("unknown")
     infos = kit.store.get([kit.id(name) for name in ("B", "unknown", "A", "B")])
@@ -17,7 +17,7 @@ def get_answers_in_order_and_for_the_unknown(kit: Kit) -> None:
 
 
 def get_shows_the_life_of_a_task(kit: Kit) -> None:
-    """Each state of a task's life is seen: SCHEDULED, QUEUED, RUNNING, RETRYING, SUCCEEDED (§2)."""
+    """``get`` shows each state in turn: SCHEDULED, QUEUED, RUNNING, RETRYING, SUCCEEDED (§2)."""
     seen = []
     kit.publish("A", delay=5)
     seen.append(kit.state("A"))
@@ -36,7 +36,7 @@ def get_shows_the_life_of_a_task(kit: Kit) -> None:
 
 
 def find_lists_the_newest_first(kit: Kit) -> None:
-    """A listing shows waiting, running and ended tasks of all queues, newest first (base.py)."""
+    """``find`` lists waiting, running and finished tasks from all queues, newest first (base.py)."""
     kit.publish("A", "B", "C")
     kit.publish("D", queue="other", delay=60)
     kit.claim(2)
@@ -45,7 +45,7 @@ def find_lists_the_newest_first(kit: Kit) -> None:
 
 
 def find_filters_by_every_condition(kit: Kit) -> None:
-    """Queue, states, handler, partition and tag each narrow a listing, and all given ones must hold (base.py)."""
+    """``find`` filters by queue, states, handler, partition and tag, and all filters must match (base.py)."""
     kit.publish("A", queue="one", handler="h1", partition="!x", tags=("red", "blue"))
     kit.publish("B", queue="one", handler="h2", partition="x", tags=("blue",))
     kit.publish("C", queue="two", handler="h1", tags=("reddish",))
@@ -62,7 +62,7 @@ def find_filters_by_every_condition(kit: Kit) -> None:
 
 
 def find_filters_by_each_state(kit: Kit) -> None:
-    """Each state finds its tasks, and several states find those of all (base.py)."""
+    """``find`` filters by any single state, and by several states together (base.py)."""
     kit.publish("SUCCEEDED", "FAILED", "RETRYING", "RUNNING")
     kit.claim(4)
     kit.ack("SUCCEEDED")
@@ -74,13 +74,13 @@ def find_filters_by_each_state(kit: Kit) -> None:
     kit.publish("CANCELLED", "QUEUED")
     kit.cancel("CANCELLED")
     kit.publish("SCHEDULED", delay=60)
-    for state in set(TaskState) - {TaskState.WAITING}:  # which is for steps of workflows
+    for state in set(TaskState) - {TaskState.WAITING}:  # only workflow steps can be WAITING
         assert kit.find(states=[state]) == [state.value]
     assert kit.find(states=[TaskState.FAILED, TaskState.RUNNING]) == ["RUNNING", "FAILED"]
 
 
 def find_pages_through_everything(kit: Kit) -> None:
-    """Pages follow one another by cursor, without gaps and repeats, whatever ends or comes meanwhile (base.py)."""
+    """Cursor pagination has no gaps or duplicates, even if tasks finish or arrive between pages (base.py)."""
     kit.publish(*names("T", 25))
     seen: list[str] = []
     after: str | None = None
@@ -98,14 +98,14 @@ def find_pages_through_everything(kit: Kit) -> None:
 
 
 def find_ends_a_full_last_page(kit: Kit) -> None:
-    """A last page that is just full has no cursor to an empty one (base.py, Found)."""
+    """An exactly full last page has no cursor (base.py, Found)."""
     kit.publish(*names("T", 10))
     page = kit.store.find(Find(limit=10))
     assert (len(page.tasks), page.cursor) == (10, None)
 
 
 def find_goes_on_behind_a_short_page(kit: Kit) -> None:
-    """With ``look`` a page may have fewer tasks, and its cursor leads to all others (base.py, Find)."""
+    """With ``look``, a page may be short, and its cursor leads to the remaining tasks (base.py, Find)."""
     kit.publish("dead", "done", "rare", handler="rare")
     kit.publish(*names("T", 7))
     kit.publish("last", handler="rare")
@@ -125,7 +125,7 @@ def find_goes_on_behind_a_short_page(kit: Kit) -> None:
 
 
 def stats_count_by_state_and_priority(kit: Kit) -> None:
-    """A queue's numbers are those of its tasks (base.py, QueueStats)."""
+    """A queue's counts by state and priority match its tasks (base.py, QueueStats)."""
     kit.publish("a", "b", "c", "d", priority=5)
     kit.claim(4)
     kit.ack("a")
@@ -141,14 +141,14 @@ def stats_count_by_state_and_priority(kit: Kit) -> None:
 
 
 def stats_show_time_and_not_promoters(kit: Kit) -> None:
-    """What is due counts as ready, whether or not somebody has promoted it (§4)."""
+    """A due task counts as ready even if it has not been promoted (§4)."""
     kit.publish("A", delay=10)
     kit.advance(10)
     assert (kit.stats().scheduled, kit.stats().ready) == (0, 1)
 
 
 def stats_measure_the_oldest_ready_task(kit: Kit) -> None:
-    """The age of the oldest ready task counts from when it could have run; None without one (base.py)."""
+    """The oldest ready task's age counts from when it became due, and is None if no task is ready (base.py)."""
     kit.publish("A", delay=10)
     assert kit.stats().oldest_ready_age is None
     kit.advance(12)
@@ -159,7 +159,7 @@ def stats_measure_the_oldest_ready_task(kit: Kit) -> None:
 
 
 def stats_list_queues_by_name(kit: Kit) -> None:
-    """All queues that were used, or the named ones that exist, ordered by name (base.py)."""
+    """``stats`` lists all used queues, or the requested ones that exist, ordered by name (base.py)."""
     for queue in ("b", "a", "c"):
         kit.publish(f"in {queue}", queue=queue)
     assert [stats.name for stats in kit.store.stats()] == ["a", "b", "c"]
@@ -178,7 +178,7 @@ def partitions_show_what_is_in_them(kit: Kit) -> None:
 
 
 def partitions_show_until_when_they_are_blocked(kit: Kit) -> None:
-    """A partition blocked by a retry says until when (base.py)."""
+    """A partition blocked by a retry reports when the block ends (base.py)."""
     kit.publish("A", partition="!x")
     kit.claim()
     kit.retry("A", delay=10)
@@ -188,7 +188,7 @@ def partitions_show_until_when_they_are_blocked(kit: Kit) -> None:
 
 
 def partitions_are_listed_by_code(kit: Kit) -> None:
-    """The partitions of one queue, ordered by code; those asked for and alive, if codes are given (base.py)."""
+    """``partitions`` lists a queue's partitions by code, or only the requested ones that exist (base.py)."""
     for code in ("b", "!c", "a"):
         kit.publish(code, partition=code)
     kit.publish("elsewhere", queue="other", partition="z")
@@ -198,7 +198,7 @@ def partitions_are_listed_by_code(kit: Kit) -> None:
 
 
 def flush_deletes_everything(kit: Kit) -> None:
-    """Flushing leaves no queue, task, key, lock and worker, and the store is usable as a new one (base.py)."""
+    """A flush removes all queues, tasks, keys, locks and workers, and leaves the store usable (base.py)."""
     kit.configure(paused=True)
     kit.publish("A", key="k", partition="!x")
     kit.store.lock("leader", "me", 60 * SECOND)
@@ -211,7 +211,7 @@ def flush_deletes_everything(kit: Kit) -> None:
 
 @needs("shared")
 def get_shows_everybody_the_same(kit: Kit) -> None:
-    """What one process did, another one sees at once (§5.4)."""
+    """Changes made by one process are immediately visible to another (§5.4)."""
     other = kit.open()
     kit.publish("A", partition="!x")
     kit.claim(worker="w7")

@@ -1,4 +1,7 @@
-"""Rates by key: ``limit=Limit("stripe", rate="100/m")`` (§8). One bucket a key, over all queues, workers and rates."""
+"""Rate limits by key: ``limit=Limit("stripe", rate="100/m")`` (§8).
+
+Each key has one bucket, shared by all queues, workers and rates.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ ONE = Limit("k", rate=Rate(count=1, per=10.0))
 
 
 def key_rate_counts_over_all_queues(kit: Kit) -> None:
-    """A key's tokens are those of the namespace: tasks of two queues share them, also within a batch (§8)."""
+    """A key's tokens are shared by all queues of the namespace, even within one batch (§8)."""
     for queue in ("a", "b"):
         kit.publish(*names(queue, 3), queue=queue, limit=THREE)
     assert kit.claim(9, "a", "b", lease=3600) == ["a1", "b1", "a2"]
@@ -26,7 +29,7 @@ def key_rate_counts_over_all_queues(kit: Kit) -> None:
 
 
 def key_rate_gives_every_token_once(kit: Kit) -> None:
-    """Claims every 0.07 s bring exactly the tokens that have come by then, of three in 0.9 s and a burst of 2 (§8)."""
+    """At 3 per 0.9 s with a burst of 2, claims every 0.07 s get exactly the tokens accrued so far (§8)."""
     kit.publish(*names("T", 40), limit=Limit("k", rate=Rate(count=3, per=0.9, burst=2)))
     started = []
     for _ in range(60):
@@ -36,7 +39,7 @@ def key_rate_gives_every_token_once(kit: Kit) -> None:
 
 
 def key_rate_saves_no_more_than_its_burst(kit: Kit) -> None:
-    """An idle hour brings one burst (§8)."""
+    """An idle hour accumulates only one burst of tokens (§8)."""
     kit.publish(*names("T", 9), limit=THREE)
     assert len(kit.claim(9)) == 3
     kit.advance(3600)
@@ -45,7 +48,7 @@ def key_rate_saves_no_more_than_its_burst(kit: Kit) -> None:
 
 
 def key_rate_takes_back_no_token(kit: Kit) -> None:
-    """However a delivery ends, its token is spent: the next start needs another (§8)."""
+    """No outcome returns a delivery's token, so the next start needs a new one (§8)."""
     ends: list[Callable[[], object]] = [
         *(lambda: kit.ack("T1"), lambda: kit.retry("T1"), lambda: kit.hand_back("T1"), lambda: kit.die("T1")),
         lambda: kit.lose_leases(),
@@ -59,7 +62,7 @@ def key_rate_takes_back_no_token(kit: Kit) -> None:
 
 
 def key_rate_holds_beside_n(kit: Kit) -> None:
-    """Of a limit with both, a task starts with a slot and a token, whichever comes last (§8)."""
+    """A task with both a concurrency limit and a rate starts only when it has a slot and a token (§8)."""
     kit.publish(*names("T", 9), limit=Limit("k", 2, rate=Rate(count=3, per=60.0)))
     assert kit.claim(9, lease=3600) == ["T1", "T2"]
     kit.ack("T1", "T2")
@@ -71,7 +74,7 @@ def key_rate_holds_beside_n(kit: Kit) -> None:
 
 
 def key_rate_counts_no_task_without_one(kit: Kit) -> None:
-    """Tasks of the key that have no rate take its slots and none of its tokens (§8)."""
+    """Tasks without a rate use their key's slots but none of its tokens (§8)."""
     kit.publish("plain", limit=Limit("k", 5))
     kit.publish("A", "B", limit=ONE)
     kit.publish("one", limit=Limit("k", 1, rate=Rate(count=9, per=1.0)))
@@ -82,10 +85,10 @@ def key_rate_counts_no_task_without_one(kit: Kit) -> None:
 
 
 def key_rate_is_each_task_s_own(kit: Kit) -> None:
-    """Each start books the key by its own rate, and a task starts while its own burst is not booked (§8)."""
+    """Each start is charged to the key at the task's own rate and checked against its own burst (§8)."""
     kit.publish(*names("slow", 3), limit=Limit("k", rate=Rate(count=1, per=10.0)))
     kit.publish(*names("fast", 9), limit=Limit("k", rate=Rate(count=12, per=24.0)))
-    assert kit.claim(9) == ["slow1", *names("fast", 7)]  # 10 s, and 7 of 2 s: at 24 s nothing more
+    assert kit.claim(9) == ["slow1", *names("fast", 7)]  # 10 s + 7 * 2 s booked fills the 24 s burst
     kit.advance(2)
     assert kit.claim(9) == ["fast8"]
     kit.advance(24)
@@ -93,7 +96,7 @@ def key_rate_is_each_task_s_own(kit: Kit) -> None:
 
 
 def key_rate_hides_no_other_work(kit: Kit) -> None:
-    """Behind a crowd of tasks without a token the others go on, and it costs the next claim nothing (§8)."""
+    """Many tasks waiting for a token neither block other tasks nor add work to the next claim (§8)."""
     kit.publish(*names("T", 250), limit=ONE)
     kit.publish("work", "more work")
     assert kit.claim() == ["T1"]
@@ -104,7 +107,7 @@ def key_rate_hides_no_other_work(kit: Kit) -> None:
 
 
 def key_rate_returns_the_most_urgent_in_turn(kit: Kit) -> None:
-    """At a token the most urgent task returns, and partitions take turns, as at slots (§8, §6)."""
+    """A new token unparks the highest-priority task, and partitions take turns as they do for slots (§8, §6)."""
     kit.publish("first", limit=ONE)
     kit.claim()
     kit.ack("first")
@@ -121,7 +124,7 @@ def key_rate_returns_the_most_urgent_in_turn(kit: Kit) -> None:
 
 
 def key_rate_returns_handlers_in_order(kit: Kit) -> None:
-    """Of the tasks that return at once those of the handler with the first name join the turns first (§8, §6)."""
+    """Tasks that are unparked together rejoin the rotation in order of handler name (§8, §6)."""
     kit.publish("first", limit=Limit("k", rate=Rate(count=1, per=60.0)))
     kit.claim()
     kit.ack("first")
@@ -133,7 +136,7 @@ def key_rate_returns_handlers_in_order(kit: Kit) -> None:
 
 
 def key_rate_stops_an_ordered_partition_with_its_head(kit: Kit) -> None:
-    """Nothing of an ordered partition overtakes a head that waits for a token (§8, §6)."""
+    """No task of an ordered partition overtakes a head that is waiting for a token (§8, §6)."""
     kit.publish("first", limit=ONE)
     kit.claim()
     kit.publish("A", partition="!x", limit=ONE)
@@ -146,7 +149,7 @@ def key_rate_stops_an_ordered_partition_with_its_head(kit: Kit) -> None:
 
 
 def key_rate_tells_when_the_next_token_comes(kit: Kit) -> None:
-    """An empty claim, ``wait`` and the key say when the next task may start (base.py, Reserved and LimitInfo)."""
+    """Empty claims, ``wait`` and ``limits`` reflect when the next task may start (base.py, Reserved and LimitInfo)."""
     kit.publish("A", "B", limit=ONE)
     kit.claim(lease=3600)
     kit.advance(4)
@@ -159,7 +162,7 @@ def key_rate_tells_when_the_next_token_comes(kit: Kit) -> None:
 
 
 def key_rate_is_shown_and_forgotten(kit: Kit) -> None:
-    """A task shows its limit as given; a key without tasks whose tokens are back leaves nothing (base.py, limits)."""
+    """A task shows its limit as given, and a key with no tasks and a full bucket is removed (base.py, limits)."""
     for limit in (THREE, Limit("k", 2, rate=Rate(count=7, per=0.5, burst=3))):
         kit.publish("A", limit=limit)
         assert kit.info("A").limit == limit
@@ -173,7 +176,7 @@ def key_rate_is_shown_and_forgotten(kit: Kit) -> None:
 
 
 def key_rate_lets_tasks_return_after_a_rest(kit: Kit) -> None:
-    """Parked tasks start though all tokens came back long ago, and the store was tidied or one was cancelled (§8)."""
+    """Parked tasks start long after the bucket has refilled, even after maintenance or a cancellation (§8)."""
     kit.publish("A", "B", "C", "D", limit=ONE)
     kit.publish("alone", limit=Limit("k", 1))
     for expected in ("A", "B", "D", "alone"):
@@ -187,7 +190,7 @@ def key_rate_lets_tasks_return_after_a_rest(kit: Kit) -> None:
 
 
 def key_rate_holds_for_a_replayed_task(kit: Kit) -> None:
-    """A dead letter that comes back waits for a token like the others (§8, §2)."""
+    """A replayed dead letter waits for a token like any other task (§8, §2)."""
     kit.publish("A", limit=ONE)
     kit.claim()
     kit.die("A")
@@ -212,7 +215,7 @@ def key_rate_is_exact_across_stores(kit: Kit) -> None:
 
 @needs("durable")
 def key_rate_survives_a_restart(kit: Kit) -> None:
-    """A store that is opened again has no token that was spent, and knows who is parked (§8, §10.1)."""
+    """Spent tokens and parked tasks are preserved when the store is reopened (§8, §10.1)."""
     kit.publish("A", "B", limit=ONE)
     kit.claim(9)
     kit.store.close()
@@ -229,7 +232,7 @@ def key_rate_string_is_a_sliding_window(kit: Kit) -> None:
 
 
 def key_rate_window_outlives_its_tasks(kit: Kit) -> None:
-    """A start counts for a whole period, also when nothing runs or waits. Then the key is forgotten (§8)."""
+    """A start counts for a whole period even if the key has no tasks left; then the key is removed (§8)."""
     limit = Limit("k", rate="3/m")
     kit.publish("first", limit=limit)
     kit.work_off()

@@ -1,4 +1,7 @@
-"""Leases: epochs, fencing, reaping and blame (§2). What happens after many lost leases is in poison.py."""
+"""Leases: epochs, fencing, reaping, and which lost tasks consume an attempt (§2).
+
+A lost task is *blamed* if it consumes an attempt. See poison.py for repeated lease expiry.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ def _attempts(kit: Kit, *names: str) -> list[int]:
 
 
 def reserve_takes_a_task_again_when_its_lease_ends(kit: Kit) -> None:
-    """A task whose worker died is claimable when its lease ends, not before, and needs no maintenance for it (§2)."""
+    """A task can be claimed again once its lease expires, and not before, without maintenance (§2)."""
     kit.publish("A")
     kit.claim(worker="dead")
     kit.advance(LEASE - 1)
@@ -23,7 +26,7 @@ def reserve_takes_a_task_again_when_its_lease_ends(kit: Kit) -> None:
 
 
 def maintain_takes_lost_tasks_back(kit: Kit) -> None:
-    """Housekeeping reaps ended leases of all queues and says how many (base.py)."""
+    """Maintenance reaps expired leases in all queues and reports the count (base.py)."""
     kit.publish("A", queue="one")
     kit.publish("B", queue="two")
     kit.claim(2, "one", "two")
@@ -43,7 +46,7 @@ def reserve_raises_the_epoch_at_every_claim(kit: Kit) -> None:
 
 
 def settle_with_an_old_epoch_is_refused(kit: Kit) -> None:
-    """A worker that was thought dead cannot settle: its epoch is old, whoever holds the task now (§1, §10.2)."""
+    """A worker presumed dead cannot settle with its old epoch, whichever worker holds the task now (§1, §10.2)."""
     kit.publish("A", max_attempts=9)
     kit.claim(worker="slow")
     stale = kit.delivery("A")
@@ -59,7 +62,7 @@ def settle_with_an_old_epoch_is_refused(kit: Kit) -> None:
 
 
 def settle_with_an_old_epoch_of_the_same_worker_is_refused(kit: Kit) -> None:
-    """The epoch decides, not the worker: an old delivery of the same worker is refused, too (§1)."""
+    """A delivery with an old epoch is rejected even if the same worker holds the task now (§1)."""
     kit.publish("A")
     kit.claim()
     old = kit.delivery("A")
@@ -70,7 +73,7 @@ def settle_with_an_old_epoch_of_the_same_worker_is_refused(kit: Kit) -> None:
 
 
 def extend_with_an_old_epoch_is_refused(kit: Kit) -> None:
-    """An extend with an older epoch tells the worker that the lease is lost, and changes nothing (§1)."""
+    """An extend with an old epoch reports a lost lease and changes nothing (§1)."""
     kit.publish("A")
     kit.claim()
     stale = kit.delivery("A")
@@ -83,7 +86,7 @@ def extend_with_an_old_epoch_is_refused(kit: Kit) -> None:
 
 
 def extend_of_an_ended_task_is_refused(kit: Kit) -> None:
-    """What has ended, is purged or was handed back has no lease to renew (§1)."""
+    """The lease of a finished, purged or yielded task cannot be renewed (§1)."""
     kit.publish("A", "B")
     kit.publish("C", retention=0)
     kit.claim(3)
@@ -93,7 +96,7 @@ def extend_of_an_ended_task_is_refused(kit: Kit) -> None:
 
 
 def extend_keeps_a_task_in_its_worker_s_hands(kit: Kit) -> None:
-    """Each heartbeat renews by the delivery's own lease, counted from now (base.py)."""
+    """Each heartbeat extends the lease to the current time plus the delivery's lease duration (base.py)."""
     kit.publish("A")
     kit.claim(lease=10)
     for _ in range(5):
@@ -114,7 +117,7 @@ def extend_answers_each_lease(kit: Kit) -> None:
 
 
 def reserve_uses_the_lease_of_the_queue(kit: Kit) -> None:
-    """A queue's own lease goes before the worker's (defaults.md; base.py, Reserve)."""
+    """A queue's lease duration overrides the worker's (defaults.md; base.py, Reserve)."""
     kit.configure("short", lease=5)
     kit.publish("A", queue="short")
     kit.publish("B", queue="long")
@@ -125,11 +128,11 @@ def reserve_uses_the_lease_of_the_queue(kit: Kit) -> None:
     assert kit.claim(2, "short", "long") == ["A"]
 
 
-# ── blame ──
+# ── attempts consumed by lost leases ──
 
 
 def lost_batch_blames_its_first(kit: Kit) -> None:
-    """The first unsettled task of a batch is taken for started; the rest goes back unblamed (§2)."""
+    """The first unsettled task of a lost batch is assumed started; the rest consume no attempt (§2)."""
     kit.publish("A", "B", "C")
     kit.claim(3)
     kit.lose_leases()
@@ -137,7 +140,7 @@ def lost_batch_blames_its_first(kit: Kit) -> None:
 
 
 def lost_batch_blames_the_first_that_was_not_settled(kit: Kit) -> None:
-    """What was settled before the worker died is not its last: the next of the batch is (§2)."""
+    """If a worker dies after settling part of a batch, the next unsettled task consumes an attempt (§2)."""
     kit.publish("A", "B", "C")
     kit.claim(3)
     kit.ack("A")
@@ -146,7 +149,7 @@ def lost_batch_blames_the_first_that_was_not_settled(kit: Kit) -> None:
 
 
 def lost_batch_blames_what_heartbeats_named(kit: Kit) -> None:
-    """Heartbeats name the started tasks: each of these consumed an attempt (§2)."""
+    """Every lost task that a heartbeat reported as started consumes an attempt (§2)."""
     kit.publish("A", "B", "C", "D")
     kit.claim(4)
     kit.start("A", "C")
@@ -155,7 +158,7 @@ def lost_batch_blames_what_heartbeats_named(kit: Kit) -> None:
 
 
 def lost_batches_blame_one_each(kit: Kit) -> None:
-    """Two batches of one worker are judged apart (§2)."""
+    """When a worker loses two batches, the first unsettled task of each consumes an attempt (§2)."""
     kit.publish("A", "B", "C", "D")
     kit.claim(2)
     kit.claim(2)
@@ -164,7 +167,7 @@ def lost_batches_blame_one_each(kit: Kit) -> None:
 
 
 def lost_runs_blame_one_each(kit: Kit) -> None:
-    """The first unsettled task of each run is taken for started, since each run has a slot of its own (§2)."""
+    """The first unsettled task of each run is assumed started, because each run has its own worker slot (§2)."""
     for code in ("!x", "!y"):
         kit.publish(f"{code} 1", f"{code} 2", partition=code)
     kit.claim(4)
@@ -173,7 +176,7 @@ def lost_runs_blame_one_each(kit: Kit) -> None:
 
 
 def lost_crowd_blames_one_each(kit: Kit) -> None:
-    """However many leases end together, each batch and each run has one task that is taken for started (§2)."""
+    """However many leases expire together, one task of each batch and each run is assumed started (§2)."""
     kit.publish(*names("A", 250))
     kit.publish(*names("!x", 250), partition="!x", queue="runs")
     kit.publish(*names("B", 40))
@@ -187,7 +190,7 @@ def lost_crowd_blames_one_each(kit: Kit) -> None:
 
 
 def lost_runs_blame_beside_their_batch(kit: Kit) -> None:
-    """A run and the other tasks of its batch are judged apart (§2)."""
+    """A run is considered separately from the other tasks of its batch when charging attempts (§2)."""
     kit.publish("A", "B")
     kit.publish("!x 1", "!x 2", partition="!x")
     assert sorted(kit.claim(4)) == ["!x 1", "!x 2", "A", "B"]
@@ -196,7 +199,7 @@ def lost_runs_blame_beside_their_batch(kit: Kit) -> None:
 
 
 def lost_rest_of_a_living_batch_is_not_blamed(kit: Kit) -> None:
-    """While the first unsettled task of a batch is renewed, another one whose lease ended is not the first (§2)."""
+    """While a batch's first unsettled task is renewed, a later task that is lost consumes no attempt (§2)."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.advance(LEASE - 1)
@@ -208,7 +211,7 @@ def lost_rest_of_a_living_batch_is_not_blamed(kit: Kit) -> None:
 
 
 def lost_attempt_is_in_the_history(kit: Kit) -> None:
-    """A lost attempt is recorded with its worker; an unblamed loss is not an attempt (§2)."""
+    """A lost attempt is recorded with its worker; a loss that consumes no attempt is not recorded (§2)."""
     kit.publish("A", "B")
     kit.claim(2, worker="w7")
     kit.lose_leases()
@@ -218,7 +221,7 @@ def lost_attempt_is_in_the_history(kit: Kit) -> None:
 
 
 def hand_back_of_a_started_neighbour_spares_it(kit: Kit) -> None:
-    """A task that dies with its worker burns no attempt of its neighbours, however often (§2)."""
+    """A task that repeatedly kills its worker consumes no attempts of other tasks in its batch (§2)."""
     kit.publish("killer", "neighbour", max_attempts=5)
     for _ in range(4):
         assert kit.claim(2) == ["killer", "neighbour"]

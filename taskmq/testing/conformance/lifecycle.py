@@ -1,4 +1,4 @@
-"""Open, wait, wake, close, open again (base.py)."""
+"""Waiting for work, waking, closing and reopening a store, and namespace isolation (base.py)."""
 
 from __future__ import annotations
 
@@ -15,14 +15,15 @@ from taskmq.testing.conformance.kit import Kit, needs
 from taskmq.transport.base import Extend, Find, Maintain, Renewal, Settle, Settlement, Wait, WorkerInfo
 
 PATIENCE = 20.0
-"""Upper bound in seconds for what should happen at once."""
+"""The timeout in seconds for events that should happen immediately."""
 SOON = PATIENCE / 2
 
 
 def _while_waiting(kit: Kit, change: Callable[[], object], again: bool = True) -> tuple[bool, float]:
-    """Have a thread wait, and make the change until it returns; its answer and how long that took.
+    """Apply a change while a thread is in ``wait``. Return the result of the wait and its duration.
 
-    The change is repeated because nobody can see from outside that a thread has begun to wait.
+    With ``again``, the change is repeated until the wait returns, because the caller cannot observe when the thread
+    starts waiting.
     """
     entered = threading.Event()
 
@@ -42,7 +43,7 @@ def _while_waiting(kit: Kit, change: Callable[[], object], again: bool = True) -
 
 
 def wait_returns_at_once_while_there_is_work(kit: Kit) -> None:
-    """With something to claim there is nothing to wait for (base.py)."""
+    """``wait`` returns immediately if a task can be claimed (base.py)."""
     kit.publish("A")
     begun = time.monotonic()
     assert kit.store.wait(Wait(queues=["other", "q"], timeout=PATIENCE))
@@ -50,14 +51,14 @@ def wait_returns_at_once_while_there_is_work(kit: Kit) -> None:
 
 
 def wait_returns_at_once_for_what_fell_due(kit: Kit) -> None:
-    """A task whose time has come is work, whether or not somebody has promoted it (base.py; §4)."""
+    """``wait`` returns immediately for a due task, even if it has not been promoted (base.py; §4)."""
     kit.publish("A", delay=10)
     kit.advance(10)
     assert kit.store.wait(Wait(queues=["q"], timeout=0.1))
 
 
 def wait_returns_at_once_for_ended_leases(kit: Kit) -> None:
-    """A task whose lease has ended is work, whether or not somebody has reaped it (base.py; §2)."""
+    """``wait`` returns immediately for an expired lease, even if it has not been reaped (base.py; §2)."""
     kit.publish("A")
     kit.claim()
     kit.advance(60)
@@ -65,13 +66,13 @@ def wait_returns_at_once_for_ended_leases(kit: Kit) -> None:
 
 
 def wait_gives_up_after_its_timeout(kit: Kit) -> None:
-    """Without work a wait ends with its timeout and says so (base.py)."""
+    """Without work, ``wait`` returns False after its timeout (base.py)."""
     kit.publish("elsewhere", queue="other")
     assert not kit.store.wait(Wait(queues=["q"], timeout=0.02))
 
 
 def wait_ignores_what_cannot_be_claimed(kit: Kit) -> None:
-    """Paused and full queues, busy and blocked partitions and tasks that are not due are no work (base.py)."""
+    """``wait`` ignores paused or full queues, busy or blocked partitions, and tasks that are not due (base.py)."""
     kit.configure("paused", paused=True)
     kit.configure("full", max_running=1)
     kit.publish("A", queue="paused")
@@ -87,7 +88,7 @@ def wait_ignores_what_cannot_be_claimed(kit: Kit) -> None:
 
 
 def wait_is_ended_by_a_publish(kit: Kit) -> None:
-    """A publish into one of its queues ends a wait (base.py)."""
+    """``wait`` returns when a task is enqueued in one of its queues (base.py)."""
     numbers = iter(range(10**6))
     answer, took = _while_waiting(kit, lambda: kit.publish(f"T{next(numbers)}"))
     assert answer
@@ -95,7 +96,7 @@ def wait_is_ended_by_a_publish(kit: Kit) -> None:
 
 
 def wait_is_ended_by_what_becomes_claimable(kit: Kit) -> None:
-    """A settle that frees an ordered partition ends a wait, too (base.py)."""
+    """``wait`` returns when a settle frees an ordered partition (base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     answer, took = _while_waiting(kit, lambda: kit.ack("A"), again=False)
@@ -104,7 +105,7 @@ def wait_is_ended_by_what_becomes_claimable(kit: Kit) -> None:
 
 
 def wait_is_ended_by_what_falls_due_meanwhile(kit: Kit) -> None:
-    """A delayed task that is published while somebody waits ends the wait when it falls due (defaults.md)."""
+    """``wait`` returns when a delayed task that was enqueued during the wait becomes due (defaults.md)."""
 
     def publish_and_pass_time() -> None:
         kit.publish("later", delay=0.05)
@@ -116,21 +117,21 @@ def wait_is_ended_by_what_falls_due_meanwhile(kit: Kit) -> None:
 
 
 def wake_ends_a_wait(kit: Kit) -> None:
-    """``wake`` makes a blocked wait return at once, without work (base.py)."""
+    """``wake`` makes a blocked ``wait`` return immediately, reporting no work (base.py)."""
     answer, took = _while_waiting(kit, kit.store.wake)
     assert not answer
     assert took < SOON
 
 
 def wake_leaves_no_trace(kit: Kit) -> None:
-    """A wake that nobody waited for ends no later wait that has work to find (base.py)."""
+    """Calling ``wake`` with no waiter does not stop a later ``wait`` from finding work (base.py)."""
     kit.store.wake()
     kit.publish("A")
     assert kit.store.wait(Wait(queues=["q"], timeout=PATIENCE))
 
 
 def close_ends_every_verb(kit: Kit) -> None:
-    """A closed store answers with TransportError, and may be closed again (base.py)."""
+    """Operations on a closed store raise TransportError, but closing it again is allowed (base.py)."""
     kit.publish("A")
     kit.claim()
     kit.store.close()
@@ -169,7 +170,7 @@ def close_ends_a_wait(kit: Kit) -> None:
 
 @needs("durable")
 def close_loses_nothing(kit: Kit) -> None:
-    """What was published, claimed, delayed and settled is there when the store is opened again (§10.1)."""
+    """Enqueued, claimed, delayed and settled tasks survive closing and reopening the store (§10.1)."""
     kit.configure(weight=3, on_dead="hold")
     kit.publish("done", "running", "queued", "blocked", partition="p", key_until="retention")
     kit.publish("later", delay=60, key="k")
@@ -188,7 +189,7 @@ def close_loses_nothing(kit: Kit) -> None:
 
 @needs("durable")
 def close_keeps_leases_and_epochs(kit: Kit) -> None:
-    """A store that was restarted fences as before (§1)."""
+    """Leases and epochs still fence stale workers after the store is reopened (§1)."""
     kit.publish("A")
     kit.claim()
     stale = kit.delivery("A")
@@ -203,7 +204,7 @@ def close_keeps_leases_and_epochs(kit: Kit) -> None:
 
 
 def places_are_apart(kit: Kit) -> None:
-    """Two namespaces share no task, key, queue and lock; flushing one leaves the other alone (§7, scope; base.py)."""
+    """Namespaces share no tasks, keys, queues or locks, and are flushed separately (§7, scope; base.py)."""
     other = kit.elsewhere()
     kit.publish("A", key="k", args=[1])
     kit.publish("B", key="k", args=[2], store=other)
@@ -217,7 +218,7 @@ def places_are_apart(kit: Kit) -> None:
 
 
 def places_know_nothing_of_each_other(kit: Kit) -> None:
-    """No verb of one namespace sees or changes a task, worker, limit or partition of another (§7, scope; base.py)."""
+    """No operation reads or changes another namespace's tasks, workers, limits or partitions (§7, scope; base.py)."""
     other = kit.elsewhere()
     kit.publish("A", "B", partition="!x", limit=Limit("k", 1))
     kit.publish("dead")
@@ -250,7 +251,7 @@ def places_know_nothing_of_each_other(kit: Kit) -> None:
 
 
 def places_keep_workers_of_one_name_apart(kit: Kit) -> None:
-    """Two namespaces may each have a worker of the same id; each sees and forgets its own (base.py)."""
+    """Two namespaces can register, list and remove workers with the same id independently (base.py)."""
     other = kit.elsewhere()
     kit.store.heartbeat(_row("w1"), 60_000_000)
     other.heartbeat(_row("w1"), 60_000_000)
@@ -260,7 +261,7 @@ def places_keep_workers_of_one_name_apart(kit: Kit) -> None:
 
 
 def places_refuse_deliveries_of_each_other(kit: Kit) -> None:
-    """A delivery is good in its own namespace only: elsewhere it is a lost lease, and nothing happens (§1)."""
+    """A delivery from another namespace is treated as a lost lease and changes nothing (§1)."""
     other = kit.elsewhere()
     kit.publish("A", "B", limit=Limit("k", 2))
     kit.publish("C", store=other)

@@ -1,4 +1,4 @@
-"""Concurrency limits by key: ``limit=Limit("user:7", 2)`` (§8). Who waits for a slot, and where: parking.py."""
+"""Concurrency limits by key: ``limit=Limit("user:7", 2)`` (§8). See parking.py for tasks that wait for a slot."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TWO = Limit("k", 2)
 
 
 def limit_lets_n_run_at_once(kit: Kit) -> None:
-    """Of tasks with ``Limit("k", 2)`` two run at once, over all batches and workers (§8)."""
+    """At most two tasks with ``Limit("k", 2)`` run concurrently, across all batches and workers (§8)."""
     kit.publish(*names("T", 5), limit=TWO)
     assert kit.claim(1, worker="one") == ["T1"]
     assert kit.claim(9, worker="two") == ["T2"]
@@ -24,7 +24,7 @@ def limit_lets_n_run_at_once(kit: Kit) -> None:
 
 
 def limit_holds_inside_a_batch(kit: Kit) -> None:
-    """One batch takes no more than n of a key (§8)."""
+    """One batch claims no more tasks of a key than its limit (§8)."""
     kit.publish(*names("T", 5), limit=TWO)
     assert kit.claim(9) == ["T1", "T2"]
 
@@ -42,7 +42,7 @@ def limit_counts_over_all_queues(kit: Kit) -> None:
 
 
 def limit_keys_are_independent(kit: Kit) -> None:
-    """A full key holds back no task of another key, and none without a limit (§8)."""
+    """A full key does not block tasks with another key or without a limit (§8)."""
     kit.publish("A1", "A2", limit=Limit("a", 1))
     kit.publish("B1", "B2", limit=Limit("b", 1))
     kit.publish("C1", "C2")
@@ -50,7 +50,7 @@ def limit_keys_are_independent(kit: Kit) -> None:
 
 
 def limit_keys_are_compared_as_bytes(kit: Kit) -> None:
-    """Case, a blank at the end and the form of an accent make another key (§8, names)."""
+    """Keys are compared as bytes, so case, trailing spaces and Unicode normalization are significant (§8, names)."""
     keys = ["k", "K", "k ", "\u00e9", "e\u0301"]
     for number, key in enumerate(keys):
         kit.publish(*names(f"{number}.", 2), limit=Limit(key, 1))
@@ -59,7 +59,7 @@ def limit_keys_are_compared_as_bytes(kit: Kit) -> None:
 
 
 def limit_n_is_each_task_s_own(kit: Kit) -> None:
-    """A task starts only while fewer than its own limit of that key run (§8)."""
+    """A task starts only while fewer tasks of its key are running than its own limit (§8)."""
     kit.publish("one", limit=Limit("k", 1))
     kit.publish("three", "3", limit=Limit("k", 3))
     kit.publish("two", limit=Limit("k", 2))
@@ -76,7 +76,7 @@ def limit_n_is_each_task_s_own(kit: Kit) -> None:
 
 
 def limit_n_lets_the_larger_pass_the_smaller(kit: Kit) -> None:
-    """Where the first in line may not start, a later one whose limit is larger may (§8)."""
+    """A later task with a higher limit can start while the first task is blocked by its limit (§8)."""
     kit.publish("running", limit=TWO)
     kit.claim()
     kit.publish("one", limit=ONE)
@@ -89,7 +89,7 @@ def limit_n_lets_the_larger_pass_the_smaller(kit: Kit) -> None:
 
 
 def limit_counts_what_is_claimed(kit: Kit) -> None:
-    """What is claimed counts as running, started or not (§8)."""
+    """A claimed task counts as running whether or not it has started (§8)."""
     kit.publish("A", "B", "C", limit=TWO)
     kit.claim(2)
     kit.start("A")
@@ -98,7 +98,7 @@ def limit_counts_what_is_claimed(kit: Kit) -> None:
 
 
 def limit_is_freed_by_every_end(kit: Kit) -> None:
-    """Ack, retry, defer, hand-back, death, a pending cancel and a lost lease each free a slot, once (§8)."""
+    """Ack, retry, defer, yield, dead-lettering, cancellation and lease expiry each free exactly one slot (§8)."""
 
     def cancel() -> None:
         kit.cancel("A")
@@ -120,7 +120,7 @@ def limit_is_freed_by_every_end(kit: Kit) -> None:
 
 
 def limit_is_freed_by_lost_leases(kit: Kit) -> None:
-    """A dead worker's tasks free their slots when their leases end, and the next claim takes them (§8, §2)."""
+    """A dead worker's slots are freed when its leases expire, in time for the next claim (§8, §2)."""
     kit.publish(*names("T", 4), limit=TWO, max_attempts=9)
     kit.claim(2)
     kit.advance(LEASE)
@@ -131,7 +131,7 @@ def limit_is_freed_by_lost_leases(kit: Kit) -> None:
 
 
 def limit_keeps_the_place_of_what_comes_back(kit: Kit) -> None:
-    """A retried or handed-back task goes before those that waited for its slot (§8, §2)."""
+    """A retried or yielded task precedes the tasks that waited for its slot (§8, §2)."""
     kit.publish("A", "B", "C", limit=ONE, max_attempts=9)
     for end in (kit.retry, kit.hand_back):
         assert kit.claim(9) == ["A"]
@@ -151,7 +151,7 @@ def limit_is_freed_task_by_task_in_a_run(kit: Kit) -> None:
 
 
 def limit_is_freed_by_the_rest_of_a_run(kit: Kit) -> None:
-    """What goes back with a broken run frees its slots, too (§8, §6)."""
+    """Requeueing the rest of an interrupted run frees its slots (§8, §6)."""
     kit.publish(*names("T", 3), partition="!x", limit=Limit("k", 3), max_attempts=9)
     kit.publish("other", limit=Limit("k", 3))
     assert kit.claim(3) == ["T1", "other", "T2"]
@@ -182,7 +182,7 @@ def _replay_into(kit: Kit, target: str | None) -> None:
 
 
 def limit_of_a_delayed_task_counts_when_it_is_due(kit: Kit) -> None:
-    """A task that is not due holds no slot; when it is due it waits for one like the others (§8, §4)."""
+    """A delayed task holds no slot, and waits for one like any other task once it is due (§8, §4)."""
     kit.publish("later", limit=ONE, delay=10)
     kit.publish("now", limit=ONE)
     assert kit.claim(9, lease=60) == ["now"]
@@ -208,7 +208,7 @@ def limit_orders_by_age_in_an_aging_queue(kit: Kit) -> None:
 
 
 def limit_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:
-    """With limits, too, a batch of n is n single claims, and leaves the same service (§5, §8)."""
+    """With limits, a batch of n returns the same tasks and ``served`` counts as n single claims (§5, §8)."""
     answers = []
     for batch in (False, True):
         kit.store.flush()
@@ -224,7 +224,7 @@ def limit_gives_a_batch_as_it_gives_singles(kit: Kit) -> None:
 
 
 def limits_show_who_runs_and_who_waits(kit: Kit) -> None:
-    """The keys in use, or those asked for, ordered, each with its running and its parked tasks (base.py, LimitInfo)."""
+    """``limits`` lists active or requested keys in order, with running and parked counts (base.py, LimitInfo)."""
     kit.publish(*names("b", 4), limit=Limit("b", 3))
     kit.publish(*names("a", 3), limit=Limit("a", 1))
     assert kit.store.limits() == []
@@ -234,7 +234,7 @@ def limits_show_who_runs_and_who_waits(kit: Kit) -> None:
 
 
 def limits_leave_nothing_behind(kit: Kit) -> None:
-    """A key with nobody running and nobody parked is forgotten, whichever way they went (base.py, limits)."""
+    """A key is removed once it has no running or parked tasks, however they finished (base.py, limits)."""
     kit.publish(*names("T", 4), limit=ONE, retention=0)
     kit.claim(9)
     kit.cancel("T3")
@@ -259,7 +259,7 @@ def limits_make_waiting_tasks_no_work(kit: Kit) -> None:
 
 
 def limits_tell_when_a_lease_may_free_a_slot(kit: Kit) -> None:
-    """An empty claim of tasks of a full key names the end of the lease that may free it (base.py, Reserved)."""
+    """A claim that is empty because a key is full reports when a lease on that key expires (base.py, Reserved)."""
     kit.publish("A", "B", limit=ONE)
     kit.claim()
     assert kit.reserve(9).next_due == kit.delivery("A").lease_until
@@ -279,7 +279,7 @@ def limits_are_exact_across_stores(kit: Kit) -> None:
 
 @needs("durable")
 def limits_survive_a_restart(kit: Kit) -> None:
-    """A store that is opened again knows who runs and who is parked (§8, §10.1)."""
+    """Running and parked tasks are preserved when the store is reopened (§8, §10.1)."""
     kit.publish("A", "B", "C", limit=ONE)
     kit.claim(9)
     kit.store.close()

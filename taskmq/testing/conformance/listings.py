@@ -1,4 +1,4 @@
-"""Listings in the order of an index: lines, partitions in pages, samples (base.py, line, partitions, keep_sample)."""
+"""Index-ordered listings of tasks and partitions, and stored samples (base.py, line, partitions, keep_sample)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ QUEUED, RUNNING, FAILED = TaskState.QUEUED, TaskState.RUNNING, TaskState.FAILED
 
 
 def _line(kit: Kit, state: TaskState = QUEUED, **conditions: object) -> list[str]:
-    """The names of all tasks of a line, in its order, from pages."""
+    """Return the names of all tasks in a listing, in order, by reading every page."""
     found: list[str] = []
     after = None
     while True:
@@ -30,7 +30,7 @@ def _line(kit: Kit, state: TaskState = QUEUED, **conditions: object) -> list[str
 
 
 def _fill(kit: Kit) -> None:
-    """A line of two handlers and of partitions that take turns, at two priorities."""
+    """Enqueue tasks for two handlers and several partitions, at two priorities."""
     kit.publish("a1", "b1", partition="a")
     kit.publish("plain1", "plain2")
     kit.publish("c1", "c2", partition="!c", weight=3)
@@ -41,9 +41,9 @@ def _fill(kit: Kit) -> None:
 
 
 def line_shows_what_claims_take(kit: Kit) -> None:
-    """Tasks that are QUEUED stand as claims take them, a partition by its head, whatever the pages (base.py, Line)."""
+    """QUEUED tasks are listed in claim order, each partition by its head, for any page size (base.py, Line)."""
     _fill(kit)
-    kit.claim(2)  # turns have been taken, and a partition has a worker
+    kit.claim(2)  # advance the turns and leave one partition claimed
     for limit in (1, 3, 50):
         listed = _line(kit, limit=limit)
         assert sorted(listed) == ["a1", "c1", "d2", "other", "plain1", "plain2"], f"in pages of {limit}"
@@ -52,7 +52,7 @@ def line_shows_what_claims_take(kit: Kit) -> None:
 
 
 def line_of_an_aging_queue_is_one(kit: Kit) -> None:
-    """In an aging queue all stand by the same key, in partitions or not (base.py, Line)."""
+    """An aging queue lists partitioned and unpartitioned tasks together, by the aging key (base.py, Line)."""
     kit.configure(order="aging", aging_step=30)
     kit.publish("first", partition="x")
     kit.advance(10)
@@ -66,7 +66,7 @@ def line_of_an_aging_queue_is_one(kit: Kit) -> None:
 
 
 def line_ends_with_what_has_fallen_due(kit: Kit) -> None:
-    """Without a claim that lets it in, what is due comes last, also a partition whose delay is over (base.py, Line)."""
+    """Due tasks and unblocked partitions that no claim has promoted yet are listed last (base.py, Line)."""
     kit.publish("retried", "behind", partition="!x", max_attempts=9)
     kit.claim(1)
     kit.retry("retried", delay=5)
@@ -81,7 +81,7 @@ def line_ends_with_what_has_fallen_due(kit: Kit) -> None:
 
 
 def line_of_a_partition_is_whole(kit: Kit) -> None:
-    """With ``partition`` all that is QUEUED in it is listed, though it stands still (base.py, Line)."""
+    """With ``partition``, all its QUEUED tasks are listed, even if it is stopped (base.py, Line)."""
     kit.publish(*names("a", 4), partition="!a")
     kit.publish("b", partition="b")
     kit.publish("urgent", partition="!a", priority=1)
@@ -92,7 +92,7 @@ def line_of_a_partition_is_whole(kit: Kit) -> None:
 
 
 def line_keeps_each_state_in_its_order(kit: Kit) -> None:
-    """Soonest due, next end of a lease and latest death come first, or last if read backwards (base.py, Line)."""
+    """Other states are listed by earliest due time, earliest lease expiry or latest failure (base.py, Line)."""
     for name, delay in (("late", 60), ("soon", 30), ("soon too", 30)):
         kit.publish(name, delay=delay)
     kit.publish("runs long", "retried", "runs", "dead", "died later", priority=1, max_attempts=9)
@@ -115,7 +115,7 @@ def line_keeps_each_state_in_its_order(kit: Kit) -> None:
 
 
 def line_looks_at_no_more_than_it_may(kit: Kit) -> None:
-    """After ``look`` records a page ends with what it has, and the next one goes on (base.py, Line)."""
+    """A page ends after scanning ``look`` records, and the next page continues from there (base.py, Line)."""
     kit.publish(*names("a", 7), handler="a")
     kit.publish("b", handler="b", partition="x")
     kit.publish(*names("later", 5), delay=5)
@@ -128,7 +128,7 @@ def line_looks_at_no_more_than_it_may(kit: Kit) -> None:
 
 
 def line_is_brief_if_it_is_wanted(kit: Kit) -> None:
-    """``brief`` leaves out what may be large, and keeps what tells why (base.py, Line)."""
+    """``brief`` omits potentially large fields and keeps those that explain the task's state (base.py, Line)."""
     kit.publish("A", args=["x" * 1000], headers={"h": "v"})
     kit.claim()
     kit.die("A", error="E: gone")
@@ -144,7 +144,7 @@ def line_is_brief_if_it_is_wanted(kit: Kit) -> None:
 
 
 def line_refuses_what_is_no_cursor(kit: Kit) -> None:
-    """A cursor of another listing, or none at all, is refused by name; a queue that is not there is empty (base.py)."""
+    """An invalid cursor or one from another listing is rejected; an unknown queue is empty (base.py)."""
     kit.publish("A", "B")
     for state, cursor in ((QUEUED, "x"), (FAILED, "[1]"), (TaskState.SCHEDULED, "{}")):
         with pytest.raises(InvalidArgument, match="is not a valid cursor for this listing"):
@@ -155,7 +155,7 @@ def line_refuses_what_is_no_cursor(kit: Kit) -> None:
 
 
 def partitions_come_in_pages(kit: Kit) -> None:
-    """By code, stopped or not, each page goes on behind the last code (base.py, partitions)."""
+    """Pages of partitions, stopped or not, are ordered by code and resume after the last code (base.py, partitions)."""
     for code in ("b", "!a", "c", "ä", "Z"):
         kit.publish(code, partition=code)
     kit.store.pause_partition("q", "c", True)
@@ -169,7 +169,7 @@ def partitions_come_in_pages(kit: Kit) -> None:
 
 
 def partitions_come_in_turn(kit: Kit) -> None:
-    """``by="turn"``: those that can be claimed from, as their turns come (base.py, partitions)."""
+    """``by="turn"`` lists the claimable partitions in the order of their turns (base.py, partitions)."""
     kit.publish("x1", "x2", partition="x")
     kit.publish("busy", "next", partition="!busy")
     kit.publish("a1", partition="a")
@@ -186,7 +186,7 @@ def partitions_come_in_turn(kit: Kit) -> None:
 
 
 def partitions_show_their_heads(kit: Kit) -> None:
-    """``head`` is the task that the others wait for, ``since`` when it was due or died (base.py, PartitionInfo)."""
+    """``head`` is the task that blocks the others; ``since`` is when it was due or failed (base.py, PartitionInfo)."""
     kit.configure(on_dead="hold")
     began = kit.now
     kit.publish("dead", "behind", partition="!held")
@@ -215,7 +215,7 @@ def partitions_show_their_heads(kit: Kit) -> None:
 
 
 def samples_replace_one_another(kit: Kit) -> None:
-    """A slot has what was kept in it last, and a flush empties it (base.py, keep_sample)."""
+    """A slot holds the last sample stored in it, and a flush clears it (base.py, keep_sample)."""
     kit.store.keep_sample(7, "old")
     kit.store.keep_sample(7, 'new ä "')
     kit.store.keep_sample(9_999, "")

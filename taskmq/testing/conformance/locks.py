@@ -1,4 +1,4 @@
-"""Named leases: one owner at a time, until given back or over (base.py)."""
+"""Named leases, which have one owner at a time until they are released or expire (base.py)."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ TTL = 10 * SECOND
 
 
 def lock_has_one_owner(kit: Kit) -> None:
-    """While one owner holds it, another does not get it (base.py)."""
+    """A named lease cannot be acquired while another owner holds it (base.py)."""
     assert kit.store.lock("leader", "one", TTL)
     assert not kit.store.lock("leader", "two", TTL)
 
 
 def lock_ends_by_the_store_clock(kit: Kit) -> None:
-    """A lease that was not renewed is free when its time is over, not before (base.py, §9)."""
+    """A lease that is not renewed becomes free when it expires, and not before (base.py, §9)."""
     kit.store.lock("leader", "one", TTL)
     kit.advance(9)
     assert not kit.store.lock("leader", "two", TTL)
@@ -24,7 +24,7 @@ def lock_ends_by_the_store_clock(kit: Kit) -> None:
 
 
 def lock_is_renewed_by_its_owner(kit: Kit) -> None:
-    """Its owner may take it again and so renews it (base.py)."""
+    """The owner renews a lease by acquiring it again (base.py)."""
     for _ in range(3):
         assert kit.store.lock("leader", "one", TTL)
         kit.advance(8)
@@ -32,20 +32,20 @@ def lock_is_renewed_by_its_owner(kit: Kit) -> None:
 
 
 def lock_names_are_independent(kit: Kit) -> None:
-    """Two names are two leases (base.py)."""
+    """Leases with different names are independent (base.py)."""
     assert kit.store.lock("leader", "one", TTL)
     assert kit.store.lock("scheduler", "two", TTL)
 
 
 def unlock_gives_it_back(kit: Kit) -> None:
-    """Given back, it is free at once (base.py)."""
+    """A released lease is free immediately (base.py)."""
     kit.store.lock("leader", "one", TTL)
     kit.store.unlock("leader", "one")
     assert kit.store.lock("leader", "two", TTL)
 
 
 def unlock_by_another_changes_nothing(kit: Kit) -> None:
-    """Only its owner gives it back; unlocking what nobody holds is harmless (base.py)."""
+    """Only the owner can release a lease, and releasing a free lease does nothing (base.py)."""
     kit.store.lock("leader", "one", TTL)
     kit.store.unlock("leader", "two")
     kit.store.unlock("nobody's", "two")
@@ -53,7 +53,7 @@ def unlock_by_another_changes_nothing(kit: Kit) -> None:
 
 
 def unlock_by_a_former_owner_changes_nothing(kit: Kit) -> None:
-    """An owner whose lease ended cannot take it from the next one (base.py)."""
+    """An owner whose lease has expired cannot release the next owner's lease (base.py)."""
     kit.store.lock("leader", "one", TTL)
     kit.advance(10)
     kit.store.lock("leader", "two", TTL)

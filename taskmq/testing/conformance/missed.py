@@ -9,7 +9,7 @@ ONE = Limit("k", 1)
 
 
 def _free(kit: Kit) -> None:
-    """Free the slot, then unpark the first parked task with a claim that cannot take any task."""
+    """Free the slot, then unpark the first parked task with a claim that fills the queue's max_running."""
     kit.ack("running")
     kit.configure(max_running=kit.stats().running + 1)
     kit.publish("blocker", priority=9)

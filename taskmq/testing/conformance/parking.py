@@ -1,4 +1,4 @@
-"""Tasks that wait for a slot of their limit's key: parked, returned in place, and costing nobody anything (§8)."""
+"""Tasks that wait for a slot of their limit key are parked, keep their position, and delay no other task (§8)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TWO = Limit("k", 2)
 
 
 def park_shows_on_the_task(kit: Kit) -> None:
-    """A task that a claim finds at its key's limit is parked, and still QUEUED (§8; state.py, TaskInfo)."""
+    """A claim parks a task whose key is at its limit, and the task stays QUEUED (§8; state.py, TaskInfo)."""
     kit.publish("A", "B", limit=ONE)
     assert not kit.info("B").parked
     assert kit.claim(9) == ["A"]
@@ -29,7 +29,7 @@ def park_shows_on_the_task(kit: Kit) -> None:
 
 
 def park_consumes_no_attempt_and_no_epoch(kit: Kit) -> None:
-    """Waiting for a slot is neither an attempt nor a claim (§8)."""
+    """Parking consumes no attempt and does not increment the epoch (§8)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE, max_attempts=1)
     for _ in range(5):
@@ -40,7 +40,7 @@ def park_consumes_no_attempt_and_no_epoch(kit: Kit) -> None:
 
 
 def park_takes_no_turn_between_queues(kit: Kit) -> None:
-    """A claim that only parks leaves its queue's service as it was (§8)."""
+    """A claim that only parks tasks does not change the queue's ``served`` count (§8)."""
     occupy(kit, ONE, queue="a")
     occupy(kit, Limit("other", 1), "running too", queue="b")
     kit.publish("p", queue="a", partition="!x", limit=ONE)
@@ -52,7 +52,7 @@ def park_takes_no_turn_between_queues(kit: Kit) -> None:
 
 
 def park_takes_no_turn_between_partitions(kit: Kit) -> None:
-    """A partition whose head is parked has had no turn: its next task stands where it stood (§8, §6)."""
+    """Parking a partition's head uses no turn, so the partition keeps its position (§8, §6)."""
     occupy(kit, TWO)
     for code in ("p", "r"):
         kit.publish(f"{code}1", partition=code, limit=TWO)
@@ -62,7 +62,7 @@ def park_takes_no_turn_between_partitions(kit: Kit) -> None:
 
 
 def park_stops_nobody_else_in_its_queue(kit: Kit) -> None:
-    """Behind a task of a full key the others of its line go on (§8)."""
+    """A task whose key is full does not block the tasks behind it (§8)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE, priority=9)
     kit.publish("B", limit=Limit("other", 1))
@@ -71,7 +71,7 @@ def park_stops_nobody_else_in_its_queue(kit: Kit) -> None:
 
 
 def park_stops_no_other_queue(kit: Kit) -> None:
-    """A queue of tasks of a full key leaves the workers to other queues, however urgent it is (§8)."""
+    """A queue whose tasks all have a full key does not block other queues, whatever its priority (§8)."""
     occupy(kit, ONE, queue="a")
     kit.publish(*names("a", 5), queue="a", limit=ONE, priority=9)
     kit.publish(*names("b", 3), queue="b")
@@ -79,7 +79,7 @@ def park_stops_no_other_queue(kit: Kit) -> None:
 
 
 def park_happens_at_publish_when_the_key_is_full(kit: Kit) -> None:
-    """A task that is published to a full key is parked at once, so that no claim meets it (policy/limits.py)."""
+    """A task enqueued with a full key is parked immediately, so claims never examine it (policy/limits.py)."""
     occupy(kit, ONE)
     kit.publish(*names("T", 5), limit=ONE)
     kit.publish(*names("P", 2), limit=ONE, partition="p")
@@ -91,7 +91,7 @@ def park_happens_at_publish_when_the_key_is_full(kit: Kit) -> None:
 
 
 def park_spares_ordered_partitions_at_publish(kit: Kit) -> None:
-    """In an ordered partition a task stands behind its head first, whatever its limit (policy/limits.py)."""
+    """A task in an ordered partition is queued behind its head, not parked when enqueued (policy/limits.py)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x")
     kit.publish("B", partition="!x", limit=ONE)
@@ -103,7 +103,7 @@ def park_spares_ordered_partitions_at_publish(kit: Kit) -> None:
 
 
 def park_takes_at_most_a_hundred_a_claim(kit: Kit) -> None:
-    """One claim parks at most 100 tasks and then says ``more`` (§8)."""
+    """One claim parks at most 100 tasks and then reports ``more`` (§8)."""
     kit.publish(*names("T", 251), limit=ONE)
     parked = []
     for _ in range(3):
@@ -113,7 +113,7 @@ def park_takes_at_most_a_hundred_a_claim(kit: Kit) -> None:
 
 
 def park_of_a_crowd_hides_no_work(kit: Kit) -> None:
-    """However many tasks of a full key stand before it, a worker that asks while there is ``more`` finds work (§8)."""
+    """Claiming again while ``more`` is set finds work behind any number of tasks with a full key (§8)."""
     kit.publish(*names("T", 250), limit=ONE)
     kit.publish("work")
     kit.publish("elsewhere", queue="other")
@@ -123,7 +123,7 @@ def park_of_a_crowd_hides_no_work(kit: Kit) -> None:
 
 
 def park_counts_among_what_is_ready(kit: Kit) -> None:
-    """Parked tasks count as ready ones of their queue and as waiting ones of their partition (base.py, QueueStats)."""
+    """Parked tasks count as ready in their queue and as waiting in their partition (base.py, QueueStats)."""
     occupy(kit, ONE)
     kit.publish("A", "B", limit=ONE, priority=3)
     kit.publish("C", limit=ONE, partition="p")
@@ -134,11 +134,11 @@ def park_counts_among_what_is_ready(kit: Kit) -> None:
     assert (info.waiting, info.running) == (1, 0)
 
 
-# ── returned ──
+# ── unparking ──
 
 
 def parked_tasks_return_in_place(kit: Kit) -> None:
-    """When a slot frees, a parked task stands where it stood: before what was published after it (§8)."""
+    """When a slot is freed, a parked task regains its position ahead of tasks enqueued after it (§8)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE)
     kit.publish("B", "C")
@@ -153,7 +153,7 @@ def parked_tasks_return_in_place(kit: Kit) -> None:
 
 
 def parked_tasks_return_first_in_line_first(kit: Kit) -> None:
-    """Of a key's parked tasks the first by priority, then by acceptance takes the slot, whenever it was parked (§8)."""
+    """Parked tasks get a free slot by priority and then enqueue order, not in the order they were parked (§8)."""
     occupy(kit, ONE)
     kit.publish("A", "B", limit=ONE)
     kit.publish("C", limit=ONE, priority=5)
@@ -164,7 +164,7 @@ def parked_tasks_return_first_in_line_first(kit: Kit) -> None:
 
 
 def parked_tasks_return_as_many_as_there_are_slots(kit: Kit) -> None:
-    """Each freed slot brings one task back, not all of them (policy/limits.py)."""
+    """Each freed slot unparks exactly one task (policy/limits.py)."""
     kit.publish(*names("T", 9), limit=Limit("k", 3))
     kit.claim(3)
     kit.claim(9)
@@ -179,7 +179,7 @@ def parked_tasks_return_as_many_as_there_are_slots(kit: Kit) -> None:
 
 
 def parked_tasks_of_several_queues_share_a_free_slot(kit: Kit) -> None:
-    """A free slot goes to whichever queue asks: one that nobody claims from keeps it from no other (§8)."""
+    """A free slot goes to the queue that is claimed from; a queue without workers does not reserve it (§8)."""
     occupy(kit, ONE)
     kit.publish("A", queue="a", limit=ONE)
     kit.publish("B", queue="b", limit=ONE)
@@ -191,7 +191,7 @@ def parked_tasks_of_several_queues_share_a_free_slot(kit: Kit) -> None:
 
 
 def parked_tasks_of_a_paused_queue_keep_no_slot(kit: Kit) -> None:
-    """A paused queue's parked tasks leave a free slot to another queue, and come when they may (§8)."""
+    """A paused queue's parked tasks leave free slots to other queues, and run after it is resumed (§8)."""
     occupy(kit, ONE)
     kit.publish("A", queue="a", limit=ONE)
     kit.publish("B", queue="b", limit=ONE)
@@ -204,7 +204,7 @@ def parked_tasks_of_a_paused_queue_keep_no_slot(kit: Kit) -> None:
 
 
 def parked_tasks_stay_while_their_own_limit_is_reached(kit: Kit) -> None:
-    """A slot that frees for tasks with a larger n is none for those with a smaller one (§8)."""
+    """A task stays parked while its own limit is reached, even if tasks with a higher limit can start (§8)."""
     for number in range(3):
         occupy(kit, Limit("k", 3), f"running {number}")
     kit.publish("one", limit=ONE)
@@ -218,7 +218,7 @@ def parked_tasks_stay_while_their_own_limit_is_reached(kit: Kit) -> None:
 
 
 def parked_tasks_return_after_lost_leases(kit: Kit) -> None:
-    """A worker that dies frees the slots it held; the task itself, first in line, comes before the parked (§8)."""
+    """An expired lease frees its slot, and the requeued task precedes the parked ones (§8)."""
     kit.publish(*names("T", 3), limit=ONE, max_attempts=9)
     kit.claim(9)
     kit.claim(9)
@@ -229,7 +229,7 @@ def parked_tasks_return_after_lost_leases(kit: Kit) -> None:
 
 
 def settle_and_reserve_fills_the_slot_it_frees(kit: Kit) -> None:
-    """A combined exchange gives its own slot to the next task of the key (§8; base.py)."""
+    """A settle-and-reserve call gives the slot that it frees to the key's next task (§8; base.py)."""
     kit.publish("A", "B", limit=ONE)
     assert kit.claim(9) == ["A"]
     settle = Settle(items=[Settlement(kit.delivery("A"), Ack())])
@@ -242,7 +242,7 @@ def settle_and_reserve_fills_the_slot_it_frees(kit: Kit) -> None:
 
 
 def parked_head_keeps_its_ordered_partition(kit: Kit) -> None:
-    """An ordered partition whose head is parked waits with it, and nobody else does (§8)."""
+    """A parked head blocks its own ordered partition and nothing else (§8)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     kit.publish("B", partition="!x")
@@ -255,7 +255,7 @@ def parked_head_keeps_its_ordered_partition(kit: Kit) -> None:
 
 
 def parked_head_is_shown_in_its_partition(kit: Kit) -> None:
-    """A partition that waits with its parked head is alive and counts it (base.py, PartitionInfo)."""
+    """A partition with a parked head is still listed and counts that head (base.py, PartitionInfo)."""
     occupy(kit, ONE)
     kit.publish("A", "B", partition="!x", limit=ONE)
     kit.claim(9)
@@ -265,7 +265,7 @@ def parked_head_is_shown_in_its_partition(kit: Kit) -> None:
 
 
 def parked_task_of_a_parallel_partition_lets_the_next_go(kit: Kit) -> None:
-    """In a parallel partition the tasks behind a parked one go on (§8)."""
+    """In a parallel partition, a parked task does not block the tasks behind it (§8)."""
     occupy(kit, ONE)
     kit.publish("A", partition="x", limit=ONE)
     kit.publish("B", "C", partition="x")
@@ -275,7 +275,7 @@ def parked_task_of_a_parallel_partition_lets_the_next_go(kit: Kit) -> None:
 
 
 def parked_head_yields_to_a_more_urgent_task(kit: Kit) -> None:
-    """A more urgent task of its partition goes first once the partition goes on (§6, §8)."""
+    """When a partition with a parked head continues, a higher-priority task in it goes first (§6, §8)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     assert kit.claim(9) == []
@@ -285,7 +285,7 @@ def parked_head_yields_to_a_more_urgent_task(kit: Kit) -> None:
 
 
 def parked_tasks_keep_the_order_of_their_ordered_partition(kit: Kit) -> None:
-    """Limits change no order inside ordered partitions, whatever is parked when (§8, §10.3)."""
+    """Parking never changes the order of tasks in an ordered partition (§8, §10.3)."""
     codes = [f"!p{number}" for number in range(4)]
     for code in codes:
         kit.publish(*names(f"{code} ", 5), partition=code, limit=TWO)
@@ -294,11 +294,11 @@ def parked_tasks_keep_the_order_of_their_ordered_partition(kit: Kit) -> None:
         assert [name for name in done if name.startswith(f"{code} ")] == names(f"{code} ", 5)
 
 
-# ── ended while parked ──
+# ── finished while parked ──
 
 
 def cancel_of_a_parked_task_ends_it(kit: Kit) -> None:
-    """A parked task is cancelled at once, takes no slot, and the next one goes (§2, §8)."""
+    """A parked task is cancelled immediately, and the slot goes to the next task (§2, §8)."""
     occupy(kit, ONE)
     kit.publish("A", "B", "C", limit=ONE)
     kit.claim(9)
@@ -309,7 +309,7 @@ def cancel_of_a_parked_task_ends_it(kit: Kit) -> None:
 
 
 def cancel_of_a_parked_head_lets_its_partition_go_on(kit: Kit) -> None:
-    """The next task of an ordered partition goes when its parked head is cancelled (§6, §8)."""
+    """An ordered partition continues with its next task when its parked head is cancelled (§6, §8)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     kit.publish("B", partition="!x")
@@ -319,7 +319,7 @@ def cancel_of_a_parked_head_lets_its_partition_go_on(kit: Kit) -> None:
 
 
 def expires_ends_a_parked_task(kit: Kit) -> None:
-    """A parked task that is not started in time expires, by a claim or by housekeeping (§2, §8)."""
+    """A claim or maintenance expires a parked task that was not started in time (§2, §8)."""
     occupy(kit, ONE)
     kit.publish("A", limit=ONE, expires=5)
     kit.publish("B", limit=ONE)
@@ -335,7 +335,7 @@ def expires_ends_a_parked_task(kit: Kit) -> None:
 
 
 def skip_makes_a_parked_head_dead(kit: Kit) -> None:
-    """An operator can skip the parked head of an ordered partition: it is dead, the next one goes (§6; base.py)."""
+    """Skipping an ordered partition's parked head dead-letters it and releases the next task (§6; base.py)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     kit.publish("B", partition="!x")
@@ -347,7 +347,7 @@ def skip_makes_a_parked_head_dead(kit: Kit) -> None:
 
 
 def parked_partition_leaves_nothing_behind(kit: Kit) -> None:
-    """A partition whose last task ended while it was parked is gone (§6)."""
+    """A partition is removed when its last task finishes while parked (§6)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     kit.publish("B", partition="x", limit=ONE)
@@ -369,14 +369,14 @@ def replay_into_a_full_key_parks(kit: Kit) -> None:
 
 
 def parked_tasks_return_by_turns_between_partitions(kit: Kit) -> None:
-    """Parallel partitions that share a full key take turns at its slots, whoever published first and most (§6, §8)."""
+    """Parallel partitions that share a full key take turns at its slots, regardless of enqueue order (§6, §8)."""
     kit.publish(*names("a", 6), partition="a", limit=ONE)
     kit.publish(*names("b", 3), partition="b", limit=ONE)
     assert kit.work_off(n=9) == ["a1", "b1", "a2", "b2", "a3", "b3", "a4", "a5", "a6"]
 
 
 def parked_tasks_return_by_weight(kit: Kit) -> None:
-    """The turns at a key's slots know the partitions' weights (§6)."""
+    """Partitions share a key's slots in proportion to their weights (§6)."""
     occupy(kit, ONE)
     kit.publish(*names("a", 6), partition="a", weight=2, limit=ONE)
     kit.publish(*names("b", 3), partition="b", limit=ONE)
@@ -385,7 +385,7 @@ def parked_tasks_return_by_weight(kit: Kit) -> None:
 
 
 def parked_late_comer_gets_its_turn_and_no_more(kit: Kit) -> None:
-    """A partition that comes to a full key late neither waits for all before it nor catches up (§6)."""
+    """A partition that joins a full key late neither waits for the whole backlog nor catches up (§6)."""
     occupy(kit, ONE)
     kit.publish(*names("a", 4), partition="a", limit=ONE)
     kit.ack("running")
@@ -399,7 +399,7 @@ def parked_late_comer_gets_its_turn_and_no_more(kit: Kit) -> None:
 
 
 def parked_partition_returns_in_its_order(kit: Kit) -> None:
-    """A task that is parked after a later one of its partition still goes before it (§6, §8)."""
+    """Parked tasks keep their order within a partition, regardless of which was parked first (§6, §8)."""
     kit.publish("A1", "A2", partition="a", limit=ONE)
     assert kit.claim(9) == ["A1"]
     kit.settle("A1", Retry(5 * SECOND))
@@ -412,7 +412,7 @@ def parked_partition_returns_in_its_order(kit: Kit) -> None:
 
 
 def parked_head_is_overtaken_by_a_more_urgent_task(kit: Kit) -> None:
-    """Inside a partition the sort key decides: a more urgent task is the head now, and nothing keeps it (§6)."""
+    """A higher-priority task replaces a parked head and is not blocked by that head's limit (§6)."""
     occupy(kit, ONE)
     kit.publish("A", partition="!x", limit=ONE)
     assert kit.claim(9) == []

@@ -1,4 +1,4 @@
-"""``Partition(max_running=N)``: how many of a parallel partition's tasks run at once (§6)."""
+"""``Partition(max_running=N)``: the concurrency limit of a parallel partition (§6)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from taskmq.transport.base import Wait
 
 
 def partition_max_running_is_never_exceeded(kit: Kit) -> None:
-    """Of a parallel partition with max_running=N at most N tasks run, over all batches and workers (§6)."""
+    """A parallel partition with max_running=N runs at most N tasks, across all batches and workers (§6)."""
     kit.publish(*names("T", 6), partition="x", most=3)
     assert kit.claim(2, worker="one") == ["T1", "T2"]
     assert kit.claim(9, worker="two") == ["T3"]
@@ -20,7 +20,7 @@ def partition_max_running_is_never_exceeded(kit: Kit) -> None:
 
 
 def partition_max_running_stops_nobody_else(kit: Kit) -> None:
-    """A full partition leaves the workers to the rest of its queue and to other queues (§6, §8)."""
+    """A full partition does not block the rest of its queue or other queues (§6, §8)."""
     kit.publish(*names("X", 3), partition="x", most=1, priority=9)
     kit.publish(*names("Y", 2), partition="y")
     kit.publish("plain")
@@ -29,7 +29,7 @@ def partition_max_running_stops_nobody_else(kit: Kit) -> None:
 
 
 def partition_max_running_is_freed_by_every_end(kit: Kit) -> None:
-    """Ack, retry, defer, hand-back, death and a lost lease each free a place, once; places are kept in line (§6)."""
+    """Ack, retry, defer, yield, dead-lettering and lease expiry each free one slot and preserve order (§6)."""
     kit.publish("A", "B", "C", partition="x", most=1, max_attempts=99)
     ends: list[Callable[[], object]] = [
         *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases),
@@ -46,7 +46,7 @@ def partition_max_running_is_freed_by_every_end(kit: Kit) -> None:
 
 
 def partition_max_running_survives_lost_leases(kit: Kit) -> None:
-    """A dead worker's tasks free their places when their leases end, so the next claim has room (§6, §2)."""
+    """A dead worker's slots are freed when its leases expire, in time for the next claim (§6, §2)."""
     kit.publish(*names("T", 4), partition="x", most=2, max_attempts=9)
     kit.claim(2)
     kit.advance(LEASE)
@@ -55,7 +55,7 @@ def partition_max_running_survives_lost_leases(kit: Kit) -> None:
 
 
 def partition_max_running_counts_a_retry_s_delay_as_free(kit: Kit) -> None:
-    """A task that waits for its retry holds no place (§6)."""
+    """A task that is waiting for a retry holds no slot (§6)."""
     kit.publish("A", "B", partition="x", most=1)
     kit.claim()
     kit.retry("A", delay=60)
@@ -63,7 +63,7 @@ def partition_max_running_counts_a_retry_s_delay_as_free(kit: Kit) -> None:
 
 
 def partition_max_running_travels_with_its_tasks(kit: Kit) -> None:
-    """The newest task that names a number sets it; one that names none keeps it (§11, as for the weight)."""
+    """The newest task that specifies max_running sets it; other tasks leave it unchanged (§11, as for the weight)."""
     kit.publish("A", partition="x", most=1)
     kit.publish("B", "C", "D", partition="x")
     assert kit.claim(9) == ["A"]
@@ -77,7 +77,7 @@ def partition_max_running_travels_with_its_tasks(kit: Kit) -> None:
 
 
 def partition_max_running_of_a_delayed_task_is_set_when_it_is_due(kit: Kit) -> None:
-    """A task that is not in line yet changes nothing of its partition (§11)."""
+    """A delayed task does not change its partition's max_running until it is due (§11)."""
     kit.publish("A", "B", "C", partition="x", most=1)
     kit.publish("later", partition="x", most=3, delay=10)
     assert kit.claim(9, lease=3600) == ["A"]
@@ -86,7 +86,7 @@ def partition_max_running_of_a_delayed_task_is_set_when_it_is_due(kit: Kit) -> N
 
 
 def partition_max_running_comes_back_with_a_replay(kit: Kit) -> None:
-    """A replayed task brings what it was published with (§11, §2)."""
+    """A replayed task restores the max_running that it was enqueued with (§11, §2)."""
     kit.publish("A", partition="x", most=1)
     kit.claim()
     kit.die("A")
@@ -100,7 +100,7 @@ def partition_max_running_comes_back_with_a_replay(kit: Kit) -> None:
 
 
 def partition_max_running_is_shown(kit: Kit) -> None:
-    """A partition shows its number; None where there is none (base.py, PartitionInfo)."""
+    """A partition reports its max_running, or None if it has no limit (base.py, PartitionInfo)."""
     kit.publish("A", partition="x", most=4)
     kit.publish("B", partition="y")
     shown = [(info.code, info.max_running) for info in kit.store.partitions("q")]
@@ -108,7 +108,7 @@ def partition_max_running_is_shown(kit: Kit) -> None:
 
 
 def partition_max_running_is_forgotten_with_its_partition(kit: Kit) -> None:
-    """An empty partition leaves nothing behind, its number neither (§6)."""
+    """An empty partition is removed together with its max_running (§6)."""
     kit.publish("A", partition="x", most=1)
     assert kit.work_off() == ["A"]
     kit.publish("B", "C", partition="x")
@@ -116,7 +116,7 @@ def partition_max_running_is_forgotten_with_its_partition(kit: Kit) -> None:
 
 
 def partition_max_running_is_each_partition_s_own(kit: Kit) -> None:
-    """Two partitions, and two of one code in two queues, count apart (§6, §1)."""
+    """Each partition has its own count, even if another queue uses the same code (§6, §1)."""
     kit.publish(*names("x", 3), partition="x", most=1)
     kit.publish(*names("y", 3), partition="y", most=2)
     kit.publish(*names("z", 3), queue="other", partition="x", most=2)
@@ -137,7 +137,7 @@ def partition_max_running_bounds_a_batch_as_singles(kit: Kit) -> None:
 
 
 def partition_max_running_costs_no_turn(kit: Kit) -> None:
-    """A partition that has room again joins now: it neither catches up nor waits its missed turns out (§6)."""
+    """A partition that has a free slot again neither catches up on missed turns nor is penalized for them (§6)."""
     kit.publish(*names("x", 5), partition="x", most=1)
     kit.publish(*names("y", 9), partition="y")
     assert kit.claim(5) == ["x1", "y1", "y2", "y3", "y4"]
@@ -155,7 +155,7 @@ def partition_max_running_makes_waiting_tasks_no_work(kit: Kit) -> None:
 
 
 def partition_max_running_holds_in_an_aging_queue(kit: Kit) -> None:
-    """In an aging queue, too, a full partition is passed over and its order kept (§6, §4)."""
+    """In an aging queue, a full partition is skipped and keeps its order (§6, §4)."""
     kit.configure(order="aging")
     kit.publish(*names("x", 3), partition="x", most=1)
     kit.publish(*names("y", 2), partition="y")
@@ -176,7 +176,7 @@ def partition_max_running_is_exact_across_stores(kit: Kit) -> None:
 
 
 def partition_max_running_raised_by_a_parked_task_makes_room(kit: Kit) -> None:
-    """A number that comes with a task which is parked at once is set like any other: there is room now (§6, §11)."""
+    """A task that raises max_running does so even if it is parked as soon as it is enqueued (§6, §11)."""
     occupy(kit, Limit("k", 1), "other")
     kit.publish("A", "B", partition="x", most=1)
     assert kit.claim(9) == ["A"]
@@ -185,7 +185,7 @@ def partition_max_running_raised_by_a_parked_task_makes_room(kit: Kit) -> None:
 
 
 def partition_max_running_lowered_by_a_parked_task_is_no_work(kit: Kit) -> None:
-    """A partition that such a task has filled gives ``wait`` nothing to return for (base.py, wait)."""
+    """``wait`` ignores a partition that is full because a parked task lowered its max_running (base.py, wait)."""
     occupy(kit, Limit("k", 1), "other")
     kit.publish("A", "B", partition="x", most=2)
     assert kit.claim(lease=3600) == ["A"]

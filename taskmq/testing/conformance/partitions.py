@@ -24,7 +24,7 @@ def reserve_keeps_priority_then_publish_order_in_a_partition(kit: Kit) -> None:
 
 
 def reserve_takes_any_number_of_a_parallel_partition(kit: Kit) -> None:
-    """Any number of a parallel partition's tasks run at once (§6)."""
+    """Any number of a parallel partition's tasks run concurrently (§6)."""
     _fill(kit, 20, "x")
     assert kit.claim(20) == names("x ", 20)
 

@@ -1,4 +1,7 @@
-"""The retry budget under lost leases, and poison: what kills its workers cannot go round for ever (§2)."""
+"""Expired leases consume the retry budget, and a task that keeps killing its worker is dead-lettered (§2).
+
+An expired lease is *blamed* if the task had started, or is assumed to have started.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ def _lose_alone(kit: Kit, name: str, times: int, *, started: bool = False) -> No
 
 
 def lost_leases_consume_the_retry_budget(kit: Kit) -> None:
-    """The retry budget binds: blamed expiries are attempts, and after the last one the task is dead (§2)."""
+    """Each blamed lease expiry consumes an attempt, and the task is dead after the last one (§2)."""
     kit.publish("A", max_attempts=3)
     _lose_alone(kit, "A", 2)
     assert kit.state("A") is TaskState.QUEUED
@@ -46,7 +49,7 @@ def lost_only_attempt_is_never_repeated(kit: Kit) -> None:
 
 
 def lost_task_that_never_started_keeps_its_last_attempt(kit: Kit) -> None:
-    """A last attempt is marked before it starts, so a task that was lost without a mark runs later (§2)."""
+    """A last attempt is marked before it starts, so a lost task without that mark runs later (§2)."""
     kit.publish("A", "B", max_attempts=1)
     kit.publish("!x", partition="!x", max_attempts=2)
     kit.claim(3)
@@ -67,7 +70,7 @@ def ten_blamed_expiries_are_poison(kit: Kit) -> None:
 
 
 def ten_expiries_within_a_budget_of_ten_are_the_budget(kit: Kit) -> None:
-    """A budget of ten binds before poison does (§2)."""
+    """With a budget of ten, the task exhausts its budget before it is classified as poison (§2)."""
     kit.publish("A", max_attempts=10)
     _lose_alone(kit, "A", 10, started=True)
     assert (kit.state("A"), kit.info("A").reason) == (TaskState.FAILED, "max_attempts")
@@ -88,7 +91,7 @@ def hundred_expiries_of_any_kind_are_poison(kit: Kit) -> None:
 
 
 def hand_backs_are_never_poison(kit: Kit) -> None:
-    """Hand-backs never count: neither as attempts nor as expiries (§2)."""
+    """Yields count neither as attempts nor as expired leases (§2)."""
     kit.publish("A", max_attempts=1)
     for _ in range(120):
         kit.claim()
@@ -97,7 +100,7 @@ def hand_backs_are_never_poison(kit: Kit) -> None:
 
 
 def rest_of_a_run_is_never_poison(kit: Kit) -> None:
-    """Going back as the rest of a run never counts (§2)."""
+    """Being requeued with the rest of a run never counts towards poison detection (§2)."""
     kit.publish("A", max_attempts=1000, partition="!x")
     kit.publish("B", max_attempts=1, partition="!x")
     for _ in range(110):
@@ -107,7 +110,7 @@ def rest_of_a_run_is_never_poison(kit: Kit) -> None:
 
 
 def retries_are_never_poison(kit: Kit) -> None:
-    """A task that fails by itself and never loses its lease has its whole budget (§2)."""
+    """A task that fails without losing its lease can use its whole retry budget (§2)."""
     kit.publish("A", max_attempts=300)
     for _ in range(120):
         kit.claim()
@@ -116,7 +119,7 @@ def retries_are_never_poison(kit: Kit) -> None:
 
 
 def poison_spares_its_neighbours(kit: Kit) -> None:
-    """A poison task takes nobody along: what was claimed with it ends as usual (§2)."""
+    """Tasks claimed together with a poison task finish normally (§2)."""
     wanted = names("N", 5)
     kit.publish("poison", priority=1, max_attempts=50)
     kit.publish(*wanted, max_attempts=1)

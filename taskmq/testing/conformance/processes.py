@@ -53,7 +53,7 @@ def processes_share_keys(kit: Kit) -> None:
 
 @needs("shared")
 def processes_share_limits(kit: Kit) -> None:
-    """max_running holds over several processes that claim at once (§8, §10.6)."""
+    """max_running holds over several processes that claim concurrently (§8, §10.6)."""
     kit.configure(max_running=5)
     kit.publish(*names("T", 40))
 

@@ -1,4 +1,4 @@
-"""What a running task says of its progress (base.py, Renewal; state.py, Progress)."""
+"""Progress reports from running tasks (base.py, Renewal; state.py, Progress)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def _say(kit: Kit, name: str, progress: Progress | None) -> None:
 
 
 def progress_is_shown_while_a_task_runs(kit: Kit) -> None:
-    """The news of a heartbeat are seen with the task; without any there is none (base.py, Renewal)."""
+    """A task shows the progress sent with a heartbeat, and none before the first report (base.py, Renewal)."""
     kit.publish("A")
     kit.claim()
     kit.start("A")
@@ -25,7 +25,7 @@ def progress_is_shown_while_a_task_runs(kit: Kit) -> None:
 
 
 def progress_stays_until_there_are_news(kit: Kit) -> None:
-    """A renewal without news changes nothing; later news replace the earlier as a whole (base.py, Renewal)."""
+    """A renewal without progress keeps the last report; a new report replaces it entirely (base.py, Renewal)."""
     kit.publish("A")
     kit.claim()
     _say(kit, "A", HALF)
@@ -36,7 +36,7 @@ def progress_stays_until_there_are_news(kit: Kit) -> None:
 
 
 def progress_keeps_what_was_said(kit: Kit) -> None:
-    """Counts, fractions, an unknown total and a note of any text come back as they were said (state.py, Progress)."""
+    """Counts, fractions, an unknown total and any note are returned unchanged (state.py, Progress)."""
     said = [Progress(0), Progress(0.25, 1.0), Progress(2**53, 2**53), Progress(3, None, "é🙂'\"\\\n" * 36), Progress(7)]
     for number, progress in enumerate(said):
         kit.publish(f"T{number}")
@@ -46,7 +46,7 @@ def progress_keeps_what_was_said(kit: Kit) -> None:
 
 
 def progress_is_told_apart_in_one_call(kit: Kit) -> None:
-    """Each task of one extend has its own news (base.py, Extend)."""
+    """One extend call stores separate progress for each task (base.py, Extend)."""
     kit.publish("A", "B", "C")
     kit.claim(3)
     _say(kit, "A", Progress(1))
@@ -55,7 +55,7 @@ def progress_is_told_apart_in_one_call(kit: Kit) -> None:
 
 
 def progress_begins_anew_with_the_next_claim(kit: Kit) -> None:
-    """The next execution starts without its predecessor's progress (state.py, TaskInfo)."""
+    """A new attempt starts without the previous attempt's progress (state.py, TaskInfo)."""
     kit.publish("A", max_attempts=9)
     ways: list[Callable[[], object]] = [
         *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases),
@@ -70,7 +70,7 @@ def progress_begins_anew_with_the_next_claim(kit: Kit) -> None:
 
 
 def progress_of_the_last_execution_stays_on_record(kit: Kit) -> None:
-    """An ended task still shows what its last execution said of itself, however it ended (state.py, TaskInfo)."""
+    """A finished task keeps the progress of its last attempt, whatever the outcome (state.py, TaskInfo)."""
 
     def lose() -> None:
         kit.lose_leases()
@@ -94,7 +94,7 @@ def progress_of_the_last_execution_stays_on_record(kit: Kit) -> None:
 
 
 def progress_is_taken_from_the_holder_only(kit: Kit) -> None:
-    """A stale worker's news change nothing (§1)."""
+    """Progress from a stale worker is ignored (§1)."""
     kit.publish("A", max_attempts=9)
     kit.claim()
     stale = kit.delivery("A")
@@ -106,7 +106,7 @@ def progress_is_taken_from_the_holder_only(kit: Kit) -> None:
 
 
 def progress_is_gone_after_a_replay(kit: Kit) -> None:
-    """A replayed task starts its new life without the old one's progress (§2)."""
+    """Replaying a task clears its progress (§2)."""
     kit.publish("A")
     kit.claim()
     _say(kit, "A", HALF)
@@ -116,7 +116,7 @@ def progress_is_gone_after_a_replay(kit: Kit) -> None:
 
 
 def progress_starts_nothing(kit: Kit) -> None:
-    """News alone do not mark a task started: that is said by itself (base.py, Renewal)."""
+    """Reporting progress does not mark a task as started (base.py, Renewal)."""
     kit.publish("A")
     kit.claim()
     kit.renew("A", started=False, progress=HALF)
@@ -125,7 +125,7 @@ def progress_starts_nothing(kit: Kit) -> None:
 
 @needs("shared")
 def progress_is_seen_by_everybody(kit: Kit) -> None:
-    """Another process sees a task's progress at once (base.py, Inspect)."""
+    """Progress is immediately visible to other processes (base.py, Inspect)."""
     other = kit.open()
     kit.publish("A")
     kit.claim()

@@ -1,4 +1,4 @@
-"""Publish: what is stored, in which order, and that nothing is changed on the way."""
+"""Enqueueing: tasks are stored in order and delivered unchanged."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq.transport.base import PUBLISH_BATCH
 
 
 def publish_returns_a_receipt_for_each_message_in_order(kit: Kit) -> None:
-    """A publish answers each message with its task's id, in order (base.py)."""
+    """``publish`` returns a receipt with the task id for each message, in order (base.py)."""
     receipts = kit.publish("A", "B", "C")
     assert [kit.name(receipt.id) for receipt in receipts] == ["A", "B", "C"]
     assert [receipt.duplicate for receipt in receipts] == [False, False, False]
@@ -27,12 +27,12 @@ def publish_makes_a_task_queued(kit: Kit) -> None:
 
 
 def publish_of_nothing_is_harmless(kit: Kit) -> None:
-    """An empty batch has an empty answer (base.py)."""
+    """An empty batch returns no receipts (base.py)."""
     assert kit.publish_all([]) == []
 
 
 def publish_takes_a_full_batch_in_order(kit: Kit) -> None:
-    """A batch as large as one publish may be is stored in its order (defaults.md, §4)."""
+    """A batch of the maximum size is stored in order (defaults.md, §4)."""
     wanted = names("T", PUBLISH_BATCH)
     kit.publish(*wanted)
     assert kit.claim(PUBLISH_BATCH) == wanted
@@ -63,7 +63,7 @@ def publish_keeps_queues_apart_by_their_very_names(kit: Kit) -> None:
 
 
 def publish_takes_every_character_of_a_name(kit: Kit) -> None:
-    """Names of 128 characters of ``A-Za-z0-9_.:/-`` are names (§8)."""
+    """A name can have 128 characters from ``A-Za-z0-9_.:/-`` (§8)."""
     queue = "A-z.0_9:/" + "q" * 119
     handler = "h/" + "0" * 126
     kit.publish("A", queue=queue, handler=handler)
@@ -72,14 +72,14 @@ def publish_takes_every_character_of_a_name(kit: Kit) -> None:
 
 
 def publish_takes_braces_in_a_name(kit: Kit) -> None:
-    """Braces are characters of names, too; a cluster may refuse them (§8)."""
+    """Names can contain braces, although a cluster may reject them (§8)."""
     kit.publish("A", queue="{mail}", handler="a{b}")
     assert kit.claim(1, "{mail}") == ["A"]
     assert (kit.delivery("A").queue, kit.delivery("A").handler) == ("{mail}", "a{b}")
 
 
 def publish_takes_the_longest_codes_and_keys(kit: Kit) -> None:
-    """Partition codes of 255 bytes and keys of 512 bytes of any text are kept whole and told apart by the last (§8)."""
+    """255-byte partition codes and 512-byte keys are stored whole and compared up to the last byte (§8)."""
     code, key = "é" * 126 + "ab", "🙂" * 127 + "abc"
     assert (len(code.encode()), len(key.encode())) == (254, 511)
     for number, end in enumerate("xy"):
@@ -126,7 +126,7 @@ def publish_delivers_what_was_given(kit: Kit) -> None:
 
 
 def publish_resolves_times_by_the_store_clock(kit: Kit) -> None:
-    """Durations count from the store's now; absolute times stay as they are (§9)."""
+    """Durations count from the store's current time, and absolute times are unchanged (§9)."""
     at = kit.now + 20 * SECOND
     kit.publish("relative", delay=10, deadline=30)
     kit.publish("absolute", run_after=Moment(at, relative=False))

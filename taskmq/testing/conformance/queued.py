@@ -1,4 +1,4 @@
-"""``max_queued``: how many tasks may wait in a queue, and what a publish beyond it gets (§8)."""
+"""``max_queued``: the limit on waiting tasks in a queue, and how enqueues beyond it are rejected (§8)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 
 
 def _full(kit: Kit, *messages: Message) -> QueueFull:
-    """Publish this batch into a queue that has no room for it; the refusal."""
+    """Enqueue a batch that does not fit in its queue, and return the QueueFull error."""
     try:
         kit.publish_all(messages)
     except QueueFull as refusal:
@@ -19,7 +19,7 @@ def _full(kit: Kit, *messages: Message) -> QueueFull:
 
 
 def _room(kit: Kit, queue: str = "q", most: int = 9) -> int:
-    """How many tasks the queue still takes; fills it."""
+    """Fill the queue and return how many tasks it accepted."""
     for number in range(most):
         try:
             kit.publish(f"filler {kit.now} {number}", queue=queue, delay=3600)
@@ -29,7 +29,7 @@ def _room(kit: Kit, queue: str = "q", most: int = 9) -> int:
 
 
 def publish_beyond_max_queued_is_refused(kit: Kit) -> None:
-    """A publish above max_queued is QueueFull, which says of what; nothing is stored (§8; base.py)."""
+    """An enqueue beyond max_queued raises QueueFull, which names the queue, and stores nothing (§8; base.py)."""
     kit.configure(max_queued=2)
     kit.publish("A", "B")
     refusal = _full(kit, kit.message("C"))
@@ -39,7 +39,7 @@ def publish_beyond_max_queued_is_refused(kit: Kit) -> None:
 
 
 def publish_refuses_a_batch_that_does_not_fit_as_a_whole(kit: Kit) -> None:
-    """Of a batch that does not fit nothing is stored, not even what would fit (§8; base.py: all or none)."""
+    """If a batch does not fit, none of its tasks is stored (§8; base.py: all or none)."""
     kit.configure(max_queued=3)
     kit.publish("A")
     _full(kit, *(kit.message(name) for name in "BCD"))
@@ -49,7 +49,7 @@ def publish_refuses_a_batch_that_does_not_fit_as_a_whole(kit: Kit) -> None:
 
 
 def publish_refuses_a_batch_for_one_full_queue_of_several(kit: Kit) -> None:
-    """One full queue refuses the messages for the other queues of the batch, too (base.py: all or none)."""
+    """One full queue rejects the whole batch, including messages for other queues (base.py: all or none)."""
     kit.configure("full", max_queued=1)
     kit.publish("A", queue="full")
     refusal = _full(kit, kit.message("B", "free"), kit.message("C", "full"))
@@ -58,7 +58,7 @@ def publish_refuses_a_batch_for_one_full_queue_of_several(kit: Kit) -> None:
 
 
 def publish_counts_every_task_that_waits(kit: Kit) -> None:
-    """Scheduled, queued, retrying, parked, blocked, paused and held-up tasks all wait, and count (§8)."""
+    """Scheduled, queued, retrying, parked, blocked, paused and held tasks all count towards max_queued (§8)."""
     kit.publish("retrying", "blocked", partition="x", max_attempts=9)
     kit.claim(2)
     kit.retry("retrying", delay=3600)
@@ -72,7 +72,7 @@ def publish_counts_every_task_that_waits(kit: Kit) -> None:
 
 
 def publish_counts_nothing_that_is_in_hands_or_over(kit: Kit) -> None:
-    """Tasks in workers' hands and ended ones take no room (§8)."""
+    """In-flight and finished tasks do not count towards max_queued (§8)."""
     kit.configure(max_queued=3)
     kit.publish("done", "dead", "running")
     kit.claim(3)
@@ -84,7 +84,7 @@ def publish_counts_nothing_that_is_in_hands_or_over(kit: Kit) -> None:
 
 
 def publish_finds_the_room_that_claims_make(kit: Kit) -> None:
-    """Each claimed task makes room for one more, at once (§8)."""
+    """Each claimed task makes room for one more immediately (§8)."""
     kit.configure(max_queued=2)
     kit.publish("A", "B")
     kit.claim()
@@ -94,7 +94,7 @@ def publish_finds_the_room_that_claims_make(kit: Kit) -> None:
 
 
 def publish_finds_the_room_of_expired_tasks(kit: Kit) -> None:
-    """What a claim or housekeeping has expired makes room (§8, §2)."""
+    """Tasks expired by a claim or by maintenance no longer count towards max_queued (§8, §2)."""
     kit.configure(max_queued=2)
     kit.publish("A", "B", expires=5)
     kit.advance(5)
@@ -103,7 +103,7 @@ def publish_finds_the_room_of_expired_tasks(kit: Kit) -> None:
 
 
 def publish_counts_what_came_back(kit: Kit) -> None:
-    """What is handed back, retried or lost waits again and takes room again (§8)."""
+    """Yielded, retried and lost tasks count towards max_queued again (§8)."""
     kit.configure(max_queued=3)
     kit.publish("A", "B", "C", max_attempts=9)
     kit.claim_one_by_one(3)
@@ -114,7 +114,7 @@ def publish_counts_what_came_back(kit: Kit) -> None:
 
 
 def max_queued_refuses_nobody_who_comes_back(kit: Kit) -> None:
-    """A gate never loses a claimed task: retries, hand-backs, lost leases and replays enter a full queue (§8)."""
+    """A full queue still accepts retries, yields, tasks with expired leases, and replays (§8)."""
     kit.configure(max_queued=1)
     for number, end in enumerate(_ways_back(kit)):
         kit.store.flush()
@@ -138,7 +138,7 @@ def _ways_back(kit: Kit) -> list[Callable[[], object]]:
 
 
 def max_queued_knows_duplicates_before_it_counts(kit: Kit) -> None:
-    """A known key is answered though the queue is full: nothing new is to be stored (§7, §8)."""
+    """A duplicate gets a receipt even if the queue is full, because nothing new is stored (§7, §8)."""
     kit.configure(max_queued=1)
     (first,) = kit.publish("A", key="k")
     (again,) = kit.publish("B", key="k")
@@ -147,7 +147,7 @@ def max_queued_knows_duplicates_before_it_counts(kit: Kit) -> None:
 
 
 def max_queued_lets_a_publish_be_sent_again(kit: Kit) -> None:
-    """A publish whose answer was lost may be sent again though its tasks have filled the queue (base.py, publish)."""
+    """An enqueue whose response was lost can be repeated even if its tasks filled the queue (base.py, publish)."""
     kit.configure(max_queued=2)
     batch = [kit.message("A"), kit.message("B")]
     kit.publish_all(batch)
@@ -155,7 +155,7 @@ def max_queued_lets_a_publish_be_sent_again(kit: Kit) -> None:
 
 
 def max_queued_counts_only_what_is_new_in_a_batch(kit: Kit) -> None:
-    """Duplicates, of the store or inside the batch, take no room in it (§7, §8)."""
+    """Duplicates of stored tasks, or within the batch, do not count towards max_queued (§7, §8)."""
     kit.configure(max_queued=3)
     kit.publish("A", key="a")
     batch = [kit.message(name, key=key) for name, key in (("A2", "a"), ("B", "b"), ("B2", "b"), ("C", None))]
@@ -165,7 +165,7 @@ def max_queued_counts_only_what_is_new_in_a_batch(kit: Kit) -> None:
 
 
 def max_queued_comes_after_a_conflict(kit: Kit) -> None:
-    """A key with other content conflicts, full or not: sending again later would not help (§7)."""
+    """A key conflict takes precedence over QueueFull, because retrying later would not help (§7)."""
     kit.configure(max_queued=1)
     kit.publish("A", key="k")
     try:
@@ -178,7 +178,7 @@ def max_queued_comes_after_a_conflict(kit: Kit) -> None:
 
 
 def max_queued_keeps_no_key_of_what_it_refused(kit: Kit) -> None:
-    """A refused message has left nothing: its key is free for other content (§7, §8)."""
+    """A rejected message does not reserve its idempotency key (§7, §8)."""
     kit.configure(max_queued=1)
     kit.publish("A")
     _full(kit, kit.message("B", key="k", args=[1]))
@@ -187,7 +187,7 @@ def max_queued_keeps_no_key_of_what_it_refused(kit: Kit) -> None:
 
 
 def max_queued_may_change_at_any_time(kit: Kit) -> None:
-    """Lowered, it refuses until enough have left; what waits stays; raised or removed, it lets in at once (§8)."""
+    """Lowering max_queued keeps waiting tasks but rejects new ones; raising it takes effect immediately (§8)."""
     kit.publish(*names("T", 5))
     kit.configure(max_queued=3)
     assert _full(kit, kit.message("X")).queued == 5
@@ -203,7 +203,7 @@ def max_queued_may_change_at_any_time(kit: Kit) -> None:
 
 
 def max_queued_is_each_queue_s_own(kit: Kit) -> None:
-    """A full queue refuses nobody else's publish (§8)."""
+    """A full queue does not affect enqueues to other queues (§8)."""
     kit.configure("a", max_queued=1)
     kit.publish("A", queue="a")
     kit.publish("B", "C", queue="b")

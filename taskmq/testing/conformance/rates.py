@@ -1,4 +1,4 @@
-"""``rate``: how many tasks of a queue may start in a time (§8). A token is taken at the claim and not returned."""
+"""``rate``: how many of a queue's tasks may start per period (§8). Each claim takes a token that is not returned."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def _tasks(kit: Kit, count: int = 40, **options: object) -> None:
 
 
 def rate_lets_its_burst_start_at_once(kit: Kit) -> None:
-    """``"100/s"`` has burst 100: so many start at once, and no more (§8)."""
+    """``"100/s"`` has a burst of 100: exactly that many tasks can start immediately (§8)."""
     kit.configure(rate="100/s")
     _tasks(kit, 120)
     assert len(kit.claim(120)) == 100
@@ -34,7 +34,7 @@ def rate_refills_evenly(kit: Kit) -> None:
 
 
 def rate_counts_by_the_minute_and_the_hour(kit: Kit) -> None:
-    """A bucket of 6 a minute gives one in ten seconds after its burst, of 2 an hour one in half an hour (§8)."""
+    """After the burst, 6 per minute allows one start every 10 s, and 2 per hour one every 30 minutes (§8)."""
     for queue, rate, burst, pause in (
         ("m", Rate(count=6, per=60.0), 6, 10.0),
         ("h", Rate(count=2, per=3600.0), 2, 1800.0),
@@ -49,7 +49,7 @@ def rate_counts_by_the_minute_and_the_hour(kit: Kit) -> None:
 
 
 def rate_loses_and_makes_no_fraction_of_a_token(kit: Kit) -> None:
-    """However oddly claims fall, exactly burst + count·time start in the long run (§8)."""
+    """However irregular the claims, exactly burst + count·time tasks start in the long run (§8)."""
     kit.configure(rate=Rate(count=3, per=1.0))
     _tasks(kit, 40)
     started = 0
@@ -60,7 +60,7 @@ def rate_loses_and_makes_no_fraction_of_a_token(kit: Kit) -> None:
 
 
 def rate_burst_may_be_smaller_than_its_count(kit: Kit) -> None:
-    """A burst of 2 lets two start at once, however long nothing did (§8; queue.py, Rate)."""
+    """A burst of 2 lets only two tasks start immediately, however long the queue was idle (§8; queue.py, Rate)."""
     kit.configure(rate=Rate(count=10, per=1.0, burst=2))
     _tasks(kit)
     assert len(kit.claim(9)) == 2
@@ -71,7 +71,7 @@ def rate_burst_may_be_smaller_than_its_count(kit: Kit) -> None:
 
 
 def rate_burst_may_be_larger_than_its_count(kit: Kit) -> None:
-    """A burst of 8 at 2/s lets eight start at once, then two a second (§8; queue.py, Rate)."""
+    """A burst of 8 at 2/s lets eight start immediately, then two a second (§8; queue.py, Rate)."""
     kit.configure(rate=Rate(count=2, per=1.0, burst=8))
     _tasks(kit)
     assert len(kit.claim(20)) == 8
@@ -80,7 +80,7 @@ def rate_burst_may_be_larger_than_its_count(kit: Kit) -> None:
 
 
 def rate_saves_no_more_than_its_burst(kit: Kit) -> None:
-    """A bucket is full when it is full: an idle hour brings one burst (§8)."""
+    """An idle hour accumulates only one burst of tokens (§8)."""
     kit.configure(rate=Rate(count=3, per=1.0))
     _tasks(kit)
     assert len(kit.claim(9)) == 3
@@ -109,7 +109,7 @@ def rate_counts_followers(kit: Kit) -> None:
 
 
 def rate_takes_back_no_token(kit: Kit) -> None:
-    """However a delivery ends, its token is spent: the next start needs another (§8)."""
+    """No outcome returns a delivery's token, so the next start needs a new one (§8)."""
     ends: list[Callable[[], object]] = [
         *(lambda: kit.ack("T1"), lambda: kit.retry("T1"), lambda: kit.defer("T1", 0), lambda: kit.hand_back("T1")),
         *(lambda: kit.die("T1"), lambda: kit.cancel("T1"), lambda: kit.lose_leases()),
@@ -124,7 +124,7 @@ def rate_takes_back_no_token(kit: Kit) -> None:
 
 
 def rate_costs_nothing_where_nothing_starts(kit: Kit) -> None:
-    """Empty claims, other queues' tasks, expired and paused ones take no token (§8)."""
+    """Empty claims, other queues' tasks, and expired or paused tasks take no token (§8)."""
     kit.configure(rate=Rate(count=2, per=3600.0))
     for _ in range(5):
         assert kit.claim(9) == []
@@ -141,7 +141,7 @@ def rate_costs_nothing_where_nothing_starts(kit: Kit) -> None:
 
 
 def rate_stops_no_other_queue(kit: Kit) -> None:
-    """A queue without tokens leaves the places of a batch to others, and its urgent head makes no band (§8, §5.1)."""
+    """A queue without tokens lets other queues fill the batch and does not raise the priority level (§8, §5.1)."""
     kit.configure("a", rate=Rate(count=1, per=3600.0))
     kit.publish(*names("a", 3), queue="a", priority=9)
     kit.publish(*names("b", 3), queue="b")
@@ -149,7 +149,7 @@ def rate_stops_no_other_queue(kit: Kit) -> None:
 
 
 def rate_goes_with_max_running(kit: Kit) -> None:
-    """Both gates hold: a task starts with a token and a place (§8)."""
+    """With both a rate and max_running, a task needs a token and a slot to start (§8)."""
     kit.configure(rate=Rate(count=5, per=3600.0), max_running=2)
     _tasks(kit)
     assert kit.claim(9) == ["T1", "T2"]
@@ -162,7 +162,7 @@ def rate_goes_with_max_running(kit: Kit) -> None:
 
 
 def rate_tells_when_the_next_start_is_allowed(kit: Kit) -> None:
-    """An empty claim says when a token is there, and so does the queue; None means now (base.py)."""
+    """Empty claims and queue statistics report when the next token is available; None means now (base.py)."""
     kit.configure(rate=Rate(count=4, per=60.0))
     _tasks(kit)
     assert kit.stats().next_start_at is None
@@ -186,7 +186,7 @@ def rate_makes_waiting_tasks_no_work_until_a_token_is_there(kit: Kit) -> None:
 
 
 def rate_that_is_new_starts_full(kit: Kit) -> None:
-    """Another rate begins with a full bucket; the same one, given again, keeps what it has (§8)."""
+    """A changed rate starts with a full bucket; setting the same rate again keeps the current tokens (§8)."""
     kit.configure(rate=Rate(count=2, per=3600.0))
     _tasks(kit)
     assert kit.claim(9) == ["T1", "T2"]
@@ -201,7 +201,7 @@ def rate_that_is_new_starts_full(kit: Kit) -> None:
 
 
 def rate_is_shown(kit: Kit) -> None:
-    """A queue shows its rate as it was given, in words or not (base.py, QueueStats)."""
+    """A queue reports its rate in the form it was given, as a string or a Rate (base.py, QueueStats)."""
     kit.configure(rate=Rate(count=20, per=60.0))
     assert kit.stats().config.rate == Rate(count=20, per=60.0)
     kit.configure(rate=Rate(count=7, per=0.5, burst=3))
@@ -248,7 +248,7 @@ def rate_is_exact_across_stores(kit: Kit) -> None:
 
 @needs("durable")
 def rate_survives_a_restart(kit: Kit) -> None:
-    """A store that is opened again has no token that was spent (§8)."""
+    """Spent tokens stay spent when the store is reopened (§8)."""
     kit.configure(rate=Rate(count=2, per=3600.0))
     _tasks(kit)
     kit.claim(9)

@@ -30,7 +30,7 @@ def ack_stores_the_result(kit: Kit) -> None:
 
 
 def ack_without_a_result_stores_none(kit: Kit) -> None:
-    """No result is None, and so is the result null (outcome.py)."""
+    """A missing result and a null result are both stored as None (outcome.py)."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.ack("A")
@@ -77,7 +77,7 @@ def failures_are_kept_for_a_week(kit: Kit) -> None:
 
 
 def retention_of_the_task_overrides_the_default(kit: Kit) -> None:
-    """A task's own retention holds, however it ended (defaults.md)."""
+    """A task's own retention period applies, whatever its outcome (defaults.md)."""
     _finish(kit, "A", retention=60)
     kit.publish("B", retention=60)
     kit.claim()
@@ -91,7 +91,7 @@ def retention_of_the_task_overrides_the_default(kit: Kit) -> None:
 
 
 def retention_of_zero_keeps_nothing(kit: Kit) -> None:
-    """Retention 0: the record is gone with the end of the task (defaults.md)."""
+    """With a retention of 0, the record is deleted when the task finishes (defaults.md)."""
     _finish(kit, "A", retention=0)
     assert kit.look("A") is None
     assert kit.find() == []
@@ -111,7 +111,7 @@ def retention_counts_from_the_end(kit: Kit) -> None:
 
 
 def maintain_deletes_in_bounded_batches(kit: Kit) -> None:
-    """One maintain deletes at most its limit and says that there is more (base.py)."""
+    """One maintenance call deletes records up to its limit and reports that more remain (base.py)."""
     kit.publish(*names("T", 7), retention=1)
     kit.work_off(n=7)
     kit.advance(1)

@@ -1,4 +1,4 @@
-"""Retries: when, in which state, and what is remembered (§2)."""
+"""Retries: their timing, states and attempt history (§2)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def retry_in_an_ordered_partition_shows_the_same_states(kit: Kit) -> None:
 
 
 def retry_without_delay_is_available_at_once(kit: Kit) -> None:
-    """A retry without delay is QUEUED at once (§2)."""
+    """A retry without delay is QUEUED immediately (§2)."""
     kit.publish("A")
     kit.claim()
     kit.retry("A")
@@ -39,7 +39,7 @@ def retry_without_delay_is_available_at_once(kit: Kit) -> None:
 
 
 def retry_records_the_attempt(kit: Kit) -> None:
-    """The history tells of each failed attempt: number, epoch, worker, error, delay; traceback of the newest (§2)."""
+    """History has each failed attempt's number, epoch, worker, error and delay, and the newest traceback (§2)."""
     kit.publish("A")
     for number, worker in ((1, "w1"), (2, "w2")):
         kit.claim(worker=worker)
@@ -89,7 +89,7 @@ def retry_delays_its_own_task_only(kit: Kit) -> None:
 
 
 def retry_of_many_at_once_comes_back_complete(kit: Kit) -> None:
-    """Tasks retried together with different delays come back each at its time (§2)."""
+    """Tasks retried together with different delays each become due after their own delay (§2)."""
     wanted = [f"T{delay}" for delay in range(1, 21)]
     kit.publish(*wanted)
     kit.claim(20)
@@ -112,7 +112,7 @@ def retry_of_a_partition_without_one_is_a_retry(kit: Kit) -> None:
 
 
 def retry_keeps_its_partition_alive(kit: Kit) -> None:
-    """A partition whose task waits for a retry is still a partition (§6, §11)."""
+    """A partition is kept while one of its tasks waits for a retry (§6, §11)."""
     kit.publish("A", partition="x", weight=4)
     kit.claim()
     kit.retry("A", delay=10)

@@ -223,7 +223,7 @@ def runs_start_in_publish_order_for_every_prefetch(kit: Kit) -> None:
 
 
 def runs_of_two_workers_never_overlap(kit: Kit) -> None:
-    """At most one worker holds an ordered partition, however many ask for however much (§6)."""
+    """At most one worker holds an ordered partition, for any number of workers and any batch size (§6)."""
     kit.publish(*names("T", 30), partition="!x")
     done: list[str] = []
     for _ in range(30):

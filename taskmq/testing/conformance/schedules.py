@@ -1,6 +1,6 @@
-"""Schedules: a tick is one task, whoever decides it and however often (model.md §12).
+"""Schedules: each tick creates one task, however many workers evaluate it and however often (model.md §12).
 
-The clock begins at a full hour. ``_look`` is what a worker does when a schedule may be due.
+The clock starts on the hour. ``_look`` does the check that a worker makes when a schedule may be due.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ EACH_MINUTE, HOURLY = Cron("* * * * *"), Cron("0 * * * *")
 HORIZON = 3660 * SECOND
 TTL = 60 * SECOND
 _SPRING, _AUTUMN = 1_806_192_000 * SECOND, 1_824_940_800 * SECOND
-"""Midnight UTC of 28 March and 31 October 2027, when the clocks of Warsaw change an hour later."""
+"""Midnight UTC on 28 March and 31 October 2027, one hour before the clocks change in Warsaw."""
 
 
 def _definition(kit: Kit, trigger: Cron | Interval | Once = EACH_MINUTE, **options: Any) -> Definition:
@@ -48,7 +48,7 @@ def _look(store: Store, late: int = 0) -> None:
 
 
 def _ticks(kit: Kit, name: str = "s") -> list[float]:
-    """Seconds between now and the ticks that its tasks stand for, in order of their start."""
+    """Return the ticks of the schedule's tasks as sorted offsets from now, in seconds."""
     found = kit.store.find(Find(tag=f"schedule:{name}", limit=1000)).tasks
     assert all(task.tags == [f"schedule:{name}"] for task in found)
     return sorted((task.tick.at - kit.now) / SECOND for task in found if task.tick is not None)
@@ -63,7 +63,7 @@ def _row(name: str, due_at: int | None, revision: int = 1) -> ScheduleRow:
 
 
 def _heartbeat(kit: Kit, worker: str, definition: Definition) -> None:
-    """A live worker whose code declares this."""
+    """Register a live worker that declares this schedule definition."""
     info = WorkerInfo(
         id=worker,
         host="h",
@@ -82,7 +82,7 @@ def _heartbeat(kit: Kit, worker: str, definition: Definition) -> None:
 
 
 def schedules_are_kept_as_they_were_written(kit: Kit) -> None:
-    """A schedule's row comes back as it was written, in order of names (scheduling.py)."""
+    """Schedules are read back as they were written, ordered by name (scheduling.py)."""
     keeper = scheduling(kit.store)
     names = ["B", "a.b:c/d", "b"]
     rows = [replace(_row(name, 2**52 + 1, 2**53 - 1), state='{"a": "é\\"\\u0000"}') for name in names]
@@ -94,7 +94,7 @@ def schedules_are_kept_as_they_were_written(kit: Kit) -> None:
 
 
 def schedules_are_written_only_as_they_were_seen(kit: Kit) -> None:
-    """A write that has seen another revision, or none, does nothing and publishes nothing (scheduling.py)."""
+    """A write whose expected revision does not match changes nothing and enqueues nothing (scheduling.py)."""
     keeper = scheduling(kit.store)
     first, second = _row("s", 5), _row("s", 7, 2)
 
@@ -115,7 +115,7 @@ def schedules_are_written_only_as_they_were_seen(kit: Kit) -> None:
 
 
 def schedules_that_are_due_are_found(kit: Kit) -> None:
-    """The earliest first, those of a clock that was wrong, too, and when the next is (scheduling.py, due_schedules)."""
+    """Due or implausibly distant schedules are listed earliest first, with the next due time (scheduling.py)."""
     keeper = scheduling(kit.store)
     due = {"late": -9, "due": 0, "soon": 5, "far": 4000, "never": None}
     rows = [_row(name, None if at is None else kit.now + at * SECOND) for name, at in due.items()]
@@ -142,7 +142,7 @@ def schedules_end_with_a_flush(kit: Kit) -> None:
 
 @needs("shared")
 def schedules_of_another_place_are_apart(kit: Kit) -> None:
-    """Two namespaces may have schedules of one name (scheduling.py)."""
+    """Two namespaces can have schedules with the same name (scheduling.py)."""
     other = kit.elsewhere()
     put(kit.store, "s", _definition(kit))
     put(other, "s", _definition(kit, priority=5))
@@ -154,7 +154,7 @@ def schedules_of_another_place_are_apart(kit: Kit) -> None:
 
 
 def tick_makes_one_task(kit: Kit) -> None:
-    """Looked at again and again, a tick is one task, which knows the time it stands for (§12)."""
+    """A tick that is evaluated repeatedly creates one task, which records the tick's time (§12)."""
     put(kit.store, "s", _definition(kit))
     for _ in range(4):
         _look(kit.store)
@@ -164,7 +164,7 @@ def tick_makes_one_task(kit: Kit) -> None:
 
 
 def tick_makes_one_task_for_a_crowd(kit: Kit) -> None:
-    """Fifty who decide the same ticks at once make one task of each (§10.8, §12)."""
+    """When 50 schedulers evaluate the same ticks concurrently, each tick creates one task (§10.8, §12)."""
     for number in range(5):
         put(kit.store, f"s{number}", _definition(kit))
     kit.advance(60)
@@ -174,7 +174,7 @@ def tick_makes_one_task_for_a_crowd(kit: Kit) -> None:
 
 @needs("shared")
 def tick_is_decided_by_whoever_looks(kit: Kit) -> None:
-    """Whoever made the schedule need not be there: all that is to be known of it is in the store (§12)."""
+    """The store holds the whole schedule, so any process can fire it without its creator (§12)."""
     other = kit.open()
     put(other, "s", _definition(kit))
     other.close()
@@ -185,7 +185,7 @@ def tick_is_decided_by_whoever_looks(kit: Kit) -> None:
 
 @needs("shared")
 def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
-    """Killed with -9 before or after the write, it leaves one task, by whoever looks next (§10.8, §12)."""
+    """A tick creates one task, whether its scheduler is killed before or after the write (§10.8, §12)."""
     for name in ("before", "after"):
         put(kit.store, name, _definition(kit))
     kit.advance(60)
@@ -209,7 +209,7 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
 
 
 def tick_that_others_have_decided_is_refused(kit: Kit) -> None:
-    """Who has read a schedule, slept through its ticks and then writes, changes nothing (§12)."""
+    """A scheduler that writes from an outdated read of the schedule changes nothing (§12)."""
     put(kit.store, "s", _definition(kit, overlap="allow"))
     kit.advance(60)
     (seen,) = scheduling(kit.store).schedules()
@@ -224,7 +224,7 @@ def tick_that_others_have_decided_is_refused(kit: Kit) -> None:
 
 
 def tick_waits_for_room(kit: Kit) -> None:
-    """A tick that its queue refuses stays undecided and is tried again, beside others that fire (§12)."""
+    """A tick rejected by a full queue stays pending and is retried, while other schedules fire (§12)."""
     kit.configure(max_queued=1)
     put(kit.store, "s", _definition(kit))
     other = replace(_definition(kit), task=replace(kit.message("template", queue="other"), id=""))
@@ -240,7 +240,7 @@ def tick_waits_for_room(kit: Kit) -> None:
 
 
 def ticks_are_made_up_as_wanted(kit: Kit) -> None:
-    """Nobody there for an hour: the newest tick, all of them, or those that are not late are made up (§12)."""
+    """After an hour's outage, the misfire policy fires the newest tick, all ticks, or those within grace (§12)."""
     kit.advance(-3570)
     for misfire in ("once", "all", "skip"):
         put(kit.store, misfire, _definition(kit, misfire=misfire))
@@ -257,7 +257,7 @@ def ticks_are_made_up_as_wanted(kit: Kit) -> None:
 
 
 def ticks_made_up_are_the_newest_thousand(kit: Kit) -> None:
-    """In their order, and those before them are missed (§12)."""
+    """Catching up fires the newest 1,000 ticks in order and counts older ones as missed (§12)."""
     put(kit.store, "s", _definition(kit, Interval(SECOND), misfire="all"))
     kit.advance(1500)
     _look(kit.store)
@@ -268,7 +268,7 @@ def ticks_made_up_are_the_newest_thousand(kit: Kit) -> None:
 
 
 def tick_counts_the_time_that_its_task_has(kit: Kit) -> None:
-    """What is to start within a minute of its tick does not start when it is made up an hour later (§12)."""
+    """A task that expires a minute after its tick does not start if the tick fires an hour late (§12)."""
     task = replace(kit.message("template", expires=60), id="")
     put(kit.store, "s", Definition(task=task, trigger=HOURLY))
     kit.advance(3630)
@@ -281,7 +281,7 @@ def tick_counts_the_time_that_its_task_has(kit: Kit) -> None:
 
 
 def tick_is_left_out_while_the_last_task_is_unfinished(kit: Kit) -> None:
-    """Waiting or running; and the next tick after its end fires (§12)."""
+    """A tick is skipped while the previous task is waiting or running; the next tick after that fires (§12)."""
     put(kit.store, "s", _definition(kit))
 
     def tick() -> int:
@@ -297,7 +297,7 @@ def tick_is_left_out_while_the_last_task_is_unfinished(kit: Kit) -> None:
 
 
 def tick_waits_behind_the_last_one(kit: Kit) -> None:
-    """overlap="queue" lets one task wait behind another, in an ordered partition of the schedule (§12)."""
+    """overlap="queue" lets one task wait behind another in the schedule's ordered partition (§12)."""
     put(kit.store, "s", _definition(kit, overlap="queue"))
     for _ in range(3):
         kit.advance(60)
@@ -309,7 +309,7 @@ def tick_waits_behind_the_last_one(kit: Kit) -> None:
 
 
 def tick_takes_the_values_of_its_version(kit: Kit) -> None:
-    """Priority and arguments are those of the version that fired it, and later ones change nothing (§12)."""
+    """A task keeps the priority and arguments of the schedule version that created it (§12)."""
     put(kit.store, "s", _definition(kit, overlap="allow", priority=3, args=["old"]))
     kit.advance(60)
     _look(kit.store)
@@ -322,7 +322,7 @@ def tick_takes_the_values_of_its_version(kit: Kit) -> None:
 
 
 def tick_may_start_later_by_its_jitter(kit: Kit) -> None:
-    """The task waits for its own moment, which is the same whoever decides it (§12)."""
+    """Jitter delays a task's start by the same amount, whichever scheduler fires the tick (§12)."""
     put(kit.store, "s", _definition(kit, jitter=3600 * SECOND))
     (schedule,) = [stored.schedule for stored in read_all(kit.store)]
     (start,) = policy.next_starts(schedule, schedule.versions[0], kit.now, 1)
@@ -335,12 +335,12 @@ def tick_may_start_later_by_its_jitter(kit: Kit) -> None:
 
 
 def ticks_follow_the_store_s_clock(kit: Kit) -> None:
-    """Set back, nothing fires twice; a year ahead and back, the next tick is on time (§12, §9)."""
+    """Setting the clock back repeats no tick; after a jump of a year and back, the next is on time (§12, §9)."""
     put(kit.store, "s", _definition(kit, overlap="allow"))
     kit.advance(600)
     _look(kit.store)
     kit.advance(-300)
-    change(kit.store, "s", lambda found, now: found)  # so that it is looked at
+    change(kit.store, "s", lambda found, now: found)  # force the schedule to be evaluated
     for _ in range(3):
         _look(kit.store)
         kit.advance(60)
@@ -359,7 +359,7 @@ def ticks_follow_the_store_s_clock(kit: Kit) -> None:
 
 
 def schedule_follows_the_newest_version_that_is_declared(kit: Kit) -> None:
-    """v1 workers, one of v2, a v1 restarted, all v2 gone: v1, v2, v2 and v1 are in force (§12)."""
+    """The newest version declared by a live worker applies, through a deploy, restart and rollback (§12)."""
     one, two = (_definition(kit, overlap="allow", priority=priority) for priority in (1, 2))
 
     def start(worker: str, definition: Definition) -> None:
@@ -376,7 +376,7 @@ def schedule_follows_the_newest_version_that_is_declared(kit: Kit) -> None:
 
 
 def _next_priority(kit: Kit) -> int:
-    """Of the task of the next tick; the workers that are alive now stay so."""
+    """Return the priority of the next tick's task, keeping the currently live workers alive."""
     workers: Sequence[WorkerInfo] = kit.store.workers()
     kit.advance(60)
     for worker in workers:
@@ -386,7 +386,7 @@ def _next_priority(kit: Kit) -> int:
 
 
 def schedule_rests_while_nobody_declares_it(kit: Kit) -> None:
-    """Its ticks wait; declared again, they are made up; after seven days without it is forgotten (§12)."""
+    """An undeclared schedule is suspended, catches up if declared again, and is deleted after seven days (§12)."""
     definition = _definition(kit, HOURLY)
     _heartbeat(kit, "w", definition)
     declare(kit.store, {"s": definition})
@@ -406,7 +406,7 @@ def schedule_rests_while_nobody_declares_it(kit: Kit) -> None:
 
 
 def schedule_counts_from_its_change(kit: Kit) -> None:
-    """Paused ticks are never made up, nor those before a schedule was made (§12)."""
+    """Ticks from before a schedule was created, or while it was paused, never fire (§12)."""
     put(kit.store, "s", _definition(kit))
     change(kit.store, "s", lambda found, now: found and policy.pause(found, now, True))
     kit.advance(630)
@@ -420,7 +420,7 @@ def schedule_counts_from_its_change(kit: Kit) -> None:
 
 
 def schedule_keeps_its_newest_versions(kit: Kit) -> None:
-    """Twenty of them, as they were made; the same content again is no new one (§12)."""
+    """The newest 20 versions are kept unchanged, and identical content creates no new version (§12)."""
     definitions = [_definition(kit, args=[number]) for number in range(22)]
     for definition in definitions:
         put(kit.store, "s", definition)
@@ -431,7 +431,7 @@ def schedule_keeps_its_newest_versions(kit: Kit) -> None:
 
 
 def schedule_does_not_notice_a_restart(kit: Kit) -> None:
-    """The same code again: what fell while nobody was there is made up, and an interval is not shifted (§12)."""
+    """After a restart with the same code, missed ticks fire and intervals do not shift (§12)."""
     definition = _definition(kit, Interval(600 * SECOND))
     for _ in range(2):
         kit.advance(420)
@@ -441,7 +441,7 @@ def schedule_does_not_notice_a_restart(kit: Kit) -> None:
 
 
 def schedule_runs_by_hand(kit: Kit) -> None:
-    """Whatever pause and overlap say; a past tick that is made up twice is one task (§12)."""
+    """A manual run ignores pause and overlap, and running one past tick twice creates one task (§12)."""
     put(kit.store, "s", _definition(kit, HOURLY))
     change(kit.store, "s", lambda found, now: found and policy.pause(found, now, True))
     (stored,) = read_all(kit.store)
@@ -456,7 +456,7 @@ def schedule_runs_by_hand(kit: Kit) -> None:
 
 
 def schedule_follows_the_clocks_of_its_zone(kit: Kit) -> None:
-    """A skipped time fires at the first minute after the gap, one that comes twice the first time (§12)."""
+    """A skipped local time fires at the first minute after the gap; a repeated one fires the first time (§12)."""
     kit.advance((_SPRING - kit.now) / SECOND)
     put(kit.store, "s", _definition(kit, Cron("30 2 * * *", "Europe/Warsaw"), overlap="allow"))
     kit.advance(3600)
@@ -472,7 +472,7 @@ def schedule_follows_the_clocks_of_its_zone(kit: Kit) -> None:
 
 
 def schedule_for_one_moment_fires_once(kit: Kit) -> None:
-    """And stays, over, until it is deleted (§12)."""
+    """A one-time schedule fires once, then remains as finished until it is deleted (§12)."""
     put(kit.store, "s", _definition(kit, Once(kit.now + 5 * SECOND)))
     for _ in range(4):
         _look(kit.store)
@@ -484,7 +484,7 @@ def schedule_for_one_moment_fires_once(kit: Kit) -> None:
 
 
 def publish_keeps_the_tick_of_a_task(kit: Kit) -> None:
-    """A task of a schedule shows the tick that it stands for (§12)."""
+    """A scheduled task's record includes its tick (§12)."""
     tick = envelope.Tick("s", 3, kit.now, "Europe/Warsaw")
     message = kit.message("A", run_after=Moment(0, relative=True))
     body = envelope.encode(replace(envelope.decode(message.body), tick=tick))
@@ -493,7 +493,7 @@ def publish_keeps_the_tick_of_a_task(kit: Kit) -> None:
 
 
 def schedule_refused_by_a_full_queue_publishes_nothing(kit: Kit) -> None:
-    """A write whose messages have no room changes no schedule (scheduling.py, write_schedules)."""
+    """A write that is rejected by a full queue changes no schedule (scheduling.py, write_schedules)."""
     kit.configure(max_queued=1)
     row = _row("s", None)
     write = WriteSchedule(name="s", seen=None, row=row, messages=[kit.message("A"), kit.message("B")])
@@ -504,7 +504,7 @@ def schedule_refused_by_a_full_queue_publishes_nothing(kit: Kit) -> None:
 
 
 def schedule_may_change_its_queue(kit: Kit) -> None:
-    """Its next tasks go to the new one, and it is still one schedule (§12)."""
+    """A schedule whose queue changes remains one schedule and sends later tasks to the new queue (§12)."""
     put(kit.store, "s", _definition(kit, overlap="allow"))
     kit.advance(60)
     _look(kit.store)

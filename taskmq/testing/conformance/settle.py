@@ -1,4 +1,4 @@
-"""Settle: how a delivery ends, once (§2)."""
+"""Settling deliveries, each at most once (§2)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ ALL: tuple[Outcome, ...] = (Ack(), Retry(0), Defer(0), Yield(), Dead("failed"))
 
 
 def reserve_shows_a_claimed_task_as_running(kit: Kit) -> None:
-    """A claimed task is RUNNING, in the hands of its worker, under a lease, and not started before it is said (§2)."""
+    """A claimed task is RUNNING, with a worker and a lease, but has no start time until one is reported (§2)."""
     kit.publish("A")
     kit.claim(worker="w7", lease=12)
     info, delivery = kit.info("A"), kit.delivery("A")
@@ -21,7 +21,7 @@ def reserve_shows_a_claimed_task_as_running(kit: Kit) -> None:
 
 
 def extend_tells_when_a_task_was_started(kit: Kit) -> None:
-    """Once a heartbeat names it, a task has a start time and counts its attempt (§2)."""
+    """Once a heartbeat reports a task as started, the task has a start time and the attempt counts (§2)."""
     kit.publish("A")
     kit.claim()
     kit.advance(2)
@@ -34,7 +34,7 @@ def extend_tells_when_a_task_was_started(kit: Kit) -> None:
 
 
 def settle_tells_when_a_task_was_started(kit: Kit) -> None:
-    """A settle says how long ago the handler was started, which no heartbeat may have told (base.py, Settlement)."""
+    """A settle reports how long ago the handler started, even if no heartbeat did (base.py, Settlement)."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.advance(5)
@@ -44,7 +44,7 @@ def settle_tells_when_a_task_was_started(kit: Kit) -> None:
 
 
 def ack_remembers_who_did_it(kit: Kit) -> None:
-    """An ended task shows its worker and when it was started (§2: a terminal state never changes)."""
+    """A finished task keeps its worker and start time (§2: a terminal state never changes)."""
     kit.publish("A")
     kit.claim(worker="w7")
     kit.start("A")
@@ -56,7 +56,7 @@ def ack_remembers_who_did_it(kit: Kit) -> None:
 
 
 def ack_ends_a_task_successfully(kit: Kit) -> None:
-    """An acknowledged task is SUCCEEDED, out of the line and out of everybody's hands (§2)."""
+    """An acknowledged task is SUCCEEDED and is neither queued nor in flight (§2)."""
     kit.publish("A")
     kit.claim()
     kit.advance(3)
@@ -68,7 +68,7 @@ def ack_ends_a_task_successfully(kit: Kit) -> None:
 
 
 def settle_accepts_each_delivery_once(kit: Kit) -> None:
-    """Once a delivery has ended, no outcome changes its task any more (§2, §10.2)."""
+    """Once a delivery is settled, no further outcome changes its task (§2, §10.2)."""
     for outcome in (Ack(), Dead("failed")):
         name = type(outcome).__name__
         kit.publish(name)
@@ -81,7 +81,7 @@ def settle_accepts_each_delivery_once(kit: Kit) -> None:
 
 
 def settle_may_be_repeated_without_harm(kit: Kit) -> None:
-    """Repeating a settle whose answer was lost changes nothing (base.py)."""
+    """Repeating a settle whose response was lost changes nothing (base.py)."""
     kit.publish("A")
     kit.claim()
     kit.retry("A", delay=10)
@@ -91,7 +91,7 @@ def settle_may_be_repeated_without_harm(kit: Kit) -> None:
 
 
 def settle_answers_each_item(kit: Kit) -> None:
-    """One lost lease does not stop the others (base.py)."""
+    """One lost lease does not prevent other deliveries in the call from being settled (base.py)."""
     kit.publish("A", "B", "C")
     kit.claim(3)
     kit.ack("B")
@@ -100,7 +100,7 @@ def settle_answers_each_item(kit: Kit) -> None:
 
 
 def settle_takes_the_first_of_two_outcomes_in_one_call(kit: Kit) -> None:
-    """Of two outcomes for one delivery in one call the first counts (base.py: in this order)."""
+    """If one call has two outcomes for a delivery, the first applies (base.py: in this order)."""
     kit.publish("A")
     kit.claim()
     assert kit.settle_all([("A", Retry(0)), ("A", Ack())]) == [True, False]
@@ -108,12 +108,12 @@ def settle_takes_the_first_of_two_outcomes_in_one_call(kit: Kit) -> None:
 
 
 def settle_of_nothing_is_harmless(kit: Kit) -> None:
-    """An empty settle has an empty answer (base.py)."""
+    """An empty settle returns an empty list (base.py)."""
     assert kit.settle_all([]) == []
 
 
 def settle_of_a_purged_task_is_refused(kit: Kit) -> None:
-    """A delivery of a task that is gone is refused (§2)."""
+    """Settling a delivery of a deleted task is rejected (§2)."""
     kit.publish("A", retention=0)
     kit.claim()
     kit.ack("A")
@@ -121,7 +121,7 @@ def settle_of_a_purged_task_is_refused(kit: Kit) -> None:
 
 
 def settle_of_an_old_and_a_new_delivery_takes_the_new_one(kit: Kit) -> None:
-    """Where one settle has two deliveries of a task, the later one counts, wherever it stands (§1)."""
+    """If one call has two deliveries of a task, the newer one applies, regardless of their order (§1)."""
     for turn in (1, -1):
         kit.publish(f"A{turn}")
         kit.claim()
@@ -133,7 +133,7 @@ def settle_of_an_old_and_a_new_delivery_takes_the_new_one(kit: Kit) -> None:
 
 
 def settle_counts_started_attempts_only(kit: Kit) -> None:
-    """No attempt is consumed by defer and yield, one by retry; the epoch grows at every claim (§2)."""
+    """A retry consumes an attempt, defer and yield do not, and every claim increments the epoch (§2)."""
     kit.publish("A", max_attempts=9)
     seen = []
     for outcome in (Defer(0), Yield(), Retry(0), Defer(0), Retry(0), Yield()):
@@ -160,7 +160,7 @@ def defer_runs_again_after_the_delay(kit: Kit) -> None:
 
 
 def hand_back_makes_a_task_available_at_once(kit: Kit) -> None:
-    """A handed-back task is QUEUED and claimable at once, not after its lease (§10.9)."""
+    """A yielded task is QUEUED and claimable immediately, without waiting for its lease to expire (§10.9)."""
     kit.publish("A")
     kit.claim()
     kit.hand_back("A")
@@ -181,7 +181,7 @@ def die_moves_a_task_to_the_dead_letters(kit: Kit) -> None:
 
 
 def settle_takes_whatever_an_exception_says(kit: Kit) -> None:
-    """What is no text in some store is a question mark in all: a task must not run for ever for it (outcome.py)."""
+    """Every store replaces unstorable characters in an error with "?", so the task can be settled (outcome.py)."""
     kit.publish("A", "B")
     kit.claim(2)
     kit.settle("A", Retry(0, error="a\0b", traceback="c\ud800d"))
@@ -193,7 +193,7 @@ def settle_takes_whatever_an_exception_says(kit: Kit) -> None:
 
 
 def settle_and_reserve_does_both(kit: Kit) -> None:
-    """One exchange settles and claims, in this order: what the settle frees can be claimed (base.py)."""
+    """A combined call settles before it claims, so it can claim tasks that the settle released (base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     settle = Settle(items=[Settlement(kit.delivery("A"), Ack())])
@@ -203,14 +203,14 @@ def settle_and_reserve_does_both(kit: Kit) -> None:
 
 
 def settle_and_reserve_works_with_nothing_to_settle(kit: Kit) -> None:
-    """The exchange with an empty settle is a reserve (base.py)."""
+    """A combined call with nothing to settle acts as a reserve (base.py)."""
     kit.publish("A")
     results, got = kit.store.settle_and_reserve(Settle(items=[]), Reserve(queues=["q"], limit=5, worker="w"))
     assert (results, [kit.name(delivery.id) for delivery in got.deliveries]) == ([], ["A"])
 
 
 def settle_and_reserve_from_no_queue_settles(kit: Kit) -> None:
-    """The exchange with a claim from no queues is a settle (base.py)."""
+    """A combined call with no queues to claim from acts as a settle (base.py)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     for items, results in (([Settlement(kit.delivery("A"), Ack())], [True]), ([], [])):
@@ -233,7 +233,7 @@ def settle_and_reserve_answers_stale_deliveries(kit: Kit) -> None:
 
 
 def reserve_never_starts_an_ended_task(kit: Kit) -> None:
-    """A task in a terminal state is never started again, whatever time passes (§10.4)."""
+    """A task in a terminal state is never started again, however much time passes (§10.4)."""
     kit.publish("ok", "dead", "cancelled")
     kit.publish("expired", expires=1, delay=5)
     kit.claim(2)

@@ -1,4 +1,4 @@
-"""What a queue counts: its numbers follow every move of its tasks (base.py, QueueStats)."""
+"""Queue statistics follow every state change of the queue's tasks (base.py, QueueStats)."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from taskmq.testing.conformance.kit import SECOND, Kit, names, needs
 
 
 def _counts(kit: Kit, queue: str = "q") -> tuple[int, int, int, int, int]:
-    """Scheduled, ready, running, retrying and dead ones."""
+    """Return the queue's counts of scheduled, ready, running, retrying and dead tasks."""
     stats = kit.stats(queue)
     return (stats.scheduled, stats.ready, stats.running, stats.retrying, stats.dead)
 
 
 def stats_count_unfinished_tasks_by_handler(kit: Kit) -> None:
-    """``by_handler`` counts what waits, is due later, runs and retries, and no ended task (base.py, QueueStats)."""
+    """``by_handler`` counts queued, delayed, running and retrying tasks, but no finished ones (base.py, QueueStats)."""
     kit.publish(*names("a", 4), handler="a")
     kit.publish("b1", handler="b", partition="!x")
     kit.publish("b2", handler="b", version="2", delay=60)
@@ -30,7 +30,7 @@ def stats_count_unfinished_tasks_by_handler(kit: Kit) -> None:
 
 
 def stats_follow_each_way_of_a_task(kit: Kit) -> None:
-    """Whatever happens to a task, it is counted once, where it is (base.py, QueueStats)."""
+    """After every state change, a task is counted once, under its current state (base.py, QueueStats)."""
     steps: list[tuple[Callable[[], object], tuple[int, int, int, int, int]]] = [
         (lambda: kit.publish("A", delay=5, max_attempts=9), (1, 0, 0, 0, 0)),
         (lambda: kit.advance(5), (0, 1, 0, 0, 0)),
@@ -58,7 +58,7 @@ def stats_follow_each_way_of_a_task(kit: Kit) -> None:
 
 
 def stats_follow_each_way_in_partitions(kit: Kit) -> None:
-    """The same in an ordered and in a parallel partition, with runs, blocks and holds (base.py, QueueStats)."""
+    """Partitioned tasks are counted correctly through runs, blocks and holds (base.py, QueueStats)."""
     kit.configure(on_dead="hold")
     kit.publish(*names("x", 3), partition="!x", max_attempts=9)
     kit.publish(*names("y", 3), partition="y", max_attempts=9)
@@ -96,7 +96,7 @@ def stats_forget_the_dead_that_are_gone(kit: Kit) -> None:
 
 
 def stats_count_a_replay_into_another_queue_there(kit: Kit) -> None:
-    """A dead letter replayed elsewhere leaves one queue's numbers and enters the other's (base.py, QueueStats)."""
+    """Replaying a dead letter into another queue moves it to that queue's counts (base.py, QueueStats)."""
     kit.publish("A", handler="h", priority=4)
     kit.claim()
     kit.die("A")
@@ -107,7 +107,7 @@ def stats_count_a_replay_into_another_queue_there(kit: Kit) -> None:
 
 
 def stats_count_what_was_cancelled_or_expired_nowhere(kit: Kit) -> None:
-    """Cancelled and expired tasks leave the numbers, wherever they waited (base.py, QueueStats)."""
+    """Cancelled and expired tasks are no longer counted, whatever state they were in (base.py, QueueStats)."""
     kit.publish("later", "later too", delay=60, expires=90)
     kit.publish("ready", "late", expires=5)
     kit.publish("first", partition="!x", max_attempts=9)
@@ -126,7 +126,7 @@ def stats_count_what_was_cancelled_or_expired_nowhere(kit: Kit) -> None:
 
 
 def stats_measure_how_long_what_is_next_has_waited(kit: Kit) -> None:
-    """The oldest of what is next: each priority's and handler's first, and the next partition's head (base.py)."""
+    """The oldest age covers the first task of each priority and handler, and the next partition's head (base.py)."""
     kit.publish("old", priority=1)
     kit.advance(10)
     kit.publish("urgent", priority=9)
@@ -147,7 +147,7 @@ def stats_measure_how_long_what_is_next_has_waited(kit: Kit) -> None:
 
 
 def stats_measure_no_age_of_what_cannot_start(kit: Kit) -> None:
-    """What is not due, runs, or stands in a blocked, paused or busy partition has no age (base.py, QueueStats)."""
+    """The age ignores delayed and running tasks, and blocked, paused or busy partitions (base.py, QueueStats)."""
     kit.publish("blocked", partition="!b", max_attempts=9)
     kit.publish("busy", "behind", partition="!c")
     kit.claim(2, lease=3600)
@@ -160,7 +160,7 @@ def stats_measure_no_age_of_what_cannot_start(kit: Kit) -> None:
 
 
 def stats_measure_a_retry_from_its_own_time(kit: Kit) -> None:
-    """A retried task is as old as it has been ready again (base.py, QueueStats)."""
+    """A retried task's age counts from when it became ready again (base.py, QueueStats)."""
     for options in ({}, {"partition": "!x"}):
         kit.publish("A", max_attempts=9, **options)  # type: ignore[arg-type]
         kit.advance(100)
@@ -173,7 +173,7 @@ def stats_measure_a_retry_from_its_own_time(kit: Kit) -> None:
 
 
 def stats_measure_what_is_due_while_no_worker_runs(kit: Kit) -> None:
-    """Delayed tasks, retries and expired leases have an age before any claim has looked at them (base.py)."""
+    """Due tasks, due retries and expired leases have an age before any claim has processed them (base.py)."""
     kit.publish("retried", priority=1, max_attempts=9, queue="r")
     kit.publish("ordered", priority=2, partition="!x", max_attempts=9)
     kit.publish("lost", priority=3, max_attempts=9)
@@ -187,13 +187,13 @@ def stats_measure_what_is_due_while_no_worker_runs(kit: Kit) -> None:
 
 
 def stats_show_the_next_start_of_a_rate_only(kit: Kit) -> None:
-    """Without a rate every queue may start now (base.py, QueueStats)."""
+    """A queue without a rate reports no wait before its next start (base.py, QueueStats)."""
     kit.publish("A", delay=60)
     assert kit.stats().next_start_at is None
 
 
 def stats_count_partitions(kit: Kit) -> None:
-    """``partitions`` counts the live ones: with something in line, running, parked, blocked or paused (base.py)."""
+    """``partitions`` counts those that have queued, running or parked tasks, or are blocked or paused (base.py)."""
     kit.publish("waits", partition="a")
     kit.publish("later", partition="never", delay=60)
     kit.publish("runs", partition="!b", priority=9, limit=Limit("k", 1))
@@ -205,7 +205,7 @@ def stats_count_partitions(kit: Kit) -> None:
 
 
 def partitions_that_are_stopped_can_be_listed_alone(kit: Kit) -> None:
-    """``stopped``: the paused, the held and the blocked ones; not the busy, full and parked (base.py, partitions)."""
+    """``stopped`` lists paused, held and blocked partitions, not busy, full or parked ones (base.py, partitions)."""
     kit.configure(on_dead="hold")
     kit.publish("dead", partition="!held")
     kit.publish("retried", "behind", partition="!blocked", max_attempts=9)
@@ -228,7 +228,7 @@ def partitions_that_are_stopped_can_be_listed_alone(kit: Kit) -> None:
 
 
 def flush_forgets_limits_and_counts(kit: Kit) -> None:
-    """After a flush no limit is taken, nothing is counted and no bucket is empty (base.py, flush)."""
+    """A flush resets limits, counts and rate buckets (base.py, flush)."""
     kit.configure(rate="1/h", max_queued=3)
     kit.publish("A", "B", limit=Limit("k", 1))
     kit.claim(9)
@@ -241,7 +241,7 @@ def flush_forgets_limits_and_counts(kit: Kit) -> None:
 
 
 def flush_leaves_other_places_alone(kit: Kit) -> None:
-    """A flush is for its own namespace: another's limits, counts, partitions and workers stay (base.py, flush)."""
+    """A flush does not affect another namespace's limits, counts, partitions or workers (base.py, flush)."""
     other = kit.elsewhere()
     kit.publish("A", "B", limit=Limit("k", 1), partition="x")
     kit.publish("C", "D", limit=Limit("k", 1), partition="x", store=other)
@@ -256,7 +256,7 @@ def flush_leaves_other_places_alone(kit: Kit) -> None:
 
 
 def delete_queue_forgets_its_numbers(kit: Kit) -> None:
-    """A deleted queue's service, counts and dead letters are gone; another queue's are not (base.py, delete_queue)."""
+    """Deleting a queue removes only its own ``served`` value, counts and dead letters (base.py, delete_queue)."""
     kit.publish("A", "B")
     kit.publish("C", "D", queue="other")
     kit.claim(4, "q", "other")
@@ -272,7 +272,7 @@ def delete_queue_forgets_its_numbers(kit: Kit) -> None:
 
 
 def delete_queue_holds_while_workers_subscribe(kit: Kit) -> None:
-    """A claim makes no queue, so one that is deleted does not come back by it (base.py, reserve)."""
+    """A claim does not create a queue, so it cannot bring back a deleted one (base.py, reserve)."""
     kit.publish("A")
     kit.claim(1)
     kit.ack("A")
@@ -284,7 +284,7 @@ def delete_queue_holds_while_workers_subscribe(kit: Kit) -> None:
 
 
 def delete_queue_refuses_while_a_task_is_parked(kit: Kit) -> None:
-    """A parked or delayed task is unfinished like any other (base.py, delete_queue)."""
+    """A parked or delayed task prevents its queue from being deleted (base.py, delete_queue)."""
     kit.publish("running", queue="other", limit=Limit("k", 1))
     kit.claim(1, "other")
     kit.publish("A", limit=Limit("k", 1))
@@ -298,7 +298,7 @@ def delete_queue_refuses_while_a_task_is_parked(kit: Kit) -> None:
 
 @needs("shared")
 def stats_show_everybody_the_same(kit: Kit) -> None:
-    """Counts are in the store: two processes add to the same ones (§5.4)."""
+    """The store keeps the counts, so two processes update the same values (§5.4)."""
     other = kit.open()
     kit.publish("A", "B", handler="a")
     kit.publish("C", handler="a", store=other)

@@ -1,6 +1,6 @@
-"""Workflows as users write them: real handlers, whose results enter the arguments of others (model.md §13).
+"""End-to-end workflows with real handlers, whose results become the arguments of other steps (model.md §13).
 
-Tasks run one at a time, in the order of their claims.
+Tasks run one at a time, in claim order.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _loop = LoopThread()
 
 
 class _Shop:
-    """An app on the store; ``ran`` has what its handlers were called with."""
+    """A sample app on the store. ``ran`` records the calls to its handlers."""
 
     def __init__(self, kit: Kit) -> None:
         self.kit = kit
@@ -82,7 +82,7 @@ class _Shop:
         self._executor = Executor(app, _loop)
 
     def work(self, most: int = 1000) -> list[str]:
-        """Run what can be run, at most so many tasks; their handlers."""
+        """Run up to ``most`` available tasks and return the names of their handlers."""
         done: list[str] = []
         while len(done) < most:
             got = self.kit.store.reserve(Reserve(queues=["p", "q"], limit=1, worker="w", lease=3600_000_000))
@@ -95,7 +95,7 @@ class _Shop:
         return done
 
     def look_after(self) -> None:
-        """What whoever does maintenance does now and then, an hour later."""
+        """Advance the clock by an hour and run the periodic workflow maintenance."""
         self.kit.advance(3601)
         while self.kit.store.maintain(Maintain()).more:
             pass
@@ -118,7 +118,7 @@ def _failure(run: Handle[Any]) -> str:
 
 
 def results_enter_the_arguments_of_the_next_step(kit: Kit) -> None:
-    """Where a step was given as an argument, the handler gets its result, also inside of lists (§13)."""
+    """A step passed as an argument, even inside a list, is replaced by its result (§13)."""
     shop = _Shop(kit)
     order = shop.fetch.step(7)
     run = shop.app.start(shop.note.step([shop.pay.step(order), {"order": order, "sizes": [shop.size.step("abc")]}]))
@@ -128,7 +128,7 @@ def results_enter_the_arguments_of_the_next_step(kit: Kit) -> None:
 
 
 def results_that_do_not_fit_make_the_step_dead(kit: Kit) -> None:
-    """A result that is not what the next handler takes makes that step dead, and its workflow fails with it (§13)."""
+    """A result that does not match the next handler's signature fails that step and the workflow (§13)."""
     shop = _Shop(kit)
     wrong: Any = shop.fetch.step(7)
     run = shop.app.start(shop.add_up.step(wrong))
@@ -141,7 +141,7 @@ def results_that_do_not_fit_make_the_step_dead(kit: Kit) -> None:
 
 
 def workflow_ends_with_its_value_or_the_step_to_blame(kit: Kit) -> None:
-    """A workflow succeeds with the value that it was started for, or fails and names the step to blame (§13)."""
+    """A workflow either succeeds with its value, or fails and names the step that caused the failure (§13)."""
     shop = _Shop(kit)
     pair = shop.app.start((shop.size.step("ab"), [shop.pay.step(shop.fetch.step(1))]))
     shop.work()
@@ -155,7 +155,7 @@ def workflow_ends_with_its_value_or_the_step_to_blame(kit: Kit) -> None:
 
 
 def workflow_that_succeeds_cancels_what_was_not_needed(kit: Kit) -> None:
-    """What waited for a failure that never came is cancelled once the workflow has succeeded (§13)."""
+    """When a workflow succeeds, steps that depend on a failure that did not occur are cancelled (§13)."""
     shop = _Shop(kit)
     sent = shop.pay.step({"order": 7})
     run = shop.app.start(sent, shop.note.using(after=failed(sent)).step("refund"))
@@ -164,7 +164,7 @@ def workflow_that_succeeds_cancels_what_was_not_needed(kit: Kit) -> None:
 
 
 def workflow_that_is_retried_runs_only_what_has_not_succeeded(kit: Kit) -> None:
-    """A replay of the root gives what failed a new budget, and the rest goes on from there (§13)."""
+    """Replaying the root gives failed steps a new retry budget, and the workflow continues from them (§13)."""
     shop = _Shop(kit)
     shop.closed = True
     run = shop.app.start(shop.note.step(shop.pay.step(shop.fetch.step(7))))
@@ -199,7 +199,7 @@ def final_step_runs_behind_a_blocked_step_once(kit: Kit) -> None:
 
 
 def final_step_waits_for_the_running_part_but_not_for_other_branches(kit: Kit) -> None:
-    """A step is blocked only when all that it waits for is decided, whatever else the workflow is doing (§13)."""
+    """A step is blocked only when all its dependencies are decided, regardless of other branches (§13)."""
     shop = _Shop(kit)
     shop.closed = True
     merged = shop.note.step([shop.pay.step({"order": 1}), shop.size.using(delay=10).step("ab")])
@@ -288,7 +288,7 @@ def empty_groups_finish_immediately(kit: Kit) -> None:
 
 
 def deadlock_of_ordered_partitions_fails_one_task(kit: Kit) -> None:
-    """Tasks whose steps wait for each other's ordered partition are named, and the newest one fails (§13)."""
+    """A deadlock between ordered partitions is reported, and the newest task in the cycle fails (§13)."""
     shop = _Shop(kit)
     runs = [shop.transfer.enqueue(*accounts) for accounts in ("ab", "bc", "ca")]
     behind = shop.note.using(ordered_by="a").enqueue("later")
@@ -309,7 +309,7 @@ def deadlock_of_ordered_partitions_fails_one_task(kit: Kit) -> None:
 
 
 def waiting_for_a_busy_partition_is_no_deadlock(kit: Kit) -> None:
-    """A task whose step waits behind another task that waits for steps is left alone (§13)."""
+    """A step queued behind another task that is awaiting steps is not treated as a deadlock (§13)."""
     shop = _Shop(kit)
     kit.store.pause_partition("q", "!c", True)
     runs = [shop.transfer.enqueue(*accounts) for accounts in ("ab", "bc")]
@@ -381,7 +381,7 @@ def results_that_a_workflow_needs_are_not_deleted(kit: Kit) -> None:
 
 
 def steps_that_a_handler_returns_make_its_result(kit: Kit) -> None:
-    """A handler may return steps, also in lists, tuples and dicts: its task ends with them, as one (§13)."""
+    """A handler can return steps, also in lists, tuples and dicts; their results form the task's result (§13)."""
     shop = _Shop(kit)
     plain = shop.sizes.enqueue("a bb")
     assert shop.work(1) == ["sizes"]
@@ -394,7 +394,7 @@ def steps_that_a_handler_returns_make_its_result(kit: Kit) -> None:
 
 
 def steps_that_nobody_waits_for_are_deleted(kit: Kit) -> None:
-    """Steps that were stored for a task whose worker died before the task waited for them never run (§13)."""
+    """Returned steps never run if the worker dies after storing them but before their task awaits them (§13)."""
     shop = _Shop(kit)
     task = shop.note.enqueue("x")
     (delivery,) = kit.store.reserve(Reserve(queues=["q"], limit=1, worker="dies")).deliveries
@@ -409,11 +409,11 @@ def steps_that_nobody_waits_for_are_deleted(kit: Kit) -> None:
     assert _workflows(kit).stages(workflow) == []
 
 
-# ── its end ──
+# ── finishing a workflow ──
 
 
 def workflow_that_is_cancelled_runs_nothing_more(kit: Kit) -> None:
-    """A cancel ends the steps from the last to the first, so nothing runs behind those that it has ended (§13)."""
+    """Cancellation goes from the last step to the first, so it releases no dependent step (§13)."""
     shop = _Shop(kit)
     run = shop.app.start(shop.note.using(after=ended(shop.size.step("a"))).step())
     store: Any = kit.store
@@ -431,7 +431,7 @@ def workflow_that_is_cancelled_runs_nothing_more(kit: Kit) -> None:
 
 
 def workflow_whose_cancel_broke_off_is_finished(kit: Kit) -> None:
-    """Where only the root was cancelled, maintenance cancels the steps (§13)."""
+    """If only the root was cancelled, maintenance cancels the steps (§13)."""
     shop = _Shop(kit)
     run = shop.app.start(shop.note.using(after=ended(shop.size.step("a"))).step())
     kit.store.cancel([run.id])
@@ -441,7 +441,7 @@ def workflow_whose_cancel_broke_off_is_finished(kit: Kit) -> None:
 
 
 def steps_that_a_handler_returned_are_cancelled_with_its_task(kit: Kit) -> None:
-    """A cancel reaches the steps that a step's handler has returned, too (§13)."""
+    """Cancellation also applies to steps that a step's handler returned (§13)."""
     shop = _Shop(kit)
     run = shop.app.start(shop.note.step(shop.sizes.step("a bb")))
     assert shop.work(1) == ["sizes"]
@@ -455,7 +455,7 @@ def steps_that_a_handler_returned_are_cancelled_with_its_task(kit: Kit) -> None:
 
 
 def workflow_is_over_at_its_deadline(kit: Kit) -> None:
-    """The deadline of the root ends the workflow: maintenance cancels what has not run by then (§13)."""
+    """After the root's deadline, maintenance cancels the steps that have not run (§13)."""
     shop = _Shop(kit)
     run = shop.app.start(shop.note.step(shop.size.using(delay=100).step("a")), deadline=10)
     kit.advance(11)
@@ -489,7 +489,7 @@ def no_step_starts_after_the_deadline(kit: Kit) -> None:
 
 
 def workflow_keeps_its_steps_as_long_as_itself(kit: Kit) -> None:
-    """Records of steps are there until the root's is deleted, whose retention counts, and go with it (§13)."""
+    """Step records are kept for the root's retention period and are deleted with the root (§13)."""
     shop = _Shop(kit)
     run = shop.app.start(shop.note.step(shop.size.step("a")), retention=30 * 3600)
     shop.work()
@@ -504,11 +504,11 @@ def workflow_keeps_its_steps_as_long_as_itself(kit: Kit) -> None:
     assert _workflows(kit).stages(workflow) == []
 
 
-# ── its start ──
+# ── starting a workflow ──
 
 
 def workflow_of_one_key_starts_once(kit: Kit) -> None:
-    """The same call with the same key is the same workflow, whose steps run once (§13)."""
+    """Repeating a start with the same key returns the same workflow, whose steps run once (§13)."""
     shop = _Shop(kit)
     first, again = (shop.app.start(shop.pay.step(shop.fetch.step(7)), key="k") for _ in range(2))
     assert (again.id, again.duplicate, first.duplicate) == (first.id, True, False)
@@ -516,7 +516,7 @@ def workflow_of_one_key_starts_once(kit: Kit) -> None:
 
 
 def workflow_whose_start_broke_off_is_completed(kit: Kit) -> None:
-    """More steps than one call stores are stored from the last on; the same call with its key stores the rest (§13)."""
+    """A large workflow is stored in parts, last step first; repeating an interrupted start completes it (§13)."""
     shop = _Shop(kit)
     store: Any = kit.store
     start, starts = store.start_steps, []
@@ -572,7 +572,7 @@ def workflow_whose_start_broke_off_fails_visibly(kit: Kit) -> None:
 
 
 def _finish_all(kit: Kit) -> list[str]:
-    """Acknowledge what can be claimed, many at a time, without running it; the handlers."""
+    """Acknowledge all claimable tasks in batches without running them, and return their handler names."""
     done: list[str] = []
     while True:
         got = kit.store.reserve(Reserve(queues=["q"], limit=250, worker="w"))
@@ -583,7 +583,7 @@ def _finish_all(kit: Kit) -> list[str]:
 
 
 def workflow_with_too_many_followers_of_one_step_is_refused(kit: Kit) -> None:
-    """More than 1,000 different steps behind one are refused, and nothing is stored (§13)."""
+    """A workflow with over 1,000 different steps depending on one step is rejected, and nothing is stored (§13)."""
     shop = _Shop(kit)
     first = shop.fetch.step(1)
     many = [shop.note.step(shop.pay.step(first)) for _ in range(1001)]
@@ -596,7 +596,7 @@ def workflow_with_too_many_followers_of_one_step_is_refused(kit: Kit) -> None:
 
 
 def workflow_that_was_accepted_never_meets_a_full_queue(kit: Kit) -> None:
-    """Its steps count in max_queued from the start on, whether they wait or not (§13)."""
+    """All steps count towards max_queued from the start, including those that are WAITING (§13)."""
     shop = _Shop(kit)
     kit.configure(max_queued=4)
     kit.configure("p", max_queued=1)

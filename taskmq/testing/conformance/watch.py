@@ -1,4 +1,4 @@
-"""Watching a task's end (base.py, watch), and the store's clock and health (base.py, now, checkup)."""
+"""Waiting for a task to finish (base.py, watch), and the store's clock and diagnostics (base.py, now, checkup)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from taskmq.testing.conformance.kit import Kit, needs
 from taskmq.transport.base import Store
 
 PATIENCE = 10.0
-"""Upper bound in seconds for what should happen at once."""
+"""The timeout in seconds for events that should happen immediately."""
 SOON = PATIENCE / 2
 SHORT = 0.02
 
 
 def _ended_by(kit: Kit, name: str, change: Callable[[], object], store: Store | None = None) -> None:
-    """Somebody watches a task; the change must let him go on, soon and with the answer that it has ended."""
+    """Assert that the change promptly makes a ``watch`` of the task report that it has finished."""
     entered = threading.Event()
 
     def watch() -> bool:
@@ -36,7 +36,7 @@ def _ended_by(kit: Kit, name: str, change: Callable[[], object], store: Store | 
 
 
 def watch_returns_at_once_for_what_has_ended(kit: Kit) -> None:
-    """An ended task, however it ended, and one that nobody knows need no waiting (base.py, watch)."""
+    """``watch`` returns immediately for an unknown task or a task in any terminal state (base.py, watch)."""
     kit.publish("done", "dead", "cancelled", "gone")
     kit.claim(4)
     kit.ack("done")
@@ -53,7 +53,7 @@ def watch_returns_at_once_for_what_has_ended(kit: Kit) -> None:
 
 
 def watch_gives_up_after_its_timeout(kit: Kit) -> None:
-    """A task that waits, is due later, runs or retries has not ended: False after the timeout (base.py, watch)."""
+    """``watch`` returns False after its timeout for a queued, delayed, running or retrying task (base.py, watch)."""
     kit.publish("A", delay=60)
     assert not kit.store.watch(kit.id("A"), SHORT)
     kit.publish("B")
@@ -65,7 +65,7 @@ def watch_gives_up_after_its_timeout(kit: Kit) -> None:
 
 
 def watch_is_ended_by_an_ack(kit: Kit) -> None:
-    """Who watches a task learns at once that it succeeded (base.py, watch)."""
+    """``watch`` returns as soon as the task succeeds (base.py, watch)."""
     kit.publish("A")
     kit.claim()
     _ended_by(kit, "A", lambda: kit.ack("A", result=1))
@@ -73,14 +73,14 @@ def watch_is_ended_by_an_ack(kit: Kit) -> None:
 
 
 def watch_is_ended_by_a_death(kit: Kit) -> None:
-    """Who watches a task learns at once that it is dead (base.py, watch)."""
+    """``watch`` returns as soon as the task is dead-lettered (base.py, watch)."""
     kit.publish("A")
     kit.claim()
     _ended_by(kit, "A", lambda: kit.die("A"))
 
 
 def watch_is_ended_by_a_lost_lease(kit: Kit) -> None:
-    """Who watches a task learns that its last worker died (base.py, watch; §2)."""
+    """``watch`` returns when the lease of the task's last attempt expires (base.py, watch; §2)."""
     kit.publish("A", max_attempts=1)
     kit.claim()
     kit.start("A")
@@ -89,13 +89,13 @@ def watch_is_ended_by_a_lost_lease(kit: Kit) -> None:
 
 
 def watch_is_ended_by_a_skip(kit: Kit) -> None:
-    """Who watches the head of a partition learns at once that an operator skipped it (base.py, watch, skip_head)."""
+    """``watch`` returns as soon as an operator skips the watched partition head (base.py, watch, skip_head)."""
     kit.publish("A", partition="!x")
     _ended_by(kit, "A", lambda: kit.store.skip_head("q", "!x"))
 
 
 def watch_is_ended_when_nothing_is_kept(kit: Kit) -> None:
-    """A task without retention is gone with its end, and that is its end (base.py, watch)."""
+    """``watch`` returns when a task without retention finishes and is deleted (base.py, watch)."""
     kit.publish("A", retention=0)
     kit.claim()
     _ended_by(kit, "A", lambda: kit.ack("A"))
@@ -103,7 +103,7 @@ def watch_is_ended_when_nothing_is_kept(kit: Kit) -> None:
 
 
 def watch_goes_on_over_retries(kit: Kit) -> None:
-    """A failed attempt is no end: the watch goes on until there is one (base.py, watch)."""
+    """``watch`` keeps waiting through retries until the task finishes (base.py, watch)."""
     kit.publish("A", max_attempts=9)
 
     def fail_then_succeed() -> None:
@@ -118,7 +118,7 @@ def watch_goes_on_over_retries(kit: Kit) -> None:
 
 
 def watch_of_a_replayed_task_waits_again(kit: Kit) -> None:
-    """A dead letter that was replayed lives again (base.py, watch; §2)."""
+    """``watch`` waits again for a dead letter that has been replayed (base.py, watch; §2)."""
     kit.publish("A")
     kit.claim()
     kit.die("A")
@@ -129,7 +129,7 @@ def watch_of_a_replayed_task_waits_again(kit: Kit) -> None:
 
 
 def watch_lets_each_watcher_have_his_own_task(kit: Kit) -> None:
-    """Many may watch at once; each learns of the end of his own task (base.py, watch)."""
+    """Concurrent watchers each return when their own task finishes (base.py, watch)."""
     names = [f"T{number}" for number in range(6)]
     kit.publish(*names)
     kit.claim(6)
@@ -143,7 +143,7 @@ def watch_lets_each_watcher_have_his_own_task(kit: Kit) -> None:
 
 @needs("shared")
 def watch_sees_what_another_store_does(kit: Kit) -> None:
-    """The end of a task is noticed whichever process brought it about (base.py, watch)."""
+    """``watch`` returns when another process finishes the task (base.py, watch)."""
     other = kit.open()
     kit.publish("A")
     kit.claim()
@@ -151,7 +151,7 @@ def watch_sees_what_another_store_does(kit: Kit) -> None:
 
 
 def close_ends_a_watch(kit: Kit) -> None:
-    """Closing a store lets nobody watch for ever (base.py, close)."""
+    """Closing a store ends a blocked ``watch`` (base.py, close)."""
     kit.publish("A")
 
     def watch() -> bool:
@@ -169,7 +169,7 @@ def close_ends_a_watch(kit: Kit) -> None:
 
 
 def now_is_the_store_s_clock(kit: Kit) -> None:
-    """``now`` is the clock by which tasks fall due and leases end (base.py, now; §9)."""
+    """``now`` reads the clock that determines due times and lease expiry (base.py, now; §9)."""
     assert kit.store.now() == kit.now
     kit.advance(12.345678)
     assert kit.store.now() == kit.now
@@ -178,7 +178,7 @@ def now_is_the_store_s_clock(kit: Kit) -> None:
 
 
 def checkup_says_what_to_do(kit: Kit) -> None:
-    """Each finding names its check, how bad it is, what is wrong and what to do about it (base.py, Finding)."""
+    """Each finding has a check name, a severity, a description of the problem and a fix (base.py, Finding)."""
     kit.publish("A", partition="!x")
     kit.claim()
     for finding in kit.store.checkup():
@@ -187,7 +187,7 @@ def checkup_says_what_to_do(kit: Kit) -> None:
 
 
 def checkup_changes_nothing(kit: Kit) -> None:
-    """To look is harmless: tasks, leases and counts stay as they are (base.py, checkup)."""
+    """``checkup`` does not change tasks, leases or counts (base.py, checkup)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     before = (kit.store.stats(), kit.info("A"), kit.info("B"))
@@ -196,13 +196,13 @@ def checkup_changes_nothing(kit: Kit) -> None:
 
 
 def watch_is_ended_by_a_cancel(kit: Kit) -> None:
-    """Who watches a waiting task learns at once that it is cancelled (base.py, watch)."""
+    """``watch`` returns as soon as a waiting task is cancelled (base.py, watch)."""
     kit.publish("A")
     _ended_by(kit, "A", lambda: kit.cancel("A"))
 
 
 def watch_is_ended_by_an_expiry(kit: Kit) -> None:
-    """Who watches a task learns at once that it has expired (base.py, watch; §2)."""
+    """``watch`` returns as soon as the task expires (base.py, watch; §2)."""
     kit.publish("A", expires=5)
 
     def expire() -> None:
@@ -214,7 +214,7 @@ def watch_is_ended_by_an_expiry(kit: Kit) -> None:
 
 
 def watch_is_ended_by_housekeeping(kit: Kit) -> None:
-    """Who watches a task learns that housekeeping found it expired (base.py, watch; §2)."""
+    """``watch`` returns when maintenance expires the task (base.py, watch; §2)."""
     kit.publish("A", expires=5)
 
     def expire() -> None:
@@ -226,6 +226,6 @@ def watch_is_ended_by_housekeeping(kit: Kit) -> None:
 
 
 def watch_is_ended_by_a_flush(kit: Kit) -> None:
-    """A task that was flushed is gone (base.py, watch, flush)."""
+    """``watch`` returns when a flush deletes the task (base.py, watch, flush)."""
     kit.publish("A")
     _ended_by(kit, "A", kit.store.flush)

@@ -1,4 +1,4 @@
-"""The table of workers (base.py)."""
+"""The worker registry (base.py)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _ids(kit: Kit) -> list[str]:
 
 
 def heartbeat_shows_a_worker(kit: Kit) -> None:
-    """A worker's row shows what it said of itself (base.py)."""
+    """A worker's record contains the information from its heartbeat (base.py)."""
     wanted = _worker(kit, "w1")
     kit.store.heartbeat(wanted, TTL)
     (shown,) = kit.store.workers()
@@ -58,7 +58,7 @@ def heartbeat_renews_and_replaces_the_row(kit: Kit) -> None:
 
 
 def heartbeat_is_forgotten_after_its_ttl(kit: Kit) -> None:
-    """A worker that is silent for its ttl is no longer listed (base.py)."""
+    """A worker is no longer listed once its ttl passes without a heartbeat (base.py)."""
     kit.store.heartbeat(_worker(kit, "w1"), TTL)
     kit.advance(59)
     assert _ids(kit) == ["w1"]

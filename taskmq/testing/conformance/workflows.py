@@ -1,4 +1,4 @@
-"""Workflows: a step runs when those that it waits for have ended, and nothing is polled for that."""
+"""Workflows: a step runs when its dependencies have finished, without polling."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, 
 
 LATER = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]
-"""What each step waits for, by names; those that wait for nothing come first."""
+"""The dependencies of each step, by name. Steps without dependencies come first."""
 
 
 def _flows(kit: Kit) -> Workflows:
@@ -33,10 +33,14 @@ def _flows(kit: Kit) -> Workflows:
 
 
 class _Flow:
-    """A workflow in a store, its steps by their names and its root as ``root``."""
+    """A stored workflow whose steps are addressed by name. The root is named ``root``."""
 
     def __init__(self, kit: Kit, graph: Graph, *, gated: str | None = None, **options: Mapping[str, Any]) -> None:
-        """``options`` of steps by their names; ``gated``: a task that is to wait for all of it, instead of a root."""
+        """Build the workflow.
+
+        ``options`` maps step names to their message options. ``gated`` names a task that waits for the whole workflow
+        in place of a root.
+        """
         self.kit = kit
         self.id = new_workflow()
         numbers = {name: number for number, name in enumerate(graph, 1)}
@@ -61,12 +65,12 @@ class _Flow:
         return self
 
     def wait_for(self, name: str, body: bytes = b"{}") -> None:
-        """The handler of this task has returned the steps."""
+        """Settle the named task as if its handler had returned the steps."""
         assert self.kit.settle(name, Await(UNKNOWN, workflow=self.id, body=body))
 
 
 def _from_then(options: dict[str, Any]) -> dict[str, Any]:
-    """Times of a step that waits count from its turn."""
+    """Remove ``delay`` from the options and return a ``run_after`` that counts from when the dependencies finish."""
     delay = options.pop("delay", 0)
     return {"run_after": Moment(UNKNOWN + round(delay * 1e6), relative=False)}
 
@@ -75,11 +79,11 @@ def _chain(*steps: str) -> Graph:
     return {name: [("ok", before)] if before else [] for before, name in zip((None, *steps), steps, strict=False)}
 
 
-# ── whose turn it is ──
+# ── dependencies ──
 
 
 def step_runs_when_all_that_it_waits_for_have_succeeded(kit: Kit) -> None:
-    """A step is claimed after the last of those that it waits for has succeeded, and not before (§13)."""
+    """A step can be claimed only after all its dependencies have succeeded (§13)."""
     _Flow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
     assert kit.claim(5) == ["a", "b"]
     kit.ack("b")
@@ -89,7 +93,7 @@ def step_runs_when_all_that_it_waits_for_have_succeeded(kit: Kit) -> None:
 
 
 def step_after_the_end_of_others_runs_however_they_end(kit: Kit) -> None:
-    """A step that asks only that others have ended runs after a failure and a cancel, too (§13)."""
+    """A step that only needs its dependencies to finish also runs after a failure or cancellation (§13)."""
     _Flow(kit, {"a": [], "b": [], "c": [], "d": [("ended", name) for name in "abc"]}).start()
     assert kit.claim(2) == ["a", "b"]
     kit.ack("a")
@@ -100,7 +104,7 @@ def step_after_the_end_of_others_runs_however_they_end(kit: Kit) -> None:
 
 
 def step_after_a_failure_runs_only_if_there_is_one(kit: Kit) -> None:
-    """A step that asks for the failure of another runs if that dies, and never if it succeeds (§13)."""
+    """A step that depends on a failure runs if that dependency fails, and never if it succeeds (§13)."""
     _Flow(kit, {"a": [], "b": [], "x": [("failed", "a")], "y": [("failed", "b")]}).start()
     assert kit.claim(2) == ["a", "b"]
     kit.ack("a")
@@ -110,7 +114,7 @@ def step_after_a_failure_runs_only_if_there_is_one(kit: Kit) -> None:
 
 
 def step_is_ready_with_the_settle(kit: Kit) -> None:
-    """The claim in the same exchange as the last settle brings the step that has waited for it (§13)."""
+    """A call that settles the last dependency can also claim the dependent step (§13)."""
     _Flow(kit, _chain("a", "b")).start()
     kit.claim()
     settle = Settle(items=[Settlement(kit.delivery("a"), Ack())])
@@ -119,7 +123,7 @@ def step_is_ready_with_the_settle(kit: Kit) -> None:
 
 
 def step_of_another_queue_is_opened_as_well(kit: Kit) -> None:
-    """Steps may be in different queues; who ends one need not know the others (§13)."""
+    """Settling a step releases dependent steps in other queues, without the worker naming them (§13)."""
     _Flow(kit, _chain("a", "b", "c"), b={"queue": "p"}, root={"queue": "p"}).start()
     assert kit.work_off("q") == ["a"]
     assert kit.work_off("p") == ["b"]
@@ -128,7 +132,7 @@ def step_of_another_queue_is_opened_as_well(kit: Kit) -> None:
 
 
 def step_waits_although_its_end_is_told_twice(kit: Kit) -> None:
-    """A settle that is sent again counts once (§13)."""
+    """A repeated settle counts once towards a step's dependencies (§13)."""
     _Flow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
     kit.claim(2)
     assert [kit.settle("a", Ack()) for _ in range(3)] == [True, False, False]
@@ -136,7 +140,7 @@ def step_waits_although_its_end_is_told_twice(kit: Kit) -> None:
 
 
 def step_after_a_lost_lease_waits_for_the_end(kit: Kit) -> None:
-    """A worker that dies under a step opens nothing; if that was the last attempt, it has ended (§13)."""
+    """An expired lease releases no dependent step unless it was the task's last attempt (§13)."""
     _Flow(kit, {"a": [], "b": [("ended", "a")]}, a={"max_attempts": 1}).start()
     kit.claim()
     kit.start("a")
@@ -146,7 +150,7 @@ def step_after_a_lost_lease_waits_for_the_end(kit: Kit) -> None:
 
 
 def step_that_ends_in_a_claim_from_several_queues_is_counted(kit: Kit) -> None:
-    """A lost last attempt or an expiry opens the next step, also if a claim from several queues finds it (§13)."""
+    """A lost last attempt or an expiry releases the next step, even when found by a multi-queue claim (§13)."""
     kit.configure("p")
     graph: Graph = {"a": [], "b": [], "c": [("failed", "a"), ("failed", "b")]}
     _Flow(kit, graph, a={"max_attempts": 1}, b={"expires": 5}).start()
@@ -159,7 +163,7 @@ def step_that_ends_in_a_claim_from_several_queues_is_counted(kit: Kit) -> None:
 
 
 def step_runs_once_after_a_crowd(kit: Kit) -> None:
-    """Fifty who end the members of one batch at once let its callback run once, after the last of them (§13)."""
+    """When 50 workers finish a group concurrently, its callback runs once, after the last member (§13)."""
     batch = names("m", 100)
     queues = {name: {"queue": "p"} for name in batch[::2]}
     graph: Graph = {name: [] for name in batch} | {"callback": [("ok", name) for name in batch]}
@@ -175,7 +179,7 @@ def step_runs_once_after_a_crowd(kit: Kit) -> None:
 
 @needs("shared")
 def step_outlives_workers_that_are_killed(kit: Kit) -> None:
-    """Workers that are killed with -9 while they end a batch lose no callback, and let none run early (§13, §10.1)."""
+    """Killing workers while they settle a group neither loses the callback nor runs it early (§13, §10.1)."""
     batch = names("m", 90)
     options: dict[str, Any] = {name: {"max_attempts": 100} for name in batch} | {"callback": {"queue": "last"}}
     graph: Graph = {name: [] for name in batch} | {"callback": [("ok", name) for name in batch]}
@@ -188,9 +192,9 @@ def step_outlives_workers_that_are_killed(kit: Kit) -> None:
             settle = Settle(items=[Settlement(delivery, Ack()) for delivery in held])
             held = store.settle_and_reserve(settle, wish)[1].deliveries
             pipe.send(None)
-        pipe.poll(PATIENCE)  # until it is killed
+        pipe.poll(PATIENCE)  # block until the process is killed
 
-    for rounds in (1, 2, 3):  # so they leave some of the batch
+    for rounds in (1, 2, 3):  # few rounds, so that part of the group is left
         with children(kit, 3, job) as pipes:
             for pipe in pipes[:rounds]:
                 answer(pipe)
@@ -206,7 +210,7 @@ def step_outlives_workers_that_are_killed(kit: Kit) -> None:
 
 
 def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
-    """Through ends, failures, cancels and replays exactly those steps are claimed whose turn has come (§13)."""
+    """Across successes, failures, cancels and replays, the claimed steps match a reference model (§13)."""
     for program in range(6):
         rng = random.Random(program)
         edges = random_edges(rng, most=8)
@@ -244,11 +248,11 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
         kit.work_off("q", "p")
 
 
-# ── what it is called, and its times ──
+# ── state, delay and expiry of waiting steps ──
 
 
 def step_that_waits_shows_as_waiting(kit: Kit) -> None:
-    """Before its turn a step is WAITING, and listings find it as that and not as SCHEDULED (§13)."""
+    """A step with pending dependencies is shown and listed as WAITING, not SCHEDULED (§13)."""
     _Flow(kit, _chain("a", "b")).start()
     kit.publish("later", delay=60)
     assert kit.states("a", "b", "root", "later") == ["QUEUED", "WAITING", "WAITING", "SCHEDULED"]
@@ -258,7 +262,7 @@ def step_that_waits_shows_as_waiting(kit: Kit) -> None:
 
 
 def step_counts_its_delay_from_its_turn(kit: Kit) -> None:
-    """The delay of a step begins when those that it waits for have ended (§13)."""
+    """A step's delay starts when its dependencies have finished (§13)."""
     _Flow(kit, _chain("a", "b"), b={"delay": 10}).start()
     kit.advance(100)
     assert kit.claim(5) == ["a"]
@@ -271,7 +275,7 @@ def step_counts_its_delay_from_its_turn(kit: Kit) -> None:
 
 
 def step_counts_its_expiry_from_its_turn(kit: Kit) -> None:
-    """What must be started in ten seconds may wait for its turn as long as it takes (§13)."""
+    """A step's expiry period does not start until its dependencies have finished (§13)."""
     _Flow(kit, _chain("a", "b")).start()
     flow = _Flow(kit, {"c": [], "d": [("ok", "c")]})
     flow.messages[-1] = msgspec.structs.replace(flow.messages[-1], expires=Moment(UNKNOWN + 10_000_000, relative=False))
@@ -288,7 +292,7 @@ def step_counts_its_expiry_from_its_turn(kit: Kit) -> None:
 
 
 def root_is_due_when_nothing_can_run_any_more(kit: Kit) -> None:
-    """The root's turn comes with the last step that can run, also if others wait for ever (§13)."""
+    """The root becomes due when the last runnable step finishes, even if other steps can never run (§13)."""
     _Flow(kit, {"a": [], "b": [], "c": [("ok", "a")]}).start()
     kit.claim(2)
     kit.die("a")
@@ -299,7 +303,7 @@ def root_is_due_when_nothing_can_run_any_more(kit: Kit) -> None:
 
 
 def replay_of_a_step_lets_the_rest_go_on(kit: Kit) -> None:
-    """A failed step that is replayed and succeeds lets those run that have waited for it, then the root (§13)."""
+    """When a replayed step succeeds, its dependent steps run, followed by the root (§13)."""
     flow = _Flow(kit, _chain("a", "b")).start()
     kit.claim()
     kit.die("a")
@@ -310,7 +314,7 @@ def replay_of_a_step_lets_the_rest_go_on(kit: Kit) -> None:
 
 
 def cancel_from_the_last_step_makes_nothing_ready(kit: Kit) -> None:
-    """Steps that are cancelled from the last to the first let nothing run behind them (§13)."""
+    """Cancelling steps from last to first releases none of them (§13)."""
     _Flow(kit, {"a": [], "b": [("ended", "a")], "c": [("failed", "b")]}).start()
     assert kit.cancel("root", "c", "b", "a") == [TaskState.CANCELLED] * 4
     assert kit.claim(5) == []
@@ -320,7 +324,7 @@ def cancel_from_the_last_step_makes_nothing_ready(kit: Kit) -> None:
 
 
 def await_lets_go_the_steps_that_were_returned(kit: Kit) -> None:
-    """Returned steps run once their task waits for them; it is due after the last of them, with a new body (§13)."""
+    """Returned steps run once their task awaits them; afterwards the task is due, with a new body (§13)."""
     kit.publish("t")
     kit.claim()
     flow = _Flow(kit, {"a": [], "b": [], "c": [("ok", "a")]}, gated="t").start()
@@ -333,7 +337,7 @@ def await_lets_go_the_steps_that_were_returned(kit: Kit) -> None:
 
 
 def await_keeps_an_ordered_partition_waiting(kit: Kit) -> None:
-    """Nothing of an ordered partition starts while its first task waits for steps of another queue (§13)."""
+    """An ordered partition is blocked while its first task awaits steps in another queue (§13)."""
     kit.publish("t", "behind", partition="!x")
     kit.claim()
     _Flow(kit, {"a": []}, gated="t", a={"queue": "p"}).start().wait_for("t")
@@ -345,7 +349,7 @@ def await_keeps_an_ordered_partition_waiting(kit: Kit) -> None:
 
 
 def await_of_what_has_ended_is_due_at_once(kit: Kit) -> None:
-    """A task that begins to wait for steps which have all ended meanwhile goes on (§13)."""
+    """A task that awaits steps that have already finished is due immediately (§13)."""
     flow = _Flow(kit, {"a": []}).start()
     assert kit.claim() == ["a"]
     kit.ack("a")
@@ -362,7 +366,7 @@ def _workflow(kit: Kit, name: str) -> str:
 
 
 def start_of_a_taken_key_stores_nothing(kit: Kit) -> None:
-    """A root whose key is taken by the same content answers with the first one, and no step is stored (§13)."""
+    """Starting a workflow with the same key and content returns the first root and stores no steps (§13)."""
     first = _Flow(kit, {"a": []}, root={"key": "k"}).start()
     again = _Flow(kit, {"b": []}, root={"key": "k"})
     receipts = _flows(kit).start_steps(Start(workflow=again.id, messages=again.messages, stages=again.stages))
@@ -372,7 +376,7 @@ def start_of_a_taken_key_stores_nothing(kit: Kit) -> None:
 
 
 def start_that_is_refused_stores_nothing(kit: Kit) -> None:
-    """A conflict of the root's key, or a full queue, refuses steps and stages as well (§13)."""
+    """If a key conflict or a full queue rejects a workflow, no steps or stages are stored (§13)."""
     kit.configure("full", max_queued=1)
     _Flow(kit, {"a": []}, root={"key": "k"}).start()
     for refused, options in (
@@ -391,7 +395,7 @@ def start_that_is_refused_stores_nothing(kit: Kit) -> None:
 
 
 def start_that_is_sent_again_changes_nothing(kit: Kit) -> None:
-    """Steps that are in the store already, by their ids, are not stored or counted twice (§13)."""
+    """Steps whose ids are already in the store are not stored or counted again (§13)."""
     flow = _Flow(kit, _chain("a", "b")).start()
     kit.claim()
     kit.ack("a")
@@ -400,7 +404,7 @@ def start_that_is_sent_again_changes_nothing(kit: Kit) -> None:
 
 
 def stages_tell_how_a_workflow_stands(kit: Kit) -> None:
-    """The stages of a workflow show how many ends each step waits for, until they are forgotten (§13)."""
+    """Until they are deleted, a workflow's stages show how many dependencies each step waits for (§13)."""
     flow = _Flow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
     assert _flows(kit).stages(flow.id) == flow.stages
     kit.claim()
@@ -411,7 +415,7 @@ def stages_tell_how_a_workflow_stands(kit: Kit) -> None:
 
 
 def stale_workflows_are_named_once(kit: Kit) -> None:
-    """A workflow is to be looked at after a while, and when its root has ended, by one who asks (§13)."""
+    """A workflow is reported to one caller as stale after an interval, and when its root finishes (§13)."""
     flow = _Flow(kit, _chain("a", "b")).start()
     assert _flows(kit).stale_workflows(10) == []
     kit.advance(3601)
