@@ -1,4 +1,4 @@
-"""One row a bad input: what the command line answers. A row's name begins with its number in reliability.md §4."""
+"""Bad input and the error that it gets, one row for each case."""
 
 from __future__ import annotations
 
@@ -36,60 +36,60 @@ def configured(*words: str) -> tuple[str, ...]:
 
 
 ROWS = [
-    Refused("B3 nested without end", sent("--args", "[" * 100_000), "--args is not JSON: "),
-    Refused("B4 NaN", sent("--args", "[NaN]"), "--args is not JSON"),
-    Refused("B4 1e999", sent("--args", "[1e999]"), "--args is not JSON: Number out of range"),
-    Refused("B5 5,000 digits", sent("--args", f"[{'9' * 5000}]"), "--args is not JSON: Integer value out of range"),
-    Refused("B5 priority of 5,000 digits", sent("--priority", "9" * 5000), "Invalid value for '--priority'"),
-    Refused("B5 delay of 5,000 digits", sent("--delay", "9" * 5000), "is not within 0s to 3653d"),
-    Refused("B5 limit of 5,000 digits", ("task", "list", *AT, "--limit", "9" * 5000), "Invalid value for '--limit'"),
-    Refused("B6 argument", sent("--args", '["\\ud800"]'), "--args is not JSON"),
-    Refused("B6 bytes in an argument", sent("--args", '["\udcff"]'), "--args is not JSON: 'utf-8' codec"),
-    Refused("B6 bytes in a named one", sent("--kwargs", '{"\udcff": 1}'), "--kwargs is not JSON"),
-    Refused("B6 bytes in a handler", ("enqueue", "\udcff", *AT), r"handler '\udcff' is not 1 to 128"),
-    Refused("B6 bytes in a key", sent("--key", "\udcff"), r"key '\udcff' has a lone surrogate"),
-    Refused("B6 bytes in an id", ("task", "show", "\udcff", *AT), r"'\udcff' is not a task id"),
-    Refused("B6 bytes in a tag", ("task", "list", *AT, "--tag", "\udcff"), "lone surrogate"),
-    Refused("B6 bytes in a path", ("status", "--url", "sqlite:///\udcff.db"), "bytes that are not UTF-8"),
-    Refused("B6 bytes in an app", ("status", "--app", "\udcff"), r"'\udcff' does not name an app"),
-    Refused("B7 line end in a queue", ("queue", "pause", "a\n", *AT), r"queue 'a\n' is not 1 to 128"),
-    Refused("B7 escape in a partition", sent("--partition", "\x1b[31m"), r"partition code '\x1b[31m' has a control"),
-    Refused("B7 NUL in a namespace", ("status", *AT, "--namespace", "a\0"), r"namespace 'a\x00' is not"),
-    Refused("B7 escape in an option", ("status", "--\x1b[31m"), r"\x1b[31m"),
-    Refused("B9 % as a handler", ("task", "list", *AT, "--handler", "%"), "handler '%' is not"),
-    Refused("B9 * as a queue", ("task", "list", *AT, "--queue", "*"), "queue '*' is not"),
-    Refused("B9 queue to replay to", ("dead", "replay", "0" * 32, "--to", "a*", *AT), "queue 'a*' is not"),
-    Refused("B11 priority -1", sent("--priority", "-1"), "priority -1 is not an integer from 0 to 9"),
-    Refused("B11 priority 10", sent("--priority", "10"), "priority 10 is not"),
-    Refused("B11 priority 1.0", sent("--priority", "1.0"), "'1.0' is not a valid integer"),
-    Refused("B12 weight 0", configured("--weight", "0"), "queue weight 0 is not an integer from 1"),
-    Refused("B12 weight 1e3", configured("--weight", "1e3"), "'1e3' is not a valid integer"),
-    Refused("B12 weight nan", configured("--weight", "nan"), "'nan' is not a valid integer"),
-    Refused("B13 negative delay", sent("--delay", "-1"), "delay '-1' is not a duration"),
-    Refused("B13 eleven years", sent("--delay", "4018d"), "delay '4018d' is not within"),
-    Refused("B15 delay NaN", sent("--delay", "nan"), "delay 'nan' is not a duration"),
-    Refused("B31 a name of Python's", ("enqueue", "os.system", "--app", "shop"), "no handler 'os.system'", 3),
-    Refused("B32 missing", to_shop(), "missing a required argument: 'to'"),
-    Refused("B32 wrong type", to_shop("--args", '["a", "b"]'), "argument 'n: int' of shop.send: expected `int`"),
-    Refused("B32 unknown name", to_shop("--kwargs", '{"too": 1}'), "cannot be called this way"),
-    Refused("B32 no array", sent("--args", '{"a": 1}'), "is JSON, but not an array"),
-    Refused("B35 empty key", sent("--key", ""), "key '' is 0 bytes long; 1 to 512"),
-    Refused("B35 key of 10 kB", sent("--key", "k" * 10_000), "10000 bytes long; 1 to 512"),
-    Refused("B35 key_ttl 400 days", sent("--key", "k", "--key-ttl", "400d"), "key_ttl '400d' is not within"),
-    Refused("B36 arguments of 300 kB", sent("--args", f'["{"x" * 300_000}"]'), "300,013 bytes; 262,144 are allowed"),
-    Refused("B37 lease 0", configured("--lease", "0"), "queue lease '0' is not within 0.2s to 1h"),
-    Refused("B37 lease ten days", configured("--lease", "10d"), "queue lease '10d' is not within"),
-    Refused("B37 max_running -1", configured("--max-running", "-1"), "queue max_running -1 is not"),
-    Refused("B37 rate 0/s", configured("--rate", "0/s"), "rate count 0 is not"),
-    Refused("B37 rate often", configured("--rate", "often"), "rate 'often' is not of the form"),
-    Refused("B40 no URL", ("status", "--url", "nonsense"), "'nonsense' is not a store's URL"),
-    Refused("B40 unknown scheme", ("status", "--url", "ftp://me:hunter2@h"), "'ftp://me:***@h': the scheme must be"),
-    Refused("B40 half an address", ("status", "--url", "redis://[::1/0"), "cannot be read: Invalid IPv6 URL"),
-    Refused("B40 unknown option", ("status", "--url", f"{URL}?synchronus=1"), "unknown option 'synchronus'"),
-    Refused("B40 no such file", sent("--from", "nowhere.csv"), "File 'nowhere.csv' does not exist"),
-    Refused("B40 no such app", ("status", "--app", "shop:nope"), "has no App named 'nope'; it has shop:app"),
-    Refused("B40 no option", ("status", "--watsh"), "No such option"),
-    Refused("B40 no command", ("statsu",), "No such command 'statsu'"),
+    Refused("nested without end", sent("--args", "[" * 100_000), "--args is not JSON: "),
+    Refused("NaN", sent("--args", "[NaN]"), "--args is not JSON"),
+    Refused("1e999", sent("--args", "[1e999]"), "--args is not JSON: Number out of range"),
+    Refused("5,000 digits", sent("--args", f"[{'9' * 5000}]"), "--args is not JSON: Integer value out of range"),
+    Refused("priority of 5,000 digits", sent("--priority", "9" * 5000), "Invalid value for '--priority'"),
+    Refused("delay of 5,000 digits", sent("--delay", "9" * 5000), "is not within 0s to 3653d"),
+    Refused("limit of 5,000 digits", ("task", "list", *AT, "--limit", "9" * 5000), "Invalid value for '--limit'"),
+    Refused("argument", sent("--args", '["\\ud800"]'), "--args is not JSON"),
+    Refused("bytes in an argument", sent("--args", '["\udcff"]'), "--args is not JSON: 'utf-8' codec"),
+    Refused("bytes in a named one", sent("--kwargs", '{"\udcff": 1}'), "--kwargs is not JSON"),
+    Refused("bytes in a handler", ("enqueue", "\udcff", *AT), r"handler '\udcff' is not 1 to 128"),
+    Refused("bytes in a key", sent("--key", "\udcff"), r"key '\udcff' has a lone surrogate"),
+    Refused("bytes in an id", ("task", "show", "\udcff", *AT), r"'\udcff' is not a task id"),
+    Refused("bytes in a tag", ("task", "list", *AT, "--tag", "\udcff"), "lone surrogate"),
+    Refused("bytes in a path", ("status", "--url", "sqlite:///\udcff.db"), "bytes that are not UTF-8"),
+    Refused("bytes in an app", ("status", "--app", "\udcff"), r"'\udcff' does not name an app"),
+    Refused("line end in a queue", ("queue", "pause", "a\n", *AT), r"queue 'a\n' is not 1 to 128"),
+    Refused("escape in a partition", sent("--partition", "\x1b[31m"), r"partition code '\x1b[31m' has a control"),
+    Refused("NUL in a namespace", ("status", *AT, "--namespace", "a\0"), r"namespace 'a\x00' is not"),
+    Refused("escape in an option", ("status", "--\x1b[31m"), r"\x1b[31m"),
+    Refused("% as a handler", ("task", "list", *AT, "--handler", "%"), "handler '%' is not"),
+    Refused("* as a queue", ("task", "list", *AT, "--queue", "*"), "queue '*' is not"),
+    Refused("queue to replay to", ("dead", "replay", "0" * 32, "--to", "a*", *AT), "queue 'a*' is not"),
+    Refused("priority -1", sent("--priority", "-1"), "priority -1 is not an integer from 0 to 9"),
+    Refused("priority 10", sent("--priority", "10"), "priority 10 is not"),
+    Refused("priority 1.0", sent("--priority", "1.0"), "'1.0' is not a valid integer"),
+    Refused("weight 0", configured("--weight", "0"), "queue weight 0 is not an integer from 1"),
+    Refused("weight 1e3", configured("--weight", "1e3"), "'1e3' is not a valid integer"),
+    Refused("weight nan", configured("--weight", "nan"), "'nan' is not a valid integer"),
+    Refused("negative delay", sent("--delay", "-1"), "delay '-1' is not a duration"),
+    Refused("eleven years", sent("--delay", "4018d"), "delay '4018d' is not within"),
+    Refused("delay NaN", sent("--delay", "nan"), "delay 'nan' is not a duration"),
+    Refused("a name of Python's", ("enqueue", "os.system", "--app", "shop"), "no handler 'os.system'", 3),
+    Refused("missing", to_shop(), "missing a required argument: 'to'"),
+    Refused("wrong type", to_shop("--args", '["a", "b"]'), "argument 'n: int' of shop.send: expected `int`"),
+    Refused("unknown name", to_shop("--kwargs", '{"too": 1}'), "cannot be called this way"),
+    Refused("no array", sent("--args", '{"a": 1}'), "is JSON, but not an array"),
+    Refused("empty key", sent("--key", ""), "key '' is 0 bytes long; 1 to 512"),
+    Refused("key of 10 kB", sent("--key", "k" * 10_000), "10000 bytes long; 1 to 512"),
+    Refused("key_ttl 400 days", sent("--key", "k", "--key-ttl", "400d"), "key_ttl '400d' is not within"),
+    Refused("arguments of 300 kB", sent("--args", f'["{"x" * 300_000}"]'), "300,013 bytes; 262,144 are allowed"),
+    Refused("lease 0", configured("--lease", "0"), "queue lease '0' is not within 0.2s to 1h"),
+    Refused("lease ten days", configured("--lease", "10d"), "queue lease '10d' is not within"),
+    Refused("max_running -1", configured("--max-running", "-1"), "queue max_running -1 is not"),
+    Refused("rate 0/s", configured("--rate", "0/s"), "rate count 0 is not"),
+    Refused("rate often", configured("--rate", "often"), "rate 'often' is not of the form"),
+    Refused("no URL", ("status", "--url", "nonsense"), "'nonsense' is not a store's URL"),
+    Refused("unknown scheme", ("status", "--url", "ftp://me:hunter2@h"), "'ftp://me:***@h': the scheme must be"),
+    Refused("half an address", ("status", "--url", "redis://[::1/0"), "cannot be read: Invalid IPv6 URL"),
+    Refused("unknown option", ("status", "--url", f"{URL}?synchronus=1"), "unknown option 'synchronus'"),
+    Refused("no such file", sent("--from", "nowhere.csv"), "File 'nowhere.csv' does not exist"),
+    Refused("no such app", ("status", "--app", "shop:nope"), "has no App named 'nope'; it has shop:app"),
+    Refused("no option", ("status", "--watsh"), "No such option"),
+    Refused("no command", ("statsu",), "No such command 'statsu'"),
     *[
         Refused(
             f"an id that is none, {' '.join(words)}", (*words, "x", *AT), "'x' is not a task id: expected 32 hex digits"
@@ -121,7 +121,7 @@ def test_invalid_input_prints_one_line_error(taskmq: Taskmq, shop: Path, row: Re
 
 
 def test_deeply_nested_json_line_is_reported(taskmq: Taskmq, shop: Path) -> None:
-    """B3: a line of JSON Lines that is nested too deeply is named, and nothing is published."""
+    """A line of JSON Lines that is nested too deeply is named, and nothing is published."""
     Path("rows.jsonl").write_text('{"text": "a"}\n{"text": ' + "[" * 100_000 + "\n")
     ran = taskmq("enqueue", "shop.note", "--app", "shop", "--from", "rows.jsonl")
     assert (ran.code, ran.err.count("\n")) == (2, 1)
@@ -131,14 +131,14 @@ def test_deeply_nested_json_line_is_reported(taskmq: Taskmq, shop: Path) -> None
 
 @pytest.mark.parametrize("number", [str(2**53 + 1), str(-(2**63) - 1), "9" * 100])
 def test_a_large_number_stays_exact(taskmq: Taskmq, shop: Path, number: str) -> None:
-    """B5: a number beyond what other languages count to is kept and shown digit by digit."""
+    """A number beyond what other languages count to is kept and shown digit by digit."""
     task_id = taskmq(*sent("--args", f"[{number}]")).out.strip()
     assert f"[{number}]" in taskmq("task", "show", task_id, *AT).out
 
 
 @pytest.mark.parametrize(("one", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("a%", "ab"), ("*", "a")])
 def test_keys_and_codes_are_compared_as_bytes(taskmq: Taskmq, shop: Path, one: str, other: str) -> None:
-    """B9, B10: what only looks alike, or would be a pattern, is another task, and is found alone."""
+    """What only looks alike, or would be a pattern, is another task, and is found alone."""
     ids = [taskmq(*sent("--key", text, "--partition", text)).out.strip() for text in (one, other)]
     assert len(set(ids)) == 2
     found = taskmq("task", "list", *AT, "--partition", one, "--json").json
@@ -146,7 +146,7 @@ def test_keys_and_codes_are_compared_as_bytes(taskmq: Taskmq, shop: Path, one: s
 
 
 def test_the_same_key_with_other_content_is_a_conflict(taskmq: Taskmq, shop: Path) -> None:
-    """B35: a key that is taken by another task is told, with that task's id, as a failure."""
+    """A key that is taken by another task is told, with that task's id, as a failure."""
     first = taskmq(*sent("--key", "k", "--args", "[1]")).out.strip()
     ran = taskmq(*sent("--key", "k", "--args", "[2]"))
     assert (ran.code, ran.out) == (1, "")
@@ -172,7 +172,7 @@ def no_database() -> None:
     ("make", "told"), [(newer_schema, "made by a newer taskmq"), (no_database, "not a SQLite database")]
 )
 def test_incompatible_database_is_not_modified(taskmq: Taskmq, shop: Path, make: Callable[[], None], told: str) -> None:
-    """B39: a database of a newer version, or a file that is none, is refused in one line and not changed."""
+    """A database of a newer version, or a file that is none, is refused in one line and not changed."""
     make()
     before = Path("shop.db").read_bytes()
     for words in (sent(), ("status", *AT), ("worker", "shop:app")):
@@ -186,7 +186,7 @@ def test_incompatible_database_is_not_modified(taskmq: Taskmq, shop: Path, make:
 def test_misspelled_variable_is_reported(
     taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    """B40: a misspelled variable is told before another store is used, or made, instead."""
+    """A misspelled variable is told before another store is used, or made, instead."""
     monkeypatch.setenv(name, "sqlite:///secret-hunter2.db")
     ran = taskmq("enqueue", "h")
     assert (ran.code, ran.out) == (2, "")
@@ -196,7 +196,7 @@ def test_misspelled_variable_is_reported(
 
 
 def test_misspelled_setting_is_reported(taskmq: Taskmq, project: Path) -> None:
-    """B40: an unknown name in [tool.taskmq] is told, not passed over."""
+    """An unknown name in [tool.taskmq] is told, not passed over."""
     (project / "pyproject.toml").write_text('[tool.taskmq]\nulr = "sqlite:///x.db"\n')
     ran = taskmq("enqueue", "h")
     assert (ran.code, ran.out) == (2, "")

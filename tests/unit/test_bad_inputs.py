@@ -1,4 +1,4 @@
-"""One row a bad input: what the library answers. A row's name begins with its number in reliability.md §4."""
+"""Bad input and the error that it gets, one row for each case."""
 
 from __future__ import annotations
 
@@ -106,115 +106,111 @@ class Refused(NamedTuple):
 
 
 REFUSED = [
-    Refused("B4 NaN", sent(math.nan), "nan is not a JSON number"),
-    Refused("B4 Infinity inside", sent({"a": [math.inf]}), "inf is not a JSON number"),
-    Refused("B3 nested without end", sent(deep()), "cannot be sent as JSON|nested too deeply"),
-    Refused("B3 a list in itself", sent(endless()), "cannot be sent as JSON"),
-    Refused("B5 more than 4,300 digits", sent(HUGE), "cannot be sent as JSON: Exceeds the limit"),
-    Refused("B5 more than 4,300 digits inside", sent([HUGE]), "cannot be sent as JSON: Exceeds the limit"),
-    Refused("B5 priority of so many digits", using(priority=HUGE), "priority <int> is not an integer from 0 to 9"),
-    Refused("B5 delay of so many digits", using(delay=HUGE), "delay <int> is not a duration"),
-    Refused("B5 weight of so many digits", made(QueueConfig, weight=HUGE), "queue weight <int> is not an integer"),
-    Refused("B5 rate of so many digits", made(QueueConfig, rate="9" * 5000 + "/s"), "is not of the form"),
-    Refused("B6 argument", sent("\ud800"), "surrogates not allowed"),
-    Refused("B6 name of an argument", sent(**{"\ud800": 1}), "is not valid Unicode"),
-    Refused("B6 key of an object", sent({"\ud800": 1}), "surrogates not allowed"),
-    Refused("B6 queue", using(queue="\ud800"), r"queue '\\ud800' is not 1 to 128"),
-    Refused("B6 handler", lambda app: app.ref("\ud800"), r"handler '\\ud800' is not 1 to 128"),
-    Refused("B6 partition", using(partition="\ud800"), "partition code .* lone surrogate"),
-    Refused("B6 key", using(key="\ud800"), "key .* lone surrogate"),
-    Refused("B6 tag", using(tags=["\ud800"]), "tag .* lone surrogate"),
-    Refused("B6 limit", lambda _: Limit("\ud800", 1), "limit key .* lone surrogate"),
-    Refused("B6 header", using(headers={"a": "\ud800"}), "headers must be valid Unicode"),
-    Refused("B6 id", lambda app: app.get("\ud800"), r"'\\ud800' is not a task id"),
-    Refused("B6 url", opened("sqlite:///\udcff.db"), "bytes that are not UTF-8", ConfigError),
-    Refused("B7 NUL in a queue", using(queue="a\0"), r"queue 'a\\x00' is not"),
-    Refused("B7 line end after a queue", using(queue="a\n"), r"queue 'a\\n' is not"),
-    Refused("B7 CRLF in a handler", lambda app: app.ref("a\r\nb"), r"handler 'a\\r\\nb' is not"),
-    Refused("B7 bidi in a queue", using(queue="a\u202e"), "queue .* is not 1 to 128"),
-    Refused("B7 zero width in a queue", using(queue="a\u200b"), "queue .* is not 1 to 128"),
-    Refused("B7 CRLF in a header", using(headers={"a": "x\r\nb: y"}), r"headers: 'x\\r\\nb: y' has a control"),
-    Refused("B7 CRLF in a header's name", using(headers={"a\r\nb": "x"}), "headers: .* has a control character"),
-    Refused("B7 NUL in a partition", using(partition="a\0"), "partition code .* control character"),
-    Refused("B7 C1 in a key", using(key="a\x85"), "key .* control character"),
-    Refused("B7 escape in a tag", using(tags=["\x1b[31m"]), "tag .* control character"),
-    Refused("B7 line end in a namespace", opened("memory://", namespace="a\n"), "namespace .* is not", ConfigError),
-    Refused("B9 % in a queue", using(queue="a%"), "queue 'a%' is not"),
-    Refused("B9 * in a handler", lambda app: app.tasks(handler="a*"), r"handler 'a\*' is not"),
-    Refused("B10 look-alike in a queue", using(queue="mаil"), "queue .* is not"),
+    Refused("NaN", sent(math.nan), "nan is not a JSON number"),
+    Refused("Infinity inside", sent({"a": [math.inf]}), "inf is not a JSON number"),
+    Refused("nested without end", sent(deep()), "cannot be sent as JSON|nested too deeply"),
+    Refused("a list in itself", sent(endless()), "cannot be sent as JSON"),
+    Refused("more than 4,300 digits", sent(HUGE), "cannot be sent as JSON: Exceeds the limit"),
+    Refused("more than 4,300 digits inside", sent([HUGE]), "cannot be sent as JSON: Exceeds the limit"),
+    Refused("priority of so many digits", using(priority=HUGE), "priority <int> is not an integer from 0 to 9"),
+    Refused("delay of so many digits", using(delay=HUGE), "delay <int> is not a duration"),
+    Refused("weight of so many digits", made(QueueConfig, weight=HUGE), "queue weight <int> is not an integer"),
+    Refused("rate of so many digits", made(QueueConfig, rate="9" * 5000 + "/s"), "is not of the form"),
+    Refused("argument", sent("\ud800"), "surrogates not allowed"),
+    Refused("name of an argument", sent(**{"\ud800": 1}), "is not valid Unicode"),
+    Refused("key of an object", sent({"\ud800": 1}), "surrogates not allowed"),
+    Refused("queue", using(queue="\ud800"), r"queue '\\ud800' is not 1 to 128"),
+    Refused("handler", lambda app: app.ref("\ud800"), r"handler '\\ud800' is not 1 to 128"),
+    Refused("partition", using(partition="\ud800"), "partition code .* lone surrogate"),
+    Refused("key", using(key="\ud800"), "key .* lone surrogate"),
+    Refused("tag", using(tags=["\ud800"]), "tag .* lone surrogate"),
+    Refused("limit", lambda _: Limit("\ud800", 1), "limit key .* lone surrogate"),
+    Refused("header", using(headers={"a": "\ud800"}), "headers must be valid Unicode"),
+    Refused("id", lambda app: app.get("\ud800"), r"'\\ud800' is not a task id"),
+    Refused("url", opened("sqlite:///\udcff.db"), "bytes that are not UTF-8", ConfigError),
+    Refused("NUL in a queue", using(queue="a\0"), r"queue 'a\\x00' is not"),
+    Refused("line end after a queue", using(queue="a\n"), r"queue 'a\\n' is not"),
+    Refused("CRLF in a handler", lambda app: app.ref("a\r\nb"), r"handler 'a\\r\\nb' is not"),
+    Refused("bidi in a queue", using(queue="a\u202e"), "queue .* is not 1 to 128"),
+    Refused("zero width in a queue", using(queue="a\u200b"), "queue .* is not 1 to 128"),
+    Refused("CRLF in a header", using(headers={"a": "x\r\nb: y"}), r"headers: 'x\\r\\nb: y' has a control"),
+    Refused("CRLF in a header's name", using(headers={"a\r\nb": "x"}), "headers: .* has a control character"),
+    Refused("NUL in a partition", using(partition="a\0"), "partition code .* control character"),
+    Refused("C1 in a key", using(key="a\x85"), "key .* control character"),
+    Refused("escape in a tag", using(tags=["\x1b[31m"]), "tag .* control character"),
+    Refused("line end in a namespace", opened("memory://", namespace="a\n"), "namespace .* is not", ConfigError),
+    Refused("% in a queue", using(queue="a%"), "queue 'a%' is not"),
+    Refused("* in a handler", lambda app: app.tasks(handler="a*"), r"handler 'a\*' is not"),
+    Refused("look-alike in a queue", using(queue="mаil"), "queue .* is not"),
     *[
-        Refused(f"B11 priority {value!r}", using(priority=value), "priority .* is not an integer from 0 to 9")
+        Refused(f"priority {value!r}", using(priority=value), "priority .* is not an integer from 0 to 9")
         for value in (-1, 10, 1.0, 1.5, True, "5", 10**10, None)
     ],
     *[
-        Refused(
-            f"B12 {what.__name__} weight {value!r}", made(what, weight=value, **rest), "weight .* is not an integer"
-        )
+        Refused(f"{what.__name__} weight {value!r}", made(what, weight=value, **rest), "weight .* is not an integer")
         for what, rest in ((QueueConfig, {}), (Partition, {"code": "a"}))
         for value in (0, -1, 1.5, math.nan, math.inf, 1e308, 1_000_001, True)
     ],
-    Refused("B13 more than ten years", using(run_after="3654d"), "run_after '3654d' is not within 0s to 3653d"),
-    Refused("B13 the year 9999", using(run_after=datetime(9999, 12, 31, tzinfo=UTC)), "more than ten years ahead"),
-    Refused("B13 the last moment", using(run_after=datetime.max.replace(tzinfo=UTC)), "more than ten years ahead"),
-    Refused("B13 negative delay", using(delay=-1), "delay -1 is not within"),
-    Refused("B13 negative timedelta", using(delay=timedelta(seconds=-1)), "delay .* is not within"),
-    Refused("B13 expires never", using(expires=timedelta.max), "expires .* is not within"),
-    Refused("B14 naive", using(run_after=datetime(2030, 1, 1)), "run_after .* has no time zone"),  # noqa: DTZ001
-    Refused("B14 a date", using(run_after=date(2030, 1, 1)), "run_after .* is not a duration"),
-    Refused("B14 a moment as delay", using(delay=datetime(2030, 1, 1, tzinfo=UTC)), "pass it as run_after"),
-    Refused("B15 2**70 seconds", using(delay=2**70), "delay .* is not within"),
-    Refused("B15 10**400 seconds", using(delay=10**400), "delay .* is not a duration"),
-    Refused("B15 NaN seconds", using(delay=math.nan), "delay nan is not a duration"),
-    Refused("B15 text of 400 digits", using(delay="9" * 400), "delay .* is not within"),
-    Refused("B32 missing", typed_sent(), "typed.* missing a required argument: 'to'"),
-    Refused("B32 too many", typed_sent("a", 1, 2), "too many positional arguments"),
-    Refused("B32 unknown name", typed_sent("a", m=1), "unexpected keyword argument 'm'"),
-    Refused("B32 wrong type", typed_sent("a", "1"), "argument 'n: int' of typed: expected `int`, got `str`"),
-    Refused("B32 no JSON", sent(object()), "cannot be sent as JSON"),
-    Refused("B32 a set", sent({1}), "set would not keep its type"),
-    Refused("B32 bytes without annotation", sent(b"x"), "bytes would not keep its type"),
-    Refused("B35 empty key", using(key=""), "key '' is 0 bytes long; 1 to 512"),
-    Refused("B35 key of 10 kB", using(key="k" * 10_000), "is 10000 bytes long; 1 to 512"),
-    Refused("B35 key that is a number", using(key=5), "key 5 is not a string"),
-    Refused("B35 key with other content", conflict, "key 'k' of queue 'default' is taken by task", IdempotencyConflict),
-    Refused("B36 arguments above the limit", sent("x" * 300_000), "300,013 bytes; 262,144", PayloadTooLarge),
-    Refused("B37 lease 0", made(QueueConfig, lease=0), "queue lease 0 is not within 0.2s to 1h"),
-    Refused("B37 lease of ten years", opened("memory://", lease="3650d"), "lease .* 0.2s to 1h", ConfigError),
-    Refused("B37 lease below 0", opened("memory://", lease=-1), "lease -1 is not within", ConfigError),
-    Refused("B37 max_attempts 0", made(Retry, max_attempts=0), "max_attempts 0 is not an integer"),
-    Refused("B37 max_attempts 10**9", made(Retry, max_attempts=10**9), "max_attempts 1000000000 is not"),
-    Refused("B37 max_attempts 3.0", made(Retry, max_attempts=3.0), "max_attempts 3.0 is not an integer"),
-    Refused("B37 base 2**10000", made(Retry, base=2**10_000), "retry base .* is not a duration"),
-    Refused("B37 cap 2 days", made(Retry, cap="2d"), "retry cap '2d' is not within"),
-    Refused("B37 timeout 0", using(timeout=0), "timeout 0 is not within"),
-    Refused("B37 retention 366 days", using(retention="366d"), "retention '366d' is not within 0s to 365d"),
-    Refused("B37 limit 0", lambda _: Limit("a", 0), "limit 0 is not an integer"),
+    Refused("more than ten years", using(run_after="3654d"), "run_after '3654d' is not within 0s to 3653d"),
+    Refused("the year 9999", using(run_after=datetime(9999, 12, 31, tzinfo=UTC)), "more than ten years ahead"),
+    Refused("the last moment", using(run_after=datetime.max.replace(tzinfo=UTC)), "more than ten years ahead"),
+    Refused("negative delay", using(delay=-1), "delay -1 is not within"),
+    Refused("negative timedelta", using(delay=timedelta(seconds=-1)), "delay .* is not within"),
+    Refused("expires never", using(expires=timedelta.max), "expires .* is not within"),
+    Refused("naive", using(run_after=datetime(2030, 1, 1)), "run_after .* has no time zone"),  # noqa: DTZ001
+    Refused("a date", using(run_after=date(2030, 1, 1)), "run_after .* is not a duration"),
+    Refused("a moment as delay", using(delay=datetime(2030, 1, 1, tzinfo=UTC)), "pass it as run_after"),
+    Refused("2**70 seconds", using(delay=2**70), "delay .* is not within"),
+    Refused("10**400 seconds", using(delay=10**400), "delay .* is not a duration"),
+    Refused("NaN seconds", using(delay=math.nan), "delay nan is not a duration"),
+    Refused("text of 400 digits", using(delay="9" * 400), "delay .* is not within"),
+    Refused("missing", typed_sent(), "typed.* missing a required argument: 'to'"),
+    Refused("too many", typed_sent("a", 1, 2), "too many positional arguments"),
+    Refused("unknown name", typed_sent("a", m=1), "unexpected keyword argument 'm'"),
+    Refused("wrong type", typed_sent("a", "1"), "argument 'n: int' of typed: expected `int`, got `str`"),
+    Refused("no JSON", sent(object()), "cannot be sent as JSON"),
+    Refused("a set", sent({1}), "set would not keep its type"),
+    Refused("bytes without annotation", sent(b"x"), "bytes would not keep its type"),
+    Refused("empty key", using(key=""), "key '' is 0 bytes long; 1 to 512"),
+    Refused("key of 10 kB", using(key="k" * 10_000), "is 10000 bytes long; 1 to 512"),
+    Refused("key that is a number", using(key=5), "key 5 is not a string"),
+    Refused("key with other content", conflict, "key 'k' of queue 'default' is taken by task", IdempotencyConflict),
+    Refused("arguments above the limit", sent("x" * 300_000), "300,013 bytes; 262,144", PayloadTooLarge),
+    Refused("lease 0", made(QueueConfig, lease=0), "queue lease 0 is not within 0.2s to 1h"),
+    Refused("lease of ten years", opened("memory://", lease="3650d"), "lease .* 0.2s to 1h", ConfigError),
+    Refused("lease below 0", opened("memory://", lease=-1), "lease -1 is not within", ConfigError),
+    Refused("max_attempts 0", made(Retry, max_attempts=0), "max_attempts 0 is not an integer"),
+    Refused("max_attempts 10**9", made(Retry, max_attempts=10**9), "max_attempts 1000000000 is not"),
+    Refused("max_attempts 3.0", made(Retry, max_attempts=3.0), "max_attempts 3.0 is not an integer"),
+    Refused("base 2**10000", made(Retry, base=2**10_000), "retry base .* is not a duration"),
+    Refused("cap 2 days", made(Retry, cap="2d"), "retry cap '2d' is not within"),
+    Refused("timeout 0", using(timeout=0), "timeout 0 is not within"),
+    Refused("retention 366 days", using(retention="366d"), "retention '366d' is not within 0s to 365d"),
+    Refused("limit 0", lambda _: Limit("a", 0), "limit 0 is not an integer"),
     Refused("a limit of nothing", lambda _: Limit("a"), "limit 'a' needs n, a rate"),
     Refused("a limit's rate of another unit", lambda _: Limit("a", rate="1/y"), "rate '1/y' is not of the form"),
     Refused("a limit's rate that is a number", lambda _: Limit("a", rate=5), "rate 5 must be a string"),  # type: ignore[arg-type]
     Refused("a long key with a rate", lambda _: Limit("a" * 471, rate="1/s"), "too long for a rate: 470 bytes"),
-    Refused("B37 rate 0", made(QueueConfig, rate="0/s"), "rate count 0 is not"),
-    Refused("B37 rate of another unit", made(QueueConfig, rate="1/y"), "rate '1/y' is not of the form"),
-    Refused("B37 rate per 0", made(Rate, count=1, per=0.0), "rate per 0.0 is not within"),
-    Refused("B40 no URL", opened("nothing"), "'nothing' is not a store's URL", ConfigError),
-    Refused("B40 a number", opened(5), "url 5 is not a store's URL", ConfigError),
-    Refused("B40 unknown scheme", opened("ftp://me:hunter2@h"), r"'ftp://me:\*\*\*@h': the scheme must", ConfigError),
-    Refused("B40 half an address", opened("redis://[::1/0"), "cannot be read: Invalid IPv6", ConfigError),
-    Refused("B40 unknown option", opened("sqlite:///x.db?synchronus=full"), "unknown option 'synchronus'", ConfigError),
-    Refused(
-        "B40 wrong option", opened("sqlite:///x.db?synchronous=maybe"), "not one of full, normal, off", ConfigError
-    ),
-    Refused("B40 two slashes", opened("sqlite://x.db"), "three or four slashes", ConfigError),
-    Refused("B40 no file", opened("sqlite:///"), "names no file", ConfigError),
-    Refused("B40 NUL in a path", opened("sqlite:///a%00b"), "has a NUL in its path", ConfigError),
-    Refused("B40 a directory", opened("sqlite:////tmp"), "cannot be opened", ConfigError),
-    Refused("B40 no directory", opened("sqlite:////nowhere/x.db"), "does not exist; create it first", ConfigError),
-    Refused("B40 unknown setting", opened("memory://", leese=3), "'leese': did you mean 'lease'", ConfigError),
-    Refused("B40 option of using", using(prioritie=3), "'prioritie': did you mean 'priority'"),
-    Refused("B40 option of task", lambda app: app.task(quue="q")(print), "'quue': did you mean 'queue'"),
-    Refused("B40 option of a worker", lambda app: app.worker(concurency=1), "'concurency': did you mean 'concurrency'"),
-    Refused("B40 setting of a queue", lambda app: app.queue("q").configure(wieght=1), "did you mean 'weight'"),
-    Refused("B40 one name twice", twice_named, "two handlers are named 'one'", ConfigError),
+    Refused("rate 0", made(QueueConfig, rate="0/s"), "rate count 0 is not"),
+    Refused("rate of another unit", made(QueueConfig, rate="1/y"), "rate '1/y' is not of the form"),
+    Refused("rate per 0", made(Rate, count=1, per=0.0), "rate per 0.0 is not within"),
+    Refused("no URL", opened("nothing"), "'nothing' is not a store's URL", ConfigError),
+    Refused("a number", opened(5), "url 5 is not a store's URL", ConfigError),
+    Refused("unknown scheme", opened("ftp://me:hunter2@h"), r"'ftp://me:\*\*\*@h': the scheme must", ConfigError),
+    Refused("half an address", opened("redis://[::1/0"), "cannot be read: Invalid IPv6", ConfigError),
+    Refused("unknown option", opened("sqlite:///x.db?synchronus=full"), "unknown option 'synchronus'", ConfigError),
+    Refused("wrong option", opened("sqlite:///x.db?synchronous=maybe"), "not one of full, normal, off", ConfigError),
+    Refused("two slashes", opened("sqlite://x.db"), "three or four slashes", ConfigError),
+    Refused("no file", opened("sqlite:///"), "names no file", ConfigError),
+    Refused("NUL in a path", opened("sqlite:///a%00b"), "has a NUL in its path", ConfigError),
+    Refused("a directory", opened("sqlite:////tmp"), "cannot be opened", ConfigError),
+    Refused("no directory", opened("sqlite:////nowhere/x.db"), "does not exist; create it first", ConfigError),
+    Refused("unknown setting", opened("memory://", leese=3), "'leese': did you mean 'lease'", ConfigError),
+    Refused("option of using", using(prioritie=3), "'prioritie': did you mean 'priority'"),
+    Refused("option of task", lambda app: app.task(quue="q")(print), "'quue': did you mean 'queue'"),
+    Refused("option of a worker", lambda app: app.worker(concurency=1), "'concurency': did you mean 'concurrency'"),
+    Refused("setting of a queue", lambda app: app.queue("q").configure(wieght=1), "did you mean 'weight'"),
+    Refused("one name twice", twice_named, "two handlers are named 'one'", ConfigError),
     Refused("an id that is none", lambda app: app.get("x"), "'x' is not a task id"),
     Refused("an id in capitals", lambda app: app.why("A" * 32), "is not a task id"),
     Refused("an id to replay", lambda app: app.dead_letters("q").replay("x"), "'x' is not a task id"),
@@ -251,13 +247,13 @@ def test_invalid_input_is_rejected_immediately(app: App, row: Refused) -> None:
     "value", [2**53 + 1, 2**63, -(2**63) - 1, 2**64, 10**100, 10**4000], ids=lambda n: f"{n.bit_length()} bits"
 )
 def test_a_large_number_stays_exact(app: App, value: int) -> None:
-    """B5: an argument beyond what other languages count to arrives digit by digit."""
+    """An argument beyond what other languages count to arrives digit by digit."""
     assert app.get(app.ref("h").enqueue(value, n=[value]).id).args == [value]
 
 
 @pytest.mark.parametrize("text", ["a\0b", "\u202e", "\u200b", "\r\n", "\x1b[31m", "😀", "\uffff"], ids=ascii)
 def test_arguments_accept_any_string(app: App, text: str) -> None:
-    """B7: what no name may have in it is allowed in arguments, and comes back."""
+    """What no name may have in it is allowed in arguments, and comes back."""
     assert app.get(app.ref("h").enqueue(text).id).args == [text]
 
 
@@ -265,7 +261,7 @@ def test_arguments_accept_any_string(app: App, text: str) -> None:
     ("one", "other"), [("A", "a"), ("a", "a "), ("é", "e\u0301"), ("ß", "ss"), ("a%", "ab"), ("a_", "ab"), ("*", "a")]
 )
 def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) -> None:
-    """B9, B10: what only looks alike, or would be a pattern, is another key, another partition and another tag."""
+    """What only looks alike, or would be a pattern, is another key, another partition and another tag."""
     first, second = (app.ref("h").using(key=text, partition=text, tags=[text]).enqueue().id for text in (one, other))
     assert first != second
     for text, found in ((one, first), (other, second)):
@@ -283,7 +279,7 @@ def test_keys_and_codes_are_compared_as_bytes(app: App, one: str, other: str) ->
     ids=["2000", "year 1", "year 1 of an eastern zone"],
 )
 def test_past_due_time_is_ready_immediately(app: App, moment: datetime) -> None:
-    """B13: a task that was due long ago is ready at once."""
+    """A task that was due long ago is ready at once."""
     assert app.ref("h").using(run_after=moment).enqueue().state() == "QUEUED"
 
 
@@ -300,14 +296,14 @@ def worked(app: App, name: str, *args: Any) -> TaskInfo:
 
 @pytest.mark.parametrize("name", ["os.system", "__class__", "builtins.exec"])
 def test_handler_name_never_triggers_import(app: App, name: str, tmp_path: Path) -> None:
-    """B31: a handler's name that is one of Python's is unknown like any other: it waits, nothing is called."""
+    """A handler's name that is one of Python's is unknown like any other: it waits, nothing is called."""
     task = worked(app, name, f"touch {tmp_path}/here")
     assert (task.state, task.attempt) == ("QUEUED", 0)
     assert not (tmp_path / "here").exists()
 
 
 def test_mismatched_arguments_never_reach_handler(app: App) -> None:
-    """B32: what was published by name with wrong arguments waits for a worker that takes them, and names the field."""
+    """What was published by name with wrong arguments waits for a worker that takes them, and names the field."""
     typed(app)
     task = worked(app, "typed", "a", "1")
     assert (task.state, task.attempt) == ("QUEUED", 0)
@@ -341,7 +337,7 @@ def long_winded() -> None:
     ids=["no JSON", "NaN", "surrogate", "300 kB", "5,000 digits", "__str__ raises", "100 kB of text"],
 )
 def test_unstorable_result_or_error_fails_attempt(app: App, function: Callable[[], object], told: str) -> None:
-    """B36: a result that cannot be kept, or an exception that cannot be shown, ends that attempt with a typed error."""
+    """A result that cannot be kept, or an exception that cannot be shown, ends that attempt with a typed error."""
     app.task(name="h")(function)
     task = worked(app, "h")
     assert task.state == "FAILED"
@@ -352,7 +348,7 @@ def test_unstorable_result_or_error_fails_attempt(app: App, function: Callable[[
 
 @pytest.mark.parametrize("backoff", ["exponential", "linear", "fixed"])
 def test_retry_delay_does_not_overflow(backoff: Any) -> None:
-    """B37: after a thousand attempts the delay is the cap, not an overflow."""
+    """After a thousand attempts the delay is the cap, not an overflow."""
     policy = Retry(max_attempts=1000, backoff=backoff, base=86400.0, cap=86400.0, jitter=False)
     assert policy.delay(10_000, Random(0)) == 86400 * 1_000_000
 
@@ -361,7 +357,7 @@ def test_retry_delay_does_not_overflow(backoff: Any) -> None:
 
 
 def test_settle_with_wrong_epoch_is_ignored(app: App) -> None:
-    """B38: a settle with an epoch that is not the task's, older or invented, changes nothing."""
+    """A settle with an epoch that is not the task's, older or invented, changes nothing."""
     handle = app.ref("h").enqueue()
     (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
     for epoch in (0, 2, -1, 2**62):
@@ -373,7 +369,7 @@ def test_settle_with_wrong_epoch_is_ignored(app: App) -> None:
 
 
 def test_namespaces_are_isolated(tmp_path: Path) -> None:
-    """B38: a task's id is, in another namespace of the same store, the id of nothing."""
+    """A task's id is, in another namespace of the same store, the id of nothing."""
     url = f"sqlite:///{tmp_path}/q.db"
     with App(url) as mine, App(url, namespace="other") as other:
         handle = mine.ref("h").enqueue()
@@ -385,7 +381,7 @@ def test_namespaces_are_isolated(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["TASKMQ_URI", "TASKMQ_ULR", "TASKMQ_UR", "TASKMQURL"])
 def test_misspelled_variable_is_reported(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """B40: a variable that was surely meant to be TASKMQ_URL is told, before another store is used instead."""
+    """A variable that was surely meant to be TASKMQ_URL is told, before another store is used instead."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv(name, "redis://:hunter2@h/0")
     with pytest.raises(ConfigError, match=f"{name} is not a setting: did you mean TASKMQ_URL") as caught:
@@ -396,7 +392,7 @@ def test_misspelled_variable_is_reported(name: str, monkeypatch: pytest.MonkeyPa
 
 
 def test_unrelated_variables_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """B40: a variable that only begins like ours is nobody's mistake."""
+    """A variable that only begins like ours is nobody's mistake."""
     monkeypatch.delenv("TASKMQ_URL", raising=False)
     monkeypatch.setenv("TASKMQ_TOKEN", "x")
     monkeypatch.setenv("TASKMQ_EXAMPLES", "x")
