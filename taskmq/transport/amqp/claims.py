@@ -27,7 +27,7 @@ import logging
 import secrets
 import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -123,9 +123,9 @@ class Held:
 
 def by_channel(messages: Iterable[Held]) -> Iterable[tuple[Hands, list[int]]]:
     """Group the delivery tags of unpartitioned tasks by the channel on which they arrived."""
-    tags: dict[Hands, list[int]] = {}
+    tags: dict[Hands, list[int]] = defaultdict(list)
     for held in messages:
-        tags.setdefault(held.hands, []).append(held.tag)
+        tags[held.hands].append(held.tag)
     return tags.items()
 
 

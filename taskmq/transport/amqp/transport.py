@@ -211,6 +211,9 @@ class AmqpTransport(AmqpInspect):
         except BaseException:
             self._finish([Ending(one, one.task, back=True) for one in back])
             raise
+        if fit:
+            last = fit[-1].task
+            self._last_claimed[last.queue, 0 if last.partition else last.priority] = last.available_at
         deliveries = [self._hand_over(one, params, now) for one in runnable]
         return Reserved(deliveries=deliveries, more=more or bool(results), next_due=self._next_due())
 
@@ -287,10 +290,11 @@ class AmqpTransport(AmqpInspect):
             return endings.expired(held, now)
         if isinstance(held, InLane):
             return endings.dead(held, now, POISON, DIED) if self._is_poison(held, now) else None
-        if early := remaining_delay(task, held.arrived_at):
-            log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
-            return Ending(held, msgspec.structs.replace(task, released_early=True, available_at=now + early))
-        task.broker_due, task.released_early = None, False
+        if task.broker_due is not None:
+            if early := remaining_delay(task, held.arrived_at):
+                log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
+                return Ending(held, msgspec.structs.replace(task, released_early=True, available_at=now + early))
+            task.broker_due, task.released_early = None, False
         if task.later:
             return Ending(held, msgspec.structs.replace(task, later=0, available_at=now + task.later))
         if not can((task.handler, task.version)):
@@ -364,7 +368,6 @@ class AmqpTransport(AmqpInspect):
         given.lease = params.lease if config.lease_us is None else config.lease_us
         given.lease_until = now + given.lease
         held.epoch = given.epoch
-        self._last_claimed[given.queue, 0 if isinstance(held, InLane) else given.priority] = held.task.available_at
         return given
 
     def _next_due(self) -> int | None:
