@@ -14,7 +14,7 @@ import msgspec
 
 from bench.common import Median, claim, duration, fill, message, report, seconds
 from bench.stores import NAMES, each_store, new_url, settle_down
-from taskmq.control import LOOK
+from taskmq.control import MAX_SCANNED
 from taskmq.message import Message
 from taskmq.outcome import Ack, Dead
 from taskmq.state import TaskState
@@ -67,10 +67,10 @@ LOOKS: dict[str, Callable[[Store], object]] = {
     "the latest 50 dead letters": _line(TaskState.FAILED),
     "5,000 dead letters in brief": _line(TaskState.FAILED, brief=True, limit=5000),
     "a rare handler among the next 5,000 tasks": _line(TaskState.QUEUED, handler="rare"),
-    "the newest 50 tasks": lambda store: store.find(Find(limit=50, look=LOOK)),
-    "the newest 50 successes": lambda store: store.find(Find(states=[TaskState.SUCCEEDED], limit=50, look=LOOK)),
-    "a rare handler among 20,000 tasks of any state": lambda store: store.find(Find(handler="rare", look=LOOK)),
-    "a rare tag among 20,000 tasks": lambda store: store.find(Find(tag="rare", look=LOOK)),
+    "the newest 50 tasks": lambda store: store.find(Find(limit=50, look=MAX_SCANNED)),
+    "the newest 50 successes": lambda store: store.find(Find(states=[TaskState.SUCCEEDED], limit=50, look=MAX_SCANNED)),
+    "a rare handler among 20,000 tasks of any state": lambda store: store.find(Find(handler="rare", look=MAX_SCANNED)),
+    "a rare tag among 20,000 tasks": lambda store: store.find(Find(tag="rare", look=MAX_SCANNED)),
     "50 partitions by code": lambda store: store.partitions("q", limit=50),
     "50 partitions by turn": lambda store: store.partitions("q", limit=50, by="turn"),
     "50 partitions that are stopped": lambda store: store.partitions("q", limit=50, stopped=True),

@@ -36,7 +36,7 @@ class StoreUser:
         return source() if callable(source) else source
 
 
-def twin(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
+def async_variant(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, R]]:
     """Return the async variant of a method."""
 
     async def in_thread(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -45,12 +45,12 @@ def twin(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], 
         def publish(own: Any) -> R:
             return cast(R, call(*args, **(kwargs if own is connection else {**kwargs, "connection": own})))
 
-        return await beside(publish, connection)
+        return await run_in_thread(publish, connection)
 
     return _named(in_thread, method)
 
 
-async def beside(call: Callable[[Any], R], connection: Any) -> R:
+async def run_in_thread(call: Callable[[Any], R], connection: Any) -> R:
     """Run ``call(connection)`` without blocking the event loop. ``connection`` may be None.
 
     An async SQLAlchemy connection must stay on its loop, so the call runs in ``run_sync`` and receives the synchronous
@@ -71,14 +71,14 @@ def under_async_to_sync() -> bool:
     return asgiref is not None and getattr(asgiref.AsyncToSync.executors, "current", None) is not None
 
 
-def twin_of_iterator(
+def async_iterator_variant(
     method: Callable[Concatenate[S, P], Iterator[R]],
 ) -> Callable[Concatenate[S, P], AsyncIterator[R]]:
     """Return the async variant of a method that returns an iterator, for use with ``async for``."""
 
     async def in_thread(self: S, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
-        items = await beside(lambda _: getattr(self, method.__name__)(*args, **kwargs), None)
-        while (item := await beside(lambda _: next(items, _END), None)) is not _END:
+        items = await run_in_thread(lambda _: getattr(self, method.__name__)(*args, **kwargs), None)
+        while (item := await run_in_thread(lambda _: next(items, _END), None)) is not _END:
             yield item
 
     return _named(in_thread, method)

@@ -32,9 +32,9 @@ log = logging.getLogger("taskmq.schedule")
 
 BATCH = 500
 """The maximum number of schedules that are processed in one transaction."""
-TRIES = 50
+MAX_TRIES = 50
 """How often a change is retried when other writers keep winning."""
-AGAIN = 1_000_000
+FULL_QUEUE_DELAY = 1_000_000
 """Microseconds before retrying a tick whose queue was full."""
 _HORIZON = policy.HOUR + policy.MINUTE
 
@@ -74,10 +74,10 @@ def _state_text(state: State) -> str:
 
 def read_all(store: Store, names: Sequence[str] = ()) -> list[Stored]:
     """Return the named schedules, or all of them, ordered by name. Damaged ones are logged and omitted."""
-    return [stored for row in scheduling(store).schedules(names) if (stored := _read_or_tell(row)) is not None]
+    return [stored for row in scheduling(store).schedules(names) if (stored := _read_or_log(row)) is not None]
 
 
-def _read_or_tell(row: ScheduleRow) -> Stored | None:
+def _read_or_log(row: ScheduleRow) -> Stored | None:
     try:
         return read(row)
     except InvalidArgument as error:
@@ -123,7 +123,7 @@ def change(store: Store, name: str, wanted: Change) -> policy.Schedule | None:
     Raise InvalidArgument if the stored schedule is damaged.
     """
     schedules = scheduling(store)
-    for _ in range(TRIES):
+    for _ in range(MAX_TRIES):
         stored = next(map(read, schedules.schedules([name])), None)
         now = store.now()
         schedule = None if stored is None else stored.schedule
@@ -196,7 +196,7 @@ def _declare(
 # ── deciding ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Looked(NamedTuple):
+class PollResult(NamedTuple):
     """The result of one poll for due schedules.
 
     ``more`` says that further schedules may be due, and ``fired`` is the number of tasks enqueued. ``pause`` is the
@@ -208,20 +208,20 @@ class Looked(NamedTuple):
     pause: int | None
 
 
-def decide_due(store: Store, late: int = 0) -> Looked:
+def decide_due(store: Store, late: int = 0) -> PollResult:
     """Process one batch of schedules that have been due for at least ``late`` microseconds, and enqueue their tasks."""
     schedules = scheduling(store)
     due = schedules.due_schedules(LookForDue(late=late, horizon=_HORIZON, limit=BATCH))
     writes = _decided(store, due.rows, due.now) if due.rows else []
     fired = _write_each(store, writes, due.now) if writes else 0
     more = len(due.rows) >= BATCH and bool(writes)
-    return Looked(more, fired, None if due.next_at is None else due.next_at - due.now)
+    return PollResult(more, fired, None if due.next_at is None else due.next_at - due.now)
 
 
 def _decided(
     store: Store, rows: Iterable[ScheduleRow], now: int, room: int = policy.MOST
 ) -> list[tuple[Stored | None, WriteSchedule]]:
-    found = [(row, _read_or_tell(row)) for row in rows]
+    found = [(row, _read_or_log(row)) for row in rows]
     readable = [stored for _, stored in found if stored is not None]
     unfinished = health.unfinished_tasks(store, filter(_may_overlap, (stored.schedule for stored in readable)))
     workers = store.workers() if unfinished or any(stored.schedule.state.declared for stored in readable) else []
@@ -315,7 +315,7 @@ def _write_what_fits(store: Store, stored: Stored, count: int, now: int, full: Q
             return len(write.messages) if schedules.write_schedules([write]) == [True] else 0
         except QueueFull:
             pass
-    schedules.write_schedules([writing(stored, schedule.name, schedule, now + AGAIN, ())])
+    schedules.write_schedules([writing(stored, schedule.name, schedule, now + FULL_QUEUE_DELAY, ())])
     return 0
 
 
@@ -358,7 +358,7 @@ def note_run(store: Store, message: Message) -> None:
 
 __all__ = [
     "BATCH",
-    "Looked",
+    "PollResult",
     "Stored",
     "change",
     "decide_due",

@@ -12,7 +12,7 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
-from taskmq._async import twin
+from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
 from taskmq._config.sources import DEFAULT_URL, named
 from taskmq._diagnostics.explain import why
@@ -33,7 +33,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.task import DEFAULT_QUEUE, AsyncTask, P, R, Ref, Task, TaskOptions, gives_coroutine, ref
 from taskmq.transport import batching, idempotency
 from taskmq.transport.base import Finding, Publish, Receipt, Store, Transactional
-from taskmq.transport.reconnect import RESTART, until_back
+from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
 
 if TYPE_CHECKING:
@@ -307,7 +307,7 @@ class App:
         check_name("schedule", name)
         if message is not None or options:
             trigger = take_trigger(options)
-            definition = make_definition(self._of_a_tick(message), trigger, options)
+            definition = make_definition(self._without_handler_key(message), trigger, options)
             put(self.store, name, definition)
             if not isinstance(trigger, Once) and _is_importing():
                 self._created_on_import[name] = definition.digest()
@@ -367,7 +367,7 @@ class App:
             self._add_declaration(dataclasses.replace(self._declared.pop(name), task=task))
         return task
 
-    def _of_a_tick(self, message: Any) -> Any:
+    def _without_handler_key(self, message: Any) -> Any:
         """Remove the handler's idempotency key from a schedule's message, so that every tick creates a task."""
         task = self._handlers.get(message.handler) if isinstance(message, Message) else None
         return message if task is None else task.keyless(message)
@@ -613,7 +613,7 @@ class App:
     @property
     def _patient_store(self) -> Store:
         """Return the store for enqueueing. If it is not open yet, wait for a server that is restarting."""
-        return self._store or until_back(self._open, RESTART)
+        return self._store or retry_while_unreachable(self._open, RESTART_TIMEOUT)
 
     def _open(self) -> Store:
         with self._opening:
@@ -621,7 +621,7 @@ class App:
                 raise TransportError("this app is closed: create a new App")
             if self._store is not None:
                 return self._store
-            _tell_file(self.config.url)
+            _log_sqlite_path(self.config.url)
             store = open_store(self.config.url, namespace=self.config.namespace, credentials=self.config.credentials)
             try:
                 store.configure_queues(self.config.queues)
@@ -657,13 +657,13 @@ class App:
 
     # ── async variants ───────────────────────────────────────────────────────────────────────────────────────────────
 
-    aenqueue_many = twin(enqueue_many)
-    astart = twin(start)
-    aschedule = twin(schedule)
-    aget = twin(get)
-    awhy = twin(why)
-    adoctor = twin(doctor)
-    aclose = twin(close)
+    aenqueue_many = async_variant(enqueue_many)
+    astart = async_variant(start)
+    aschedule = async_variant(schedule)
+    aget = async_variant(get)
+    awhy = async_variant(why)
+    adoctor = async_variant(doctor)
+    aclose = async_variant(close)
 
 
 def _wrapped_options(function: Any) -> TaskOptions:
@@ -686,7 +686,7 @@ def _as_config(config: Config | str | None, settings: ConfigSettings) -> Config:
     return Config(**settings)
 
 
-def _tell_file(url: str) -> None:
+def _log_sqlite_path(url: str) -> None:
     """Log which file a relative URL resolves to. Warn if the default file is new: the URL may have been forgotten."""
     file = sqlite_file(url)
     if url == DEFAULT_URL and named("url") is None:

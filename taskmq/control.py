@@ -9,7 +9,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any
 
-from taskmq._async import StoreUser, twin, twin_of_iterator
+from taskmq._async import StoreUser, async_iterator_variant, async_variant
 from taskmq._utils.ids import is_step
 from taskmq._utils.validation import check_code, check_id, check_key, check_name, short
 from taskmq._workflows import purge as purging
@@ -23,9 +23,9 @@ from taskmq.transport.purge import Emptying
 
 PAGE = 100
 """The number of tasks that one store call acts on, and the size of the first page."""
-LONGEST_PAGE = 1000
+MAX_PAGE_SIZE = 1000
 """The maximum page size. Pages double up to this size because each may cost the store a full scan."""
-LOOK = 20_000
+MAX_SCANNED = 20_000
 """The maximum number of tasks scanned for one page when no index matches the filters. This keeps every read short."""
 _DEAD = TaskState.FAILED
 WAITING = (TaskState.WAITING, TaskState.SCHEDULED, TaskState.QUEUED, TaskState.RETRYING)
@@ -52,10 +52,10 @@ class TaskQuery(StoreUser):
             found = self._store.find(find)
             if found.tasks or found.cursor is None:
                 yield found.tasks
-            more = min(2 * find.limit, LONGEST_PAGE)
+            more = min(2 * find.limit, MAX_PAGE_SIZE)
             find = None if found.cursor is None else dataclasses.replace(find, after=found.cursor, limit=more)
 
-    apages = twin_of_iterator(pages)
+    apages = async_iterator_variant(pages)
 
     async def __aiter__(self) -> AsyncIterator[TaskInfo]:
         async for page in self.apages():
@@ -103,9 +103,9 @@ class TaskQuery(StoreUser):
 
         return sum(self._store.purge(ids) for ids in self._ids(deletable))
 
-    acancel_all = twin(cancel_all)
-    aretry_all = twin(retry_all)
-    apurge_all = twin(purge_all)
+    acancel_all = async_variant(cancel_all)
+    aretry_all = async_variant(retry_all)
+    apurge_all = async_variant(purge_all)
 
     def _ids(self, wanted: Callable[[TaskInfo], bool]) -> Iterator[list[str]]:
         for page in self.pages():
@@ -167,12 +167,12 @@ class QueueControl(StoreUser):
         if not self._store.delete_queue(self.name):
             raise InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it and wait for running tasks")
 
-    apause = twin(pause)
-    aresume = twin(resume)
-    astats = twin(stats)
-    aconfigure = twin(configure)
-    apurge = twin(purge)
-    adelete = twin(delete)
+    apause = async_variant(pause)
+    aresume = async_variant(resume)
+    astats = async_variant(stats)
+    aconfigure = async_variant(configure)
+    apurge = async_variant(purge)
+    adelete = async_variant(delete)
 
 
 class PartitionControl(StoreUser):
@@ -224,12 +224,12 @@ class PartitionControl(StoreUser):
             self.skip_head()
         return cancelled
 
-    ainfo = twin(info)
-    apause = twin(pause)
-    aresume = twin(resume)
-    arelease = twin(release)
-    askip_head = twin(skip_head)
-    apurge = twin(purge)
+    ainfo = async_variant(info)
+    apause = async_variant(pause)
+    aresume = async_variant(resume)
+    arelease = async_variant(release)
+    askip_head = async_variant(skip_head)
+    apurge = async_variant(purge)
 
 
 class DeadLetters(StoreUser):
@@ -264,10 +264,10 @@ class DeadLetters(StoreUser):
         """Delete all dead letters and return how many there were."""
         return self._all.purge_all()
 
-    alist = twin(list)  # noqa: A003  # refers to the method, not the builtin
-    areplay = twin(replay)
-    areplay_all = twin(replay_all)
-    apurge = twin(purge)
+    alist = async_variant(list)  # noqa: A003  # refers to the method, not the builtin
+    areplay = async_variant(replay)
+    areplay_all = async_variant(replay_all)
+    apurge = async_variant(purge)
 
 
 Replayed = list[bool]
@@ -293,7 +293,7 @@ def task_query(
             partition=None if partition is None else check_code(partition),
             tag=None if tag is None else check_key("tag", tag),
             limit=PAGE,
-            look=LOOK,
+            look=MAX_SCANNED,
         ),
     )
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
-from taskmq._async import StoreUser, beside, twin, twin_of_iterator, under_async_to_sync
+from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._handlers.context import about_to_block, about_to_wait
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import check_id
@@ -17,16 +17,16 @@ from taskmq._workflows.runtime import cancel_steps, filled, steps_of
 from taskmq.errors import OutcomeUnknown, ResultTimeout, TaskFailed, TaskNotFound, TransportUnavailable
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import AsyncWatch, Store
-from taskmq.transport.reconnect import RESTART
+from taskmq.transport.reconnect import RESTART_TIMEOUT
 
 R = TypeVar("R")
 log = logging.getLogger("taskmq")
 
-FIRST_PAUSE = 0.010
-LONGEST_PAUSE = 0.250
+MIN_POLL_INTERVAL = 0.010
+MAX_POLL_INTERVAL = 0.250
 _GROWTH = 1.5
 _BLOCKING = ("result()", "write await handle.aresult()")
-WATCH = 5.0
+MAX_WATCH_SECONDS = 5.0
 """The maximum duration of one watch in seconds. A driver that blocks in C may not see an interrupt until it ends."""
 
 
@@ -151,7 +151,9 @@ class Handle(StoreUser, Generic[R]):
                         raise self._timed_out(timeout)
                     about_to_block(*_BLOCKING)
                     about_to_wait(info.queue if info else self._queue or "")
-                    self._store.watch(self.id, min(left, WATCH))  # may return early, so check the state again
+                    self._store.watch(
+                        self.id, min(left, MAX_WATCH_SECONDS)
+                    )  # may return early, so check the state again
                     outage.over()
                 return self._result(info)
             about_to_block(*_BLOCKING)
@@ -177,7 +179,7 @@ class Handle(StoreUser, Generic[R]):
         outage, pauses = _Outage(self.id, end), _pauses(end)
         while True:
             with outage:
-                while (info := await beside(poll, None)) is None or not info.state.terminal:
+                while (info := await run_in_thread(poll, None)) is None or not info.state.terminal:
                     pause = next(pauses, None)
                     if pause is None:
                         raise self._timed_out(timeout)
@@ -204,11 +206,11 @@ class Handle(StoreUser, Generic[R]):
             )
         return cast(R, info.result if info.result is None or self._typed is None else self._typed(info))
 
-    ainfo = twin(info)
-    astate = twin(state)
-    acancel = twin(cancel)
-    aretry = twin(retry)
-    asteps = twin_of_iterator(steps)
+    ainfo = async_variant(info)
+    astate = async_variant(state)
+    acancel = async_variant(cancel)
+    aretry = async_variant(retry)
+    asteps = async_iterator_variant(steps)
 
 
 class _Outage:
@@ -233,7 +235,7 @@ class _Outage:
         if self._since is None:
             self._since = now
             log.warning("still waiting for task %s while its store is unreachable: %s", self._task_id, error)
-        return now < self._since + RESTART
+        return now < self._since + RESTART_TIMEOUT
 
 
 class Decoding(Protocol):
@@ -278,7 +280,7 @@ def _end(timeout: Duration | None) -> float:
 
 def _pauses(end: float) -> Iterator[float]:
     """Yield increasing poll intervals, in seconds, until the monotonic time ``end``."""
-    pause = FIRST_PAUSE
+    pause = MIN_POLL_INTERVAL
     while (left := end - time.monotonic()) > 0:
         yield min(pause, left)
-        pause = min(pause * _GROWTH, LONGEST_PAUSE)
+        pause = min(pause * _GROWTH, MAX_POLL_INTERVAL)

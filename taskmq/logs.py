@@ -20,7 +20,7 @@ from taskmq._utils.escaping import escape_controls, sanitize
 from taskmq._utils.urls import mask_secrets
 
 _MAKE_RECORD = logging.Logger.makeRecord.__code__
-_PLAIN = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 _UNINDENTED_LINE = re.compile(r"\n(?=\S)")
 _RECORD_LIKE_LINE = re.compile(r"\n(?=[\d{\[])")
 
@@ -29,7 +29,7 @@ LOGGERS = ("taskmq", *(f"taskmq.{name}" for name in _CHILDREN))
 """Every logger that taskmq writes to. A logger's filters do not apply to its children."""
 
 
-class _Marking:
+class _TaskRecordFactory:
     """A record factory that wraps another and adds the fields of the running task."""
 
     def __init__(self, make: Callable[..., logging.LogRecord]) -> None:
@@ -47,8 +47,8 @@ class _Marking:
 def mark_records() -> None:
     """Add the running task's fields to every log record that this process creates inside a handler."""
     make = logging.getLogRecordFactory()
-    if not isinstance(make, _Marking):
-        logging.setLogRecordFactory(_Marking(make))
+    if not isinstance(make, _TaskRecordFactory):
+        logging.setLogRecordFactory(_TaskRecordFactory(make))
 
 
 def _extra() -> Collection[str]:
@@ -117,7 +117,9 @@ class JsonFormatter(logging.Formatter):
             "logger": record.name,
             "message": record.getMessage(),
         }
-        line |= {name: value for name, value in record.__dict__.items() if name not in _PLAIN and value is not None}
+        line |= {
+            name: value for name, value in record.__dict__.items() if name not in _STANDARD_FIELDS and value is not None
+        }
         if record.exc_info and record.exc_info[0] is not None:
             line["error.type"] = record.exc_info[0].__name__
             line["error.message"] = _text(record.exc_info[1])

@@ -48,7 +48,7 @@ STATES = ("scheduled", "ready", "running", "retrying", "dead")
 
 def of_worker(worker: Worker) -> Collector:
     """Return a collector for a worker in this process. It reports attempts, run times, wait times and slots."""
-    return _Read(lambda: _worker(worker))
+    return _FunctionCollector(lambda: _worker(worker))
 
 
 def of_store(
@@ -89,11 +89,11 @@ def count_published(app: App, registry: CollectorRegistry = REGISTRY) -> None:
 def as_text(metrics: Iterable[Metric]) -> tuple[str, bytes]:
     """Return the content type and the body in Prometheus text format."""
     registry = CollectorRegistry()
-    registry.register(_Read(lambda: metrics))
+    registry.register(_FunctionCollector(lambda: metrics))
     return CONTENT_TYPE_LATEST, generate_latest(registry)
 
 
-class _Read(Collector):
+class _FunctionCollector(Collector):
     """A collector that calls a function on every scrape."""
 
     def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:

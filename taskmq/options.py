@@ -17,7 +17,7 @@ from taskmq.queue import Limit, Partition
 
 WEEK = 7 * 86400.0
 YEAR = 365 * 86400.0
-SHORTEST_TIMEOUT = 0.001
+MIN_TIMEOUT = 0.001
 MAX_TAGS = 16
 MAX_LABELS = 4096
 """The maximum combined size of headers and tags, in bytes."""
@@ -96,7 +96,7 @@ def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
     message: dict[str, Any] = {}
     envelope: dict[str, Any] = {}
     refuse_unknown("option", given, PublishOptions.__annotations__)
-    _refuse_contradictions(given, keyed)
+    _reject_conflicts(given, keyed)
     for name, value in given.items():
         if name in ("connection", "after"):
             continue  # these two are not stored in the message
@@ -111,7 +111,7 @@ def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
 
 def check_timeout(value: Any) -> int:
     """Validate the time limit for one attempt and return it in microseconds."""
-    return microseconds("timeout", value, SHORTEST_TIMEOUT, WEEK)
+    return microseconds("timeout", value, MIN_TIMEOUT, WEEK)
 
 
 def refuse_unknown(
@@ -125,7 +125,7 @@ def refuse_unknown(
             raise error(f"there is no {what} {name!r}" + (f": did you mean {near[0]!r}?" if near else ""))
 
 
-def _refuse_contradictions(given: Mapping[str, Any], keyed: bool) -> None:
+def _reject_conflicts(given: Mapping[str, Any], keyed: bool) -> None:
     for one, other in (("run_after", "delay"), ("partition", "ordered_by")):
         if given.get(one) is not None and given.get(other) is not None:
             raise InvalidArgument(f"{one} and {other} are mutually exclusive: pass only one of them")

@@ -11,7 +11,7 @@ from typing import Any, Literal, Protocol, TypedDict, get_args
 
 from msgspec.structs import replace
 
-from taskmq._async import twin
+from taskmq._async import async_variant
 from taskmq._diagnostics import schedule_health as health
 from taskmq._diagnostics.schedule_health import Block
 from taskmq._handlers.signature import Signature
@@ -396,12 +396,12 @@ class Schedule:
         if not delete(self._app.store, self.name):
             self._not_found()
 
-    ainfo = twin(info)
-    apause = twin(pause)
-    aresume = twin(resume)
-    anext = twin(next)  # noqa: A003  # refers to the method, not the builtin
-    arun = twin(run)
-    adelete = twin(delete)
+    ainfo = async_variant(info)
+    apause = async_variant(pause)
+    aresume = async_variant(resume)
+    anext = async_variant(next)  # noqa: A003  # refers to the method, not the builtin
+    arun = async_variant(run)
+    adelete = async_variant(delete)
 
     def _pause(self, paused: bool) -> None:
         def wanted(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:

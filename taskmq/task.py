@@ -12,7 +12,7 @@ from typing import Any, Generic, Literal, ParamSpec, Protocol, TypedDict, TypeVa
 
 from msgspec.structs import replace
 
-from taskmq._async import beside
+from taskmq._async import run_in_thread
 from taskmq._config.app_config import Config
 from taskmq._handlers.computed_options import DERIVED, Derived
 from taskmq._handlers.signature import Signature
@@ -21,7 +21,7 @@ from taskmq._utils.durations import Duration
 from taskmq._utils.envelope import Envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_name, short
-from taskmq._workflows.builder import Call, Step, refuse_steps
+from taskmq._workflows.builder import Call, Step, reject_steps
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.handle import Handle
 from taskmq.message import Message
@@ -75,9 +75,9 @@ class TaskOptions(TypedDict, total=False):
     pool: Pool
 
 
-_PUBLISHED = ("priority", "expires", "retention", "limit", "partition", "key", "key_ttl", "key_until")
+_TASK_DEFAULTS = ("priority", "expires", "retention", "limit", "partition", "key", "key_ttl", "key_until")
 """The handler options that become defaults for its tasks."""
-_OF_KEYS = ("key", "key_ttl", "key_until")
+_KEY_OPTIONS = ("key", "key_ttl", "key_until")
 
 
 class Publisher(Protocol):
@@ -166,7 +166,7 @@ class BoundTask(Generic[P, R]):
         try:
             wire_args, wire_kwargs = signature.encode(args, kwargs)
         except InvalidArgument:
-            refuse_steps(self.name, args, kwargs)
+            reject_steps(self.name, args, kwargs)
             raise
         body = envelope.encode(Envelope(args=wire_args, kwargs=wire_kwargs, **self._fields.envelope))
         derived: dict[str, Any] = {}
@@ -178,7 +178,7 @@ class BoundTask(Generic[P, R]):
 
     def _make_step(self, call: Call) -> None:
         """Compute a step's options from the arguments that are already known, and remove its idempotency key."""
-        fields = {name: value for name, value in call.fields.message.items() if name not in _OF_KEYS}
+        fields = {name: value for name, value in call.fields.message.items() if name not in _KEY_OPTIONS}
         if self._derived:
             arguments = self._get_signature().by_name(call.args, call.kwargs, {gap.path[0] for gap in call.gaps})
             fields |= {name: option.make(arguments) for name, option in self._derived.items() if name != "key"}
@@ -252,7 +252,7 @@ class BoundTask(Generic[P, R]):
         def publish(own: Any) -> Handle[R]:
             return (self if own is connection else self.using(connection=own)).enqueue(*args, **kwargs)
 
-        return await beside(publish, connection)
+        return await run_in_thread(publish, connection)
 
 
 Ref = BoundTask[..., Any]
@@ -328,7 +328,7 @@ class Task(BoundTask[P, R]):
 
     def _base_fields(self, options: TaskOptions, derived: Collection[str]) -> Mapping[str, Any]:
         published: dict[str, Any] = {"queue": options.get("queue", DEFAULT_QUEUE)}
-        published |= {name: options[name] for name in _PUBLISHED if name in options and name not in derived}  # type: ignore[literal-required]
+        published |= {name: options[name] for name in _TASK_DEFAULTS if name in options and name not in derived}  # type: ignore[literal-required]
         fields = check_options(published, keyed="key" in derived)
         return {**fields.message, "max_attempts": self.retry.max_attempts}
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from taskmq.outcome import Outcome
 
 Parent = Literal["soon", "always", "never"]
-SOON = 30_000_000
+MAX_CHILD_DELAY = 30_000_000
 """The time after an enqueue, in microseconds, within which a first attempt joins its trace."""
 _running: ContextVar[Span] = ContextVar("taskmq.span")
 
@@ -72,7 +72,9 @@ def instrument(app: App, *, tracer_provider: TracerProvider | None = None, paren
     def begin(context: Context, start_time: int | None = None) -> None:
         publisher = propagate.extract(context.headers, contexts.Context())
         origin = trace.get_current_span(publisher).get_span_context()
-        child = parent == "always" or (parent == "soon" and context.attempt == 1 and context.waited_us < SOON)
+        child = parent == "always" or (
+            parent == "soon" and context.attempt == 1 and context.waited_us < MAX_CHILD_DELAY
+        )
         attributes = _attributes("run", "process", context.queue)
         attributes |= {
             "messaging.message.id": context.task_id,

@@ -19,7 +19,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
-from taskmq.transport.sql.statements.queue_ranking import Crowd
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import size
 from tests.stores import STORES
 
@@ -65,9 +65,9 @@ def test_closed_queues_have_their_turns(
     name: str, programs: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With partitions, limits, rates and delays, and also where some have much to catch up."""
-    monkeypatch.setattr(Crowd, "many", 2)
+    monkeypatch.setattr(QueueRanker, "many", 2)
     monkeypatch.setattr(RedisTransport, "many", 2)
-    monkeypatch.setattr(many_queues, "SPARE", 0)
+    monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
     for seed in range(size(1 + programs // 5, programs)):
         clock, dice = FakeClock(), random.Random(seed)
         place = tmp_path / str(seed)

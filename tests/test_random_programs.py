@@ -18,7 +18,7 @@ from taskmq.transport.base import Store
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.statements import due
-from taskmq.transport.sql.statements.queue_ranking import Crowd
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import size
 from tests.stores import STORES
 
@@ -74,8 +74,8 @@ def test_many_queue_claims_match_full_scan(monkeypatch: pytest.MonkeyPatch) -> N
     """Claims and housekeeping that open only queues which have something find what those find that ask all."""
     monkeypatch.setattr(RedisTransport, "many", 1)
     test_redis_matches_memory_model("redis", 40)
-    monkeypatch.setattr(Crowd, "many", 1)
-    monkeypatch.setattr(due, "FEW", 1)
+    monkeypatch.setattr(QueueRanker, "many", 1)
+    monkeypatch.setattr(due, "FEW_QUEUES", 1)
     _compare_sqlite(40)
 
 

@@ -578,7 +578,7 @@ def test_a_dead_master_stops_only_its_own_queues(
     maimed: tuple[str, RedisCluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the others store is acknowledged or told, and their tasks can be claimed."""
-    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.3)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 0.3)
     url, cluster = maimed
     store = open_store(url)
     for queue in QUEUES:
@@ -623,7 +623,7 @@ def test_claim_returns_tasks_despite_one_failed_master(store: RedisClusterTransp
 @pytest.mark.parametrize("lua", ["on", "off"])
 def test_min_replicas_applies_to_every_write_path(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without replicas nothing is confirmed, and no call says it was."""
-    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.1)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 0.1)
     store = open_store(redis_cluster().url(f"min-{lua}:", lua=lua, min_replicas=1))
     with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
         publish(store, "q0")
@@ -648,8 +648,8 @@ def test_duplicate_write_waits_for_replicas(lagging: RedisCluster, lua: str, mon
     publish(again, "q0")
     (delivery, *_) = claim(first, 3, "q0")
     sent = message("q0", key="k")
-    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 0.1)
-    monkeypatch.setattr("taskmq.transport.redis.client.replicas.CONFIRM", 0.1)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 0.1)
+    monkeypatch.setattr("taskmq.transport.redis.client.replicas.CONFIRM_TIMEOUT", 0.1)
     lagging.nodes[1].freeze()
     try:
         for store in (first, again):
@@ -721,7 +721,7 @@ def test_dead_letter_lookup_does_not_scan_all_queues(store: RedisClusterTranspor
 
 def test_task_cache_is_bounded(store: RedisClusterTransport, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is remembered of tasks is bounded, and the latest are."""
-    monkeypatch.setattr("taskmq.transport.redis.cluster.transport.REMEMBERED", 10)
+    monkeypatch.setattr("taskmq.transport.redis.cluster.transport.REMEMBERED_TASKS", 10)
     for number in range(100):
         store._remember("q", [str(number)])
         assert len(store._queue_of) + len(store._before) <= 21

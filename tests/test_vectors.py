@@ -12,7 +12,7 @@ import pytest
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
-from taskmq.transport.sql.statements.queue_ranking import Crowd
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import size
 from tests.stores import STORES
 from tests.support.vectors import Program
@@ -41,9 +41,9 @@ def test_claims_that_open_few_queues_follow_the_rule(
     name: str, program: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same holds where a claim opens no more queues than it takes tasks, as it does with very many queues."""
-    monkeypatch.setattr(Crowd, "many", 1)
+    monkeypatch.setattr(QueueRanker, "many", 1)
     monkeypatch.setattr(RedisTransport, "many", 1)
-    monkeypatch.setattr(many_queues, "SPARE", 0)
+    monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
     _run(name, program, tmp_path)
 
 

@@ -87,7 +87,7 @@ class Config:
             lambda: check_int("max_result", self.max_result, 1, MAX_BODY),
             lambda: _check_queues(self.queues),
         )
-        errors = [error for error in map(_fault, checks) if error is not None]
+        errors = [error for error in map(_error_of, checks) if error is not None]
         if errors:
             raise ConfigError("; ".join(errors))
         object.__setattr__(self, "lease", self.lease_s)
@@ -119,7 +119,7 @@ class Config:
         return without_secrets(self.url)
 
 
-def _fault(check: Callable[[], object]) -> str | None:
+def _error_of(check: Callable[[], object]) -> str | None:
     try:
         check()
     except (InvalidArgument, ConfigError) as error:

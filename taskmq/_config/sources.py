@@ -29,19 +29,19 @@ SECTION = "[tool.taskmq]"
 # ── parsers: each accepts the string from an environment variable or a TOML value ────────────────────────────────────
 
 
-def _wrong(value: Any, what: str) -> InvalidArgument:
+def _invalid(value: Any, what: str) -> InvalidArgument:
     return InvalidArgument(f"{short(value)} {what}")
 
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise _wrong(value, "is not a string")
+        raise _invalid(value, "is not a string")
     return value
 
 
 def _duration(value: Any) -> float | str:
     if isinstance(value, bool) or not isinstance(value, int | float | str):
-        raise _wrong(value, 'is not a duration such as 30 or "5m"')
+        raise _invalid(value, 'is not a duration such as 30 or "5m"')
     return value
 
 
@@ -49,7 +49,7 @@ def _number(value: Any) -> int:
     if isinstance(value, str) and value.isascii() and value.isdigit():
         return int(value[:19])
     if type(value) is not int:
-        raise _wrong(value, "is not a whole number")
+        raise _invalid(value, "is not a whole number")
     return value
 
 
@@ -60,13 +60,13 @@ def _number_or_auto(value: Any) -> int | str:
 def _flag(value: Any) -> bool:
     word = str(value).lower()
     if word not in ("true", "false", "1", "0"):
-        raise _wrong(value, "is neither true nor false")
+        raise _invalid(value, "is neither true nor false")
     return word in ("true", "1")
 
 
 def _names(value: Any) -> str | list[str]:
     if isinstance(value, dict):
-        raise _wrong(value, "should be a list of names; settings of a queue go into [tool.taskmq.queue.NAME]")
+        raise _invalid(value, "should be a list of names; settings of a queue go into [tool.taskmq.queue.NAME]")
     return value if isinstance(value, list) else _text(value)
 
 
@@ -77,9 +77,9 @@ def _queues(value: Any) -> dict[str, QueueConfig]:
         try:
             value = json.loads(value)
         except ValueError:
-            raise _wrong(value, 'is not JSON such as {"mail": {"max_running": 5}}') from None
+            raise _invalid(value, 'is not JSON such as {"mail": {"max_running": 5}}') from None
     if not isinstance(value, dict) or not all(isinstance(settings, dict) for settings in value.values()):
-        raise _wrong(value, "does not map queue names to their settings")
+        raise _invalid(value, "does not map queue names to their settings")
     for settings in value.values():
         refuse_unknown("queue setting", settings, (field.name for field in fields(QueueConfig)))
     return {name: QueueConfig(**settings) for name, settings in value.items()}
@@ -88,7 +88,7 @@ def _queues(value: Any) -> dict[str, QueueConfig]:
 def _one_of(*words: str) -> Callable[[Any], str]:
     def read(value: Any) -> str:
         if value not in words:
-            raise _wrong(value, f"is not one of {', '.join(words)}")
+            raise _invalid(value, f"is not one of {', '.join(words)}")
         return str(value)
 
     return read
@@ -152,7 +152,7 @@ def named(name: str) -> Any:
     section, path = _project()  # always read, so that an unknown key is rejected on any lookup
     if text := os.environ.get(variable):
         return _read(name, text, variable)
-    _refuse_misspelled(variable)
+    _reject_misspelled(variable)
     return _read(name, section[name], f"{SECTION} {name} in {path}") if name in section else None
 
 
@@ -171,7 +171,7 @@ def _read(name: str, value: Any, place: str) -> Any:
 # ── the environment ──
 
 
-def _refuse_misspelled(missing: str) -> None:
+def _reject_misspelled(missing: str) -> None:
     """Raise ConfigError if the environment has a likely misspelling of this variable, instead of using a fallback.
 
     Only close matches count. Other variables may belong to other programs: Kubernetes, for example, sets TASKMQ_PORT

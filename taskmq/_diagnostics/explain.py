@@ -59,7 +59,7 @@ def reasons(store: Store, task: TaskInfo) -> list[Reason]:
 
 def standing(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
     """Return one sentence that says what blocks a queue, or how busy its workers are."""
-    for reason in (_open(queue), *_room(queue)):
+    for reason in (_queue_paused(queue), *_queue_limits(queue)):
         if reason.rule is not None:
             return reason.text
     if not queue.ready:
@@ -89,24 +89,24 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     elif task.state is TaskState.QUEUED:
         yield Reason("due", f"it has been due since {due}")
     (queue,) = store.stats([task.queue])
-    yield _open(queue)
+    yield _queue_paused(queue)
     partition = next(iter(store.partitions(task.queue, [task.partition])), None) if task.partition else None
-    yield from _stopped(store, task, partition)
+    yield from _partition_state(store, task, partition)
     workers = [worker for worker in store.workers() if covers(worker.queues, task.queue)]
     if workers:
-        yield _known(task, workers)
+        yield _handler_known(task, workers)
     if task.state is TaskState.RETRYING:
         yield Reason("due", _retried(task), "not_due", task.available_at)
     yield from _limited(store, task)
     if partition is not None and partition.max_running is not None:
         yield _full_partition(partition)
-    yield from _room(queue)
+    yield from _queue_limits(queue)
     yield from _quota(store)
     if not workers:
         yield Reason("workers", f"no worker subscribes to its queue {task.queue}", "no_worker")
     elif task.misfit is not None and task.misfit.epoch == task.epoch:
         yield Reason("workers", _misfit(task), "arguments", task.misfit.until)
-    if partition is not None and (first := _first(store, task, partition, queue.config.aging_us)) is not None:
+    if partition is not None and (first := _task_ahead(store, task, partition, queue.config.aging_us)) is not None:
         text = f"it is behind task {first} in its ordered partition {partition.code}: run why on that task"
         yield Reason("turn", text, "behind")
     yield Reason("turn", _turn(task, queue, partition, workers), "turn")
@@ -154,13 +154,13 @@ def _runs(task: TaskInfo) -> str:
     return f"it is running on worker {task.worker}{asked}; {lost}"
 
 
-def _open(queue: QueueStats) -> Reason:
+def _queue_paused(queue: QueueStats) -> Reason:
     if queue.config.paused:
         return Reason("queue", f"its queue {queue.name} is paused: taskmq queue resume {queue.name}", "paused")
     return Reason("queue", f"its queue {queue.name} is not paused")
 
 
-def _room(queue: QueueStats) -> Iterator[Reason]:
+def _queue_limits(queue: QueueStats) -> Iterator[Reason]:
     """Evaluate the queue's concurrency and rate limits."""
     limit, rate = queue.config.max_running, queue.config.rate
     if limit is not None and queue.running >= limit:
@@ -207,7 +207,7 @@ def _quota(store: Store) -> Iterator[Reason]:
         yield Reason("application", text, "application_start_rate", opens_at)
 
 
-def _stopped(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason]:
+def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason]:
     """Evaluate whether the task's partition is paused, held, blocked or busy."""
     if partition is None:
         text = "it has no partition" if task.partition is None else f"its partition {task.partition} is not blocked"
@@ -234,12 +234,12 @@ def _stopped(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> I
         yield Reason("partition", f"{what} is not blocked")
 
 
-def _known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
+def _handler_known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
     """Evaluate whether any worker of the task's queue has its handler, regardless of earlier attempts."""
     if any(not worker.handlers or task.handler in worker.handlers for worker in workers):
         return Reason("handler", f"a worker of its queue knows the handler {task.handler}")
     names = ", ".join(worker.id for worker in workers)
-    text = f"no worker of its queue knows the handler {task.handler}: {names}{_namesakes(task.handler, workers)}"
+    text = f"no worker of its queue knows the handler {task.handler}: {names}{_similar_handlers(task.handler, workers)}"
     return Reason("handler", text, "handler_unknown")
 
 
@@ -303,7 +303,7 @@ def _misfit(task: TaskInfo) -> str:
     )
 
 
-def _first(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us: int) -> str | None:
+def _task_ahead(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us: int) -> str | None:
     """Return the id of a waiting task that is ahead of this one in its ordered partition, or None."""
     if not partition.ordered or partition.head in (None, task.id):
         return None
@@ -335,7 +335,7 @@ def _turn(task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None, wo
     )
 
 
-def _namesakes(handler: str, workers: Sequence[WorkerInfo]) -> str:
+def _similar_handlers(handler: str, workers: Sequence[WorkerInfo]) -> str:
     """Name known handlers with the same function name, because a module may have been loaded under two names."""
     function = handler.rpartition(".")[2]
     known = sorted({name for worker in workers for name in worker.handlers if name.rpartition(".")[2] == function})

@@ -48,19 +48,19 @@ class Parameter:
     * ``atoms``: The types whose values need no check, because they arrive unchanged.
     """
 
-    __slots__ = ("_classes", "_encode", "_named", "_way_out", "_where", "atoms", "decode")
+    __slots__ = ("_classes", "_encode", "_fix", "_named", "_where", "atoms", "decode")
 
     def __init__(self, name: str, handler: str, annotation: Any) -> None:
         converter = Converter(annotation)
         self._encode, self.decode, self._named = converter.encode, converter.decode, converter.named
         if not converter.typed:
             self._where = f"argument {name!r} of {handler}"
-            self._way_out = "annotate the parameter with its type"
+            self._fix = "annotate the parameter with its type"
             self.atoms: frozenset[Any] = _ATOMS
             self._classes: tuple[type, ...] = ()
         else:
             self._where = f"argument '{name}: {inspect.formatannotation(annotation)}' of {handler}"
-            self._way_out = "pass a value of the declared type"
+            self._fix = "pass a value of the declared type"
             self.atoms = frozenset(one for one in _alternatives(annotation) if any(one is atom for atom in _ATOMS))
             self._classes = tuple(set(_named_classes(annotation)))
 
@@ -83,15 +83,15 @@ class Parameter:
 
     def _check(self, value: Any, data: bytes) -> None:
         try:
-            problem = _fault(value, self._classes)
+            problem = _problem(value, self._classes)
             if problem is None and self._classes and b"null" in data:
                 problem = _not_finite(value)
         except RecursionError:
             problem = "it is nested too deeply"
         if problem is not None:
-            raise InvalidArgument(f"{self._where}: {problem}; {self._way_out}")
+            raise InvalidArgument(f"{self._where}: {problem}; {self._fix}")
         self.explain(data)
-        problem = self._named.misfit(value, data, plain=_fault(value, ()) is None) if self._named else None
+        problem = self._named.misfit(value, data, plain=_problem(value, ()) is None) if self._named else None
         if problem is not None:
             raise InvalidArgument(f"{self._where}: {problem}")
 
@@ -110,7 +110,7 @@ class _Movable:
         try:
             return self._parameter.encode(value)
         except InvalidArgument as error:
-            if _fault(value, ()) is None:
+            if _problem(value, ()) is None:
                 return _encode(value)
             raise InvalidArgument(f"{error}; if a decorator puts its own arguments first, pass it by name") from error
 
@@ -428,7 +428,7 @@ def _is_json(candidate: type) -> bool:
 # ── checking values ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
+def _problem(value: Any, classes: tuple[type, ...]) -> str | None:
     """Describe how a value would change in transit, or return None. msgspec turns objects into strings, NaN to null."""
     kind = type(value)
     if kind in _ATOMS:
@@ -451,7 +451,7 @@ def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
     else:
         return f"{kind.__name__} would not keep its type"
     for item in items:
-        problem = _fault(item, classes)
+        problem = _problem(item, classes)
         if problem is not None:
             return problem
     return None
@@ -459,4 +459,4 @@ def _fault(value: Any, classes: tuple[type, ...]) -> str | None:
 
 def _not_finite(value: Any) -> str | None:
     """Describe a NaN or infinity anywhere in a value, including dataclasses and Structs, or return None."""
-    return _fault(to_builtins(value), ())
+    return _problem(to_builtins(value), ())

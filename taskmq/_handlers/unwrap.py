@@ -24,7 +24,7 @@ def may_fit(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[s
     """Return whether a call may be valid although it does not match the parameters that ``inspect.signature`` shows."""
     while hasattr(function, "__wrapped__"):
         called = function if isinstance(function, FunctionType) else getattr(type(function), "__call__", None)  # noqa: B004
-        if isinstance(called, FunctionType) and not _hands_on(called, function.__wrapped__):
+        if isinstance(called, FunctionType) and not _forwards_arguments(called, function.__wrapped__):
             try:
                 inspect.signature(function, follow_wrapped=False).bind(*args, **kwargs)
             except TypeError:
@@ -34,7 +34,7 @@ def may_fit(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[s
     return False
 
 
-def _hands_on(function: FunctionType, wrapped: Any) -> bool:
+def _forwards_arguments(function: FunctionType, wrapped: Any) -> bool:
     """Return whether a wrapper only forwards its arguments, directly or as ``run(wrapped, *args, **kwargs)``.
 
     Its bytecode is compared with what this Python version generates for such calls.

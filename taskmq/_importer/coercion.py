@@ -29,11 +29,11 @@ from taskmq.errors import ConfigError
 _NEVER_TEXT = (int, float, bool)
 _NUMBERS = (int, float, decimal.Decimal)
 _DAY_NUMBER = re.compile(r"[1-9]\d{4}(\.\d+)?", re.ASCII)  # 1927 to 2173; as a Unix time, a day in 1970
-_DAY = "A spreadsheet's day number; format the column as dates in the spreadsheet, and save it again"
+_DAY_NUMBER_ERROR = "A spreadsheet's day number; format the column as dates in the spreadsheet, and save it again"
 _BARE_DATE = re.compile(r"(19|20)\d\d(0[1-9]|1[0-2])[0-3]\d", re.ASCII)
-_BARE = "A date without hyphens, or seconds since 1970"
+_BARE_DATE_ERROR = "A date without hyphens, or seconds since 1970"
 _SHORTENED = re.compile(r"-?\d\.\d{1,5}E\+[1-9]\d", re.ASCII)  # how Excel saves numbers of 12 or more digits
-_SHORT = "A spreadsheet has cut off its last digits; format the column as numbers or text, and save it again"
+_SHORTENED_ERROR = "A spreadsheet has cut off its last digits; format the column as numbers or text, and save it again"
 _DECIMAL = "--decimal point or --decimal comma"
 _ORDER = "--dates day-first or --dates month-first"
 _EXAMPLES = ("2026-03-04", "2026-03-04T09:30:00", "2026-03-04T09:30:00Z", "1234.50", "12", "true")
@@ -103,7 +103,7 @@ class Cells:
                 continue
             try:
                 value = self._read(cell, annotation, point)
-            except _TwoMeanings as question:
+            except _AmbiguousCell as question:
                 raise RowFault(line, f"{name} is {cell!r}: {question}") from None
             except msgspec.ValidationError as error:
                 if cell.strip():
@@ -120,23 +120,23 @@ class Cells:
         except msgspec.ValidationError:
             if (narrow := cell.translate(WIDE)) != cell:
                 return self._read(narrow, annotation, point)
-            found = self._respelled(cell, annotation)
+            found = self._parse_local(cell, annotation)
             if found is None and _DAY_NUMBER.fullmatch(cell) and _is_day(annotation):
-                raise msgspec.ValidationError(_DAY) from None
+                raise msgspec.ValidationError(_DAY_NUMBER_ERROR) from None
             if found is None:
                 raise
             return found
         if isinstance(value, datetime) and _DAY_NUMBER.fullmatch(cell):
-            raise msgspec.ValidationError(_DAY)
+            raise msgspec.ValidationError(_DAY_NUMBER_ERROR)
         if isinstance(value, datetime) and _BARE_DATE.fullmatch(cell):
-            raise msgspec.ValidationError(_BARE)
+            raise msgspec.ValidationError(_BARE_DATE_ERROR)
         if "E" in cell and isinstance(value, int) and _SHORTENED.fullmatch(cell):
-            raise msgspec.ValidationError(_SHORT)
+            raise msgspec.ValidationError(_SHORTENED_ERROR)
         if (self._decimal or not point) and isinstance(value, _NUMBERS) and not isinstance(value, bool):
             return _one(numbers(cell, self._decimal), annotation, _DECIMAL) or value
         return value
 
-    def _respelled(self, cell: str, annotation: Any) -> Any:
+    def _parse_local(self, cell: str, annotation: Any) -> Any:
         """Parse a cell in a local format, or return None. Raise _AmbiguousCell if it has two meanings."""
         moments = dates(cell, self._order)
         for spelled, option in (
@@ -186,7 +186,7 @@ def _may_be_other(value: Any) -> bool:
     return isinstance(value, str) or (isinstance(value, float) and value.is_integer())
 
 
-class _TwoMeanings(Exception):
+class _AmbiguousCell(Exception):
     """A cell has two possible values. The message names the option that chooses between them."""
 
 
@@ -197,7 +197,7 @@ def _one(spelled: list[str], annotation: Any, option: str) -> Any:
         with suppress(msgspec.ValidationError):
             values.append(_typed(text, annotation))
     if values and len(spelled) > 1:
-        raise _TwoMeanings(f"{' or '.join(spelled)}? Pass {option}")
+        raise _AmbiguousCell(f"{' or '.join(spelled)}? Pass {option}")
     return values[0] if values else None
 
 

@@ -23,8 +23,8 @@ from taskmq._utils.text import counted
 SEPARATORS = {",": "comma", ";": "semicolon", "\t": "tab", "|": "bar"}
 
 _MAX_CELL = 1 << 20  # above any payload limit, so that the app reports an oversized cell
-_SAMPLE = 50  # lines inspected before the first row is read
-_SHOWN = 40  # characters of a cell quoted in an error
+_SAMPLE_LINES = 50  # lines inspected before the first row is read
+_MAX_QUOTED = 40  # characters of a cell quoted in an error
 _SEP_LINE = re.compile(r'"?sep=(.)"?[,;\t|]*\s*\Z', re.IGNORECASE)
 
 _TOTAL = re.compile(
@@ -76,7 +76,7 @@ def read_table(
 ) -> Table:
     """Find and read the header, or raise RowFault. ``fits`` tests whether column names match the handler."""
     csv.field_size_limit(_MAX_CELL)
-    sample = list(islice(lines, max(_SAMPLE, header_line or 0)))
+    sample = list(islice(lines, max(_SAMPLE_LINES, header_line or 0)))
     first = 1
     if sample and (message := _SEP_LINE.match(sample[0])):
         separator, first = separator or message[1], 2
@@ -158,7 +158,7 @@ def _rows(records: Iterator[tuple[int, list[str]]], header: list[str]) -> Iterat
             if (width > 1 or len(cells) > 1) and not any(map(str.strip, cells)):
                 continue
             if len(cells) < width or any(map(str.strip, cells[width:])):
-                raise RowFault(line, _uneven(cells, header))
+                raise RowFault(line, _describe_cell_count(cells, header))
         yield Row(line, dict(zip(header, cells, strict=False)))
 
 
@@ -173,26 +173,26 @@ def _without_totals(rows: Iterator[Row], totals: Totals | None) -> Iterator[Row]
         if not _TOTAL.fullmatch(name):
             yield row
         elif "" in row.values.values():
-            _pass_over(row, name, totals)
+            _require_totals_option(row, name, totals)
         else:
             held = row
     if held is not None:
-        _pass_over(held, name, totals)
+        _require_totals_option(held, name, totals)
 
 
-def _pass_over(row: Row, name: str, totals: Totals | None) -> None:
+def _require_totals_option(row: Row, name: str, totals: Totals | None) -> None:
     if totals is None:
         raise RowFault(row.line, f"{name!r} may be a sum of the rows above; pass --totals skip or --totals publish")
 
 
-def _uneven(cells: list[str], header: list[str]) -> str:
+def _describe_cell_count(cells: list[str], header: list[str]) -> str:
     message = f"{counted(len(cells), 'cell')}, but the header has {len(header)}"
     if len(header) == 1:
         return f"{message} ({header[0]!r}); if another line names the columns, pass --header-line"
     if len(cells) > len(header):
         return f"{message}; a value that contains the separator needs quotes"
     first = next(filter(str.strip, cells), "")
-    return f"{message}; it begins with {first[:_SHOWN]!r}: if it is not a data row, delete it"
+    return f"{message}; it begins with {first[:_MAX_QUOTED]!r}: if it is not a data row, delete it"
 
 
 def _records(reader: Any, above: int) -> Iterator[tuple[int, list[str]]]:

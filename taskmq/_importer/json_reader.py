@@ -13,7 +13,7 @@ import msgspec
 from taskmq._importer.csv_reader import Row, RowFault
 
 _CHUNK = 1 << 16
-_PLACE = re.compile(r"\(byte (\d+)\)\Z")
+_BYTE_OFFSET = re.compile(r"\(byte (\d+)\)\Z")
 _GAP = " \t\r\n,"
 
 
@@ -42,7 +42,7 @@ def _row(line: int, text: str, decode: Any) -> Row:
     try:
         value = decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
-        offset = _PLACE.search(str(error))
+        offset = _BYTE_OFFSET.search(str(error))
         rest = text.encode()[int(offset[1]) :].decode(errors="replace") if offset else ""
         raise RowFault(line, f"not JSON: {error}{_at(rest)}") from error
     if not isinstance(value, dict):

@@ -23,10 +23,10 @@ from taskmq.transport.batching import batches
 if TYPE_CHECKING:
     from taskmq.app import App
 
-_TOLD = 5
+_MAX_ERRORS_LISTED = 5
 """The maximum number of row errors that one message lists."""
 
-_FIRST = 3  # rows that --dry-run shows
+_PREVIEW_ROWS = 3  # rows that --dry-run shows
 
 
 class Counts(NamedTuple):
@@ -37,14 +37,14 @@ class Counts(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Faults:
+class _RowErrors:
     """A file's first row errors and a count of the rest, which are dropped because each retains its row and frames."""
 
     first: list[RowFault] = field(default_factory=list)
     more: int = 0
 
     def add(self, fault: RowFault) -> None:
-        if len(self.first) < _TOLD:
+        if len(self.first) < _MAX_ERRORS_LISTED:
             self.first.append(fault)
         else:
             self.more += 1
@@ -77,12 +77,12 @@ class Publication:
 
         ``first`` then has the first tasks.
         """
-        count, faults = 0, _Faults()
+        count, faults = 0, _RowErrors()
         items = self.recipe.items(self.source, faults.add)
         self._spooled = True
         try:
             while batch := list(islice(items, PUBLISH_BATCH)):
-                self.first = self.first or batch[:_FIRST]
+                self.first = self.first or batch[:_PREVIEW_ROWS]
                 count += len(batch)
                 progress(len(batch))
                 if self._spooled:

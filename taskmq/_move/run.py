@@ -48,10 +48,10 @@ from taskmq.transport.batching import batches
 from taskmq.transport.reordering import check_reorder
 from taskmq.transport.transfer import BATCH, MOVED, MovingStore
 
-_TURN = "move"
+_MOVE_LOCK = "move"
 """The named lease that allows only one move into a store at a time."""
 _LEASE = 15_000_000
-_MARKED = 365 * DAY
+_MARK_DURATION = 365 * DAY
 _PAGE = 1000
 _SORT_ROUNDS = 20
 """How often a partition is sorted again because a publisher added a task meanwhile."""
@@ -115,12 +115,12 @@ class Move:
 
     def look(self) -> list[QueueStats]:
         """Return the source's queues. Raise ConfigError, InvalidArgument or QueueFull if they cannot move."""
-        if _are_one(self.source, self.target):
+        if _is_same_store(self.source, self.target):
             raise ConfigError("--from and --to lead to the same store")
         found = self.source.stats(self.queues)
         if missing := sorted(set(self.queues) - {stats.name for stats in found}):
             raise ConfigError(f"the store that --from names has no queue {missing[0]!r}")
-        there = self._there(found)  # raises ConfigError for a name that the target does not allow
+        there = self._target_stats(found)  # raises ConfigError for a name that the target does not allow
         for stats in found:
             if stats.name not in there:
                 continue
@@ -142,7 +142,7 @@ class Move:
             self._check_limits([stats.name for stats in found])
         return found
 
-    def _there(self, found: Sequence[QueueStats]) -> dict[str, QueueStats]:
+    def _target_stats(self, found: Sequence[QueueStats]) -> dict[str, QueueStats]:
         names = [stats.name for stats in found]
         return {stats.name: stats for stats in self.target.stats(names)} if names else {}
 
@@ -167,13 +167,13 @@ class Move:
         """
         found = self.look()
         names = [stats.name for stats in found]
-        self._wait_for_turn()
+        self._acquire_lock()
         try:
             begun = [name for name in names if self._was_interrupted(name)]
-            there, served = self._there(found), self._served_too_early(names)
+            there, served = self._target_stats(found), self._served_too_early(names)
             stop_schedules(self.source, self.queues)
             for stats in found:
-                self._hold(stats, there.get(stats.name))
+                self._pause_queue(stats, there.get(stats.name))
             resumed = {key for name in names for key in self._resume_partitions(self.target, name)}
             for name in names:
                 self._resume_partitions(self.source, name)
@@ -187,29 +187,29 @@ class Move:
             self.overtaken = {key for key in self._appended if key[0] in served}
             self.schedules += transfer_schedules(self.source, self.target, self.queues)
             for name in names:
-                self._go_on(name)
+                self._resume_queue(name)
             return self._left(names)
         finally:
-            self.target.unlock(_TURN, self._owner)
+            self.target.unlock(_MOVE_LOCK, self._owner)
 
     def _left(self, names: Sequence[str]) -> Left:
         now = self.source.stats(names) if names else []
         running, dead = sum(one.running for one in now), sum(one.dead for one in now)
         return Left(running, self._stay["behind"], self._stay["steps"], dead, len(self.conflicts), self._stay["full"])
 
-    def _wait_for_turn(self) -> None:
+    def _acquire_lock(self) -> None:
         """Acquire the move lease, waiting for that of a killed move to expire.
 
         Raise TaskMQError if a move is active.
         """
         for _ in range(_LEASE // 1_000_000):
-            if self.target.lock(_TURN, self._owner, _LEASE):
+            if self.target.lock(_MOVE_LOCK, self._owner, _LEASE):
                 return
             self.sleep(1)
-        self._keep_turn()
+        self._renew_lock()
 
-    def _keep_turn(self) -> None:
-        if not self.target.lock(_TURN, self._owner, _LEASE):
+    def _renew_lock(self) -> None:
+        if not self.target.lock(_MOVE_LOCK, self._owner, _LEASE):
             raise TaskMQError("another taskmq move into this store is under way; repeat this when it has ended")
 
     # ── queues ──
@@ -217,7 +217,7 @@ class Move:
     @staticmethod
     def _mark(*subject: str) -> str:
         """Return the name of the lease that records that a move, not an operator, has paused a queue or partition."""
-        return f"{_TURN}:{hashlib.blake2b(chr(0).join(subject).encode(), digest_size=16).hexdigest()}"
+        return f"{_MOVE_LOCK}:{hashlib.blake2b(chr(0).join(subject).encode(), digest_size=16).hexdigest()}"
 
     def _was_interrupted(self, queue: str) -> bool:
         return self._is_marked(self.target, queue) or self._is_marked(self.target, queue, _UNFINISHED, "")
@@ -228,7 +228,7 @@ class Move:
         served = [name for name in names if any(covers(worker.queues, name) for worker in workers)]
         return {name for name in served if not self._is_marked(self.source, name)}
 
-    def _works(self, store: MovingStore, stats: QueueStats) -> bool:
+    def _is_active(self, store: MovingStore, stats: QueueStats) -> bool:
         """Return whether the queue is active, or was paused only by a move and not by an operator."""
         return not stats.config.paused or self._is_marked(store, stats.name)
 
@@ -239,14 +239,14 @@ class Move:
         store.unlock(mark, self._owner)
         return False
 
-    def _hold(self, stats: QueueStats, there: QueueStats | None) -> None:
+    def _pause_queue(self, stats: QueueStats, there: QueueStats | None) -> None:
         """Pause a queue in both stores, and copy its settings if the target has none."""
-        worked = self._works(self.source, stats)
-        if worked if there is None else self._works(self.target, there):
-            self.target.lock(self._mark(stats.name), _TURN, _MARKED)
+        worked = self._is_active(self.source, stats)
+        if worked if there is None else self._is_active(self.target, there):
+            self.target.lock(self._mark(stats.name), _MOVE_LOCK, _MARK_DURATION)
         if worked:
-            self.source.lock(self._mark(stats.name), _TURN, _MARKED)
-        self.target.lock(self._mark(stats.name, _UNFINISHED, ""), _TURN, _MARKED)
+            self.source.lock(self._mark(stats.name), _MOVE_LOCK, _MARK_DURATION)
+        self.target.lock(self._mark(stats.name, _UNFINISHED, ""), _MOVE_LOCK, _MARK_DURATION)
         default = QueueConfig()
         if there is None or not _has_settings(there):
             values = {one.name: getattr(stats.config, one.name) for one in fields(QueueConfig) if one.name != "paused"}
@@ -256,11 +256,11 @@ class Move:
             self.target.pause_queue(stats.name, True)
         self.source.pause_queue(stats.name, True)
 
-    def _go_on(self, queue: str) -> None:
-        self.target.unlock(self._mark(queue, _UNFINISHED, ""), _TURN)
+    def _resume_queue(self, queue: str) -> None:
+        self.target.unlock(self._mark(queue, _UNFINISHED, ""), _MOVE_LOCK)
         if self._is_marked(self.target, queue):
             self.target.pause_queue(queue, False)
-            self.target.unlock(self._mark(queue), _TURN)
+            self.target.unlock(self._mark(queue), _MOVE_LOCK)
 
     # ── partitions ──
 
@@ -269,9 +269,9 @@ class Move:
         stopped = store.partitions(queue, stopped=True)
         marked = [(queue, info.code) for info in stopped if info.paused and self._is_marked(store, queue, info.code)]
         for key in marked:
-            self._keep_turn()
+            self._renew_lock()
             store.pause_partition(*key, False)
-            store.unlock(self._mark(*key), _TURN)
+            store.unlock(self._mark(*key), _MOVE_LOCK)
         return marked
 
     def _pause_partitions(self) -> None:
@@ -280,9 +280,9 @@ class Move:
         split = self._split & self._appended.keys()
         for store, keys in ((self.source, split), (self.target, self.paused | self.unsorted)):
             for queue, code in sorted(keys):
-                self._keep_turn()
+                self._renew_lock()
                 if not any(info.paused for info in store.partitions(queue, [code])):
-                    store.lock(self._mark(queue, code), _TURN, _MARKED)
+                    store.lock(self._mark(queue, code), _MOVE_LOCK, _MARK_DURATION)
                     store.pause_partition(queue, code, True)
 
     def _with_workflows(self, names: Sequence[str]) -> set[PartitionKey]:
@@ -302,7 +302,7 @@ class Move:
     def _ordered(self, store: MovingStore, queues: Sequence[str]) -> Iterator[tuple[PartitionKey, Message]]:
         """Yield the waiting tasks of ordered partitions, each partition in its order."""
         for batch in store.waiting(queues) if queues else ():
-            self._keep_turn()
+            self._renew_lock()
             yield from ((key, message) for message in batch if (key := ordered_partition(message)) is not None)
 
     def _sort_partitions(self, interrupted: Sequence[str], resumed: set[PartitionKey]) -> None:
@@ -342,7 +342,7 @@ class Move:
                 _delete(self.source, [message.id for message in page])
             return False
         for page in reversed(pages):  # after a crash, the tasks that are left must be the first ones
-            self._keep_turn()
+            self._renew_lock()
             self.target.let_go([message.id for message in reversed(page)])
         for page in pages:
             self._transfer(page)
@@ -350,7 +350,7 @@ class Move:
 
     def _back_up(self, messages: Sequence[Message]) -> bool:
         """Copy the target's tasks to the source, without keys if one is taken there. Return whether it worked."""
-        self._keep_turn()
+        self._renew_lock()
         with suppress(IdempotencyConflict, QueueFull):
             if _copy(self.source, messages) == len(messages):
                 return True
@@ -406,7 +406,7 @@ class Move:
         messages = [message for message, reason in zip(batch, why, strict=True) if reason is None]
         if not messages:
             return 0
-        self._keep_turn()
+        self._renew_lock()
         try:
             _copy(self.target, messages)
         except (IdempotencyConflict, QueueFull) as error:
@@ -494,9 +494,9 @@ def _belongs_to_workflow(message: Message) -> bool:
     return is_step(message.id) or (b'"returned"' in message.body and envelope.decode(message.body).returned is not None)
 
 
-def _are_one(one: MovingStore, other: MovingStore) -> bool:
+def _is_same_store(one: MovingStore, other: MovingStore) -> bool:
     """Return whether two stores are the same, by testing if a named lease taken in one is held in the other."""
-    name = f"{_TURN}:{new_id()}"
+    name = f"{_MOVE_LOCK}:{new_id()}"
     one.lock(name, "one", _LEASE)
     try:
         return not other.lock(name, "other", _LEASE)

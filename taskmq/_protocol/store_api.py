@@ -19,7 +19,7 @@ from taskmq.transport.base import Find, Line, Order, Reserve, Reserved, WorkerIn
 T = TypeVar("T")
 
 PATH = "/v1/store/"
-MOST = 1000
+MAX_TASKS = 1000
 """Maximum number of tasks in one request."""
 
 

@@ -43,20 +43,20 @@ from taskmq.policy.workflow import Edge, When, arrange, until_its_turn
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import idempotency
 from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo, Workflows
-from taskmq.transport.reconnect import RESTART, until_back
+from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 
 T = TypeVar("T")
 
 MAX_STEPS = 1_000_000
 MAX_FOLLOWERS = 1000
-KEEP = round(TEN_YEARS * 1e6)
+STEP_RETENTION = round(TEN_YEARS * 1e6)
 """The retention of a step, in microseconds. Its record is deleted together with the workflow's."""
 ROOT_ATTEMPTS = 10
 """The retry budget of a root. It runs no user code, so only worker crashes consume attempts."""
-_OF_ROOT = frozenset(
+_ROOT_OPTIONS = frozenset(
     ("queue", "priority", "key", "key_ttl", "key_until", "deadline", "retention", "headers", "tags", "connection")
 )
-_NOT_OF_STEPS = ("key", "key_ttl", "key_until", "retention", "connection")
+_ROOT_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "connection")
 
 _TOKEN_PREFIX = re.compile(r"[0-9a-f]{16}/")
 _created = itertools.count()
@@ -97,7 +97,7 @@ class Call:
         kwargs: Mapping[str, Any],
     ) -> Call:
         """Create a call of this handler. Raise InvalidArgument if the arguments or options are invalid for a step."""
-        for option in _NOT_OF_STEPS:
+        for option in _ROOT_ONLY_OPTIONS:
             if options.get(option) is not None:
                 raise InvalidArgument(f"a step takes no {option}: pass it to app.start")
         run_after = fields.message.get("run_after")
@@ -108,7 +108,7 @@ class Call:
         plain_kwargs = {at: _cut(value, (at,), gaps) for at, value in kwargs.items()}
         wire = signature.encode_with_gaps(plain_args, plain_kwargs, {gap.path[0] for gap in gaps})
         edges = dict.fromkeys(("ended" if gap.optional else "ok", call) for gap in gaps for call in gap.calls)
-        for when, call in _wishes(options.get("after")):
+        for when, call in _conditions(options.get("after")):
             if when == "failed" and ("ok", call) in edges:
                 raise InvalidArgument(f"{name} takes the result of {call.name} and runs only if that fails")
             edges[when, call] = None
@@ -125,7 +125,7 @@ class Call:
             guards=tuple(guards),
             **self.fields.envelope,
         )
-        fields = {**self.fields.message, "retention": KEEP}
+        fields = {**self.fields.message, "retention": STEP_RETENTION}
         message = Message(id=step_id(workflow, self.number), handler=self.name, body=codec.encode(envelope), **fields)
         return until_its_turn(message) if gated or self.edges else message
 
@@ -146,10 +146,10 @@ class Step:
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("_"):
             raise AttributeError(name)
-        _refuse(self)
+        _raise_not_known(self)
 
 
-def _refuse(step: Step, *_: Any) -> NoReturn:
+def _raise_not_known(step: Step, *_: Any) -> NoReturn:
     raise TypeError(
         f"the result of {step._call.name} is not known yet: pass the step to another step, or return steps from a "
         "handler that takes it"
@@ -160,7 +160,7 @@ for _name in (
     *("bool", "str", "format", "int", "float", "index", "len", "iter", "getitem", "contains", "call", "eq", "ne"),
     *("lt", "le", "gt", "ge", "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "mod", "neg"),
 ):
-    setattr(Step, f"__{_name}__", _refuse)
+    setattr(Step, f"__{_name}__", _raise_not_known)
 
 
 # ── dependencies ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -229,12 +229,12 @@ def _has_empty_group(value: Any) -> bool:
     return not value or any(map(_has_empty_group, value.values() if type(value) is dict else value))
 
 
-def _wishes(after: object) -> Iterator[tuple[When, Call]]:
+def _conditions(after: object) -> Iterator[tuple[When, Call]]:
     if isinstance(after, After):
         yield from ((after.when, call) for call in after.calls)
     elif type(after) in (list, tuple):
         for one in after:  # type: ignore[attr-defined]
-            yield from _wishes(one)
+            yield from _conditions(one)
     elif after is not None:
         when: When = "ended" if type(after) is Step and after._optional else "ok"
         yield from ((when, call) for call in _calls("after", after))
@@ -302,7 +302,7 @@ def has_steps(value: Any) -> bool:
     return bool(gaps)
 
 
-def refuse_steps(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+def reject_steps(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     """Raise InvalidArgument if the arguments of an ordinary task contain steps."""
     if has_steps([*args, kwargs]):
         raise InvalidArgument(f"a step cannot be an argument of enqueue: pass {name}.step(…) to app.start")
@@ -367,7 +367,7 @@ class Plan:
         workflow, connection = workflow or new_workflow(), options.get("connection")
         root = self._root(workflow, options)
         self._guarded = root.deadline is not None
-        refuse_old_workers(store)
+        reject_old_workers(store)
         if hooks.before_enqueue:
             hooks.fire("before_enqueue", root)
         with carried(carriers, [root]) as headers:
@@ -471,7 +471,7 @@ class Plan:
     def _root(self, workflow: str, options: PublishOptions) -> Message:
         fields = check_options(options)
         for name, value in options.items():
-            if name not in _OF_ROOT and value is not None:
+            if name not in _ROOT_OPTIONS and value is not None:
                 raise InvalidArgument(f"start takes no {name}: set it on a step, shop.ship.using({name}=…).step(…)")
         calls = self._gaps[0].calls if self._gaps else self.calls
         first = calls[0].fields.message if calls else {"queue": self._queue}
@@ -535,12 +535,12 @@ def _edges(call: Call) -> tuple[Edge, ...]:
     return tuple(sorted((when, before.number) for when, before in call.edges))
 
 
-def refuse_old_workers(store: Store) -> None:
+def reject_old_workers(store: Store) -> None:
     """Raise ConfigError if a live worker is too old to start the dependents of the steps that it finishes.
 
     Every worker counts, whichever queues it serves, because its maintenance finishes tasks in all queues.
     """
-    for worker in until_back(store.workers, RESTART):
+    for worker in retry_while_unreachable(store.workers, RESTART_TIMEOUT):
         if ROOT not in worker.handlers and not _is_behind_server(worker):
             raise ConfigError(
                 f"worker {worker.id} runs taskmq {worker.version}, which cannot advance workflows: upgrade it first"

@@ -225,7 +225,7 @@ def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
         workflows.forget_workflow(workflow)  # on a cluster, a start may have stored nothing but the time of this check
         return
     root = store.get([stages[0].root or ""])[0]
-    if root is None or _is_nobodys(root, workflow):
+    if root is None or _is_orphaned(root, workflow):
         cancel(store, workflow, stages)
         _delete(store, workflows, workflow, stages[-1].last)
     elif root.state.terminal and root.state is not TaskState.FAILED:
@@ -234,10 +234,10 @@ def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
         else:
             cancel_waiting(store, workflow, stages)
     elif root.returned is not None and isinstance(store, Unblocking):
-        _help(store, store, root, WorkflowView(store, workflow, stages))
+        _recover(store, store, root, WorkflowView(store, workflow, stages))
 
 
-def _help(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: WorkflowView) -> None:
+def _recover(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: WorkflowView) -> None:
     """Start the steps behind blocked ones, and wake the root if its workflow is deadlocked or stalled."""
     if root.state is TaskState.FAILED and root.reason in (STEPS, START):  # it has concluded, and waits for a retry
         return
@@ -268,7 +268,7 @@ def is_stalled(store: Inspect, root: TaskInfo, view: WorkflowView) -> bool:
     return since is not None and since <= limit
 
 
-def _is_nobodys(root: TaskInfo, workflow: str) -> bool:
+def _is_orphaned(root: TaskInfo, workflow: str) -> bool:
     """Return whether the steps are orphaned: a worker stored them and died before their task began to wait."""
     if root.id == step_id(workflow, 0) or (root.returned is not None and root.returned.workflow == workflow):
         return False

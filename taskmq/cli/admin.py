@@ -11,7 +11,7 @@ from taskmq._utils.clock import SystemClock
 from taskmq.cli.admin_push import push
 from taskmq.cli.admin_tenants import application, environment, namespace, queue
 from taskmq.cli.admin_tokens import token
-from taskmq.cli.credentials import a_name, credentials, file_options, new_file, place_options, write
+from taskmq.cli.credentials import credentials, file_options, new_file, scope_options, validate_name, write
 from taskmq.cli.database import check_migrated, database_option, opened
 from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option
 
@@ -26,8 +26,8 @@ def command() -> None:
 
 @command.command()
 @database_option
-@place_options
-@click.option("--queue", metavar="NAME", required=True, callback=a_name, help="Name of the queue.")
+@scope_options
+@click.option("--queue", metavar="NAME", required=True, callback=validate_name, help="Name of the queue.")
 @click.option("--worker-access", is_flag=True, help="Also grant the scopes that workers need.")
 @file_options
 @json_option

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from taskmq.cli.credentials import a_name
+from taskmq.cli.credentials import validate_name
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
 from taskmq.cli.errors import CliError
 from taskmq.cli.output import echo_json, echo_table, json_option
@@ -28,7 +28,7 @@ def _rate(_: click.Context, param: click.Parameter, value: str | None) -> Rate |
 
 @click.command("limits")
 @database_option
-@click.argument("name", callback=a_name)
+@click.argument("name", callback=validate_name)
 @click.option("--max-queued", metavar="N", type=_COUNT, help="Maximum number of waiting and scheduled tasks.")
 @click.option("--max-running", metavar="N", type=_COUNT, help="Maximum number of claimed tasks.")
 @click.option("--submit-rate", metavar="RATE", callback=_rate, help="Maximum rate of submissions: 100/s, 5/m, 20/h.")

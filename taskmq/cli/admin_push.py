@@ -69,13 +69,13 @@ def set_target(
     timeout = microseconds("--timeout", longest, 1.0, 3600.0)
     with opened(database) as db:
         from taskmq.server.database import push_targets, tenants
-        from taskmq.server.push.allowlist import Hosts, Refused
+        from taskmq.server.push.allowlist import Allowlist, PushRejected
 
         check_migrated(db.url, whole=True)
-        hosts = Hosts(push_host)
+        hosts = Allowlist(push_host)
         try:
             asyncio.run(hosts.addresses(hosts.place(url)))
-        except Refused as error:
+        except PushRejected as error:
             raise CliError(str(error), USAGE) from None
         settings = push_targets.PushSettings(url, concurrency, timeout // 1000)
         with db.write() as connection:

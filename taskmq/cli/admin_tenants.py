@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from taskmq.cli.admin_limits import limits
-from taskmq.cli.credentials import a_name
+from taskmq.cli.credentials import validate_name
 from taskmq.cli.database import CONFLICT, MISSING, check_migrated, database_option, opened
 from taskmq.cli.errors import CliError
 from taskmq.cli.output import echo_json, echo_table, iso, json_option
@@ -45,7 +45,7 @@ def list_applications(database: str | None, as_json: bool) -> None:
 
 @application.command("create")
 @database_option
-@click.argument("name", callback=a_name)
+@click.argument("name", callback=validate_name)
 def create_application(database: str | None, name: str) -> None:
     """Create an application."""
     with opened(database) as db:
@@ -78,8 +78,10 @@ def list_namespaces(database: str | None, as_json: bool) -> None:
 
 @namespace.command("create")
 @database_option
-@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name, help="Name of the application.")
-@click.argument("name", callback=a_name)
+@click.option(
+    "--application", "owner", metavar="NAME", required=True, callback=validate_name, help="Name of the application."
+)
+@click.argument("name", callback=validate_name)
 def create_namespace(database: str | None, owner: str, name: str) -> None:
     """Create a namespace in an application."""
     with opened(database) as db:
@@ -100,7 +102,7 @@ def create_namespace(database: str | None, owner: str, name: str) -> None:
 
 @namespace.command("delete")
 @database_option
-@click.argument("name", callback=a_name)
+@click.argument("name", callback=validate_name)
 def delete_namespace(database: str | None, name: str) -> None:
     """Delete a namespace that has no environments.
 
@@ -135,9 +137,13 @@ def list_environments(database: str | None, as_json: bool) -> None:
 
 @environment.command("create")
 @database_option
-@click.option("--application", "owner", metavar="NAME", required=True, callback=a_name, help="Name of the application.")
-@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name, help="Name of the namespace.")
-@click.argument("name", callback=a_name)
+@click.option(
+    "--application", "owner", metavar="NAME", required=True, callback=validate_name, help="Name of the application."
+)
+@click.option(
+    "--namespace", "within", metavar="NAME", required=True, callback=validate_name, help="Name of the namespace."
+)
+@click.argument("name", callback=validate_name)
 def create_environment(database: str | None, owner: str, within: str, name: str) -> None:
     """Create an environment, and its namespace if needed."""
     with opened(database) as db:
@@ -157,8 +163,10 @@ def create_environment(database: str | None, owner: str, within: str, name: str)
 
 @environment.command("delete")
 @database_option
-@click.option("--namespace", "within", metavar="NAME", required=True, callback=a_name, help="Name of the namespace.")
-@click.argument("name", callback=a_name)
+@click.option(
+    "--namespace", "within", metavar="NAME", required=True, callback=validate_name, help="Name of the namespace."
+)
+@click.argument("name", callback=validate_name)
 def delete_environment(database: str | None, within: str, name: str) -> None:
     """Delete an environment.
 

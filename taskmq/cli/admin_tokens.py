@@ -8,12 +8,12 @@ import click
 
 from taskmq._utils.clock import SystemClock
 from taskmq.cli.credentials import (
-    a_name,
     credentials,
     days,
     file_options,
     new_file,
-    place_options,
+    scope_options,
+    validate_name,
     write,
 )
 from taskmq.cli.database import MISSING, check_migrated, database_option, opened
@@ -45,9 +45,11 @@ def token() -> None:
 
 @token.command()
 @database_option
-@place_options
+@scope_options
 @_scopes
-@click.option("--name", metavar="NAME", default="cli", show_default=True, callback=a_name, help="Name of the token.")
+@click.option(
+    "--name", metavar="NAME", default="cli", show_default=True, callback=validate_name, help="Name of the token."
+)
 @file_options
 @json_option
 def create(

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import click
 
 from taskmq.cli.output import echo_json, echo_table, json_option
-from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.target import Target, open_app, require_store, target_options
 from taskmq.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -57,9 +57,9 @@ def command(target: Target, tasks: int, payload: int, concurrency: int, as_json:
     """
     from taskmq.cli.bench_runner import measure
 
-    refuse_nothing(target)
+    require_store(target)
     with closing(open_app(target)) as app:
-        bench = _throw_away(app)
+        bench = _temporary_app(app)
     with closing(bench):
         try:
             measured = measure(bench, tasks, payload, concurrency)
@@ -68,7 +68,7 @@ def command(target: Target, tasks: int, payload: int, concurrency: int, as_json:
     _show(measured, bench, tasks, payload, concurrency, as_json)
 
 
-def _throw_away(app: App) -> App:
+def _temporary_app(app: App) -> App:
     """Return an app with the same store and a new, random namespace."""
     from taskmq._config.app_config import MAX_BODY
     from taskmq.app import App

@@ -16,10 +16,10 @@ from taskmq.outcome import Ack
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement
 
 BATCH = 100
-MOST_SINGLE = 2000
+MAX_SINGLE_ENQUEUES = 2000
 """The maximum number of tasks enqueued one at a time, since each waits for the disk."""
-MOST_LATENCY = 500
-PATIENCE = 60.0
+MAX_LATENCY_SAMPLES = 500
+START_TIMEOUT = 60.0
 """Seconds to wait for one task to start."""
 WARM_UP = 5
 
@@ -45,14 +45,14 @@ def measure(app: App, tasks: int, payload: int, concurrency: int) -> Measured:
     def messages(count: int) -> list[Message]:
         return [noop.message("x" * payload) for _ in range(count)]
 
-    single = _publish_single(messages(min(tasks, MOST_SINGLE)), app)
+    single = _publish_single(messages(min(tasks, MAX_SINGLE_ENQUEUES)), app)
     _claim_settle(app)
     batch = _publish_batches(messages(tasks), app)
     claim = _claim_settle(app)
     _publish_batches(messages(tasks), app)
     with _quiet():
         worker = tasks / _drained(app, concurrency)
-        waits = _latencies(app, min(tasks, MOST_LATENCY), "x" * payload, concurrency)
+        waits = _latencies(app, min(tasks, MAX_LATENCY_SAMPLES), "x" * payload, concurrency)
     return Measured(
         publish_single=single,
         publish_batch=batch,
@@ -97,9 +97,9 @@ def _latencies(app: App, count: int, data: str, concurrency: int) -> list[float]
             published = perf_counter()
             mark.enqueue(data)
             try:
-                waits.append(started.get(timeout=PATIENCE) - published)
+                waits.append(started.get(timeout=START_TIMEOUT) - published)
             except Empty:
-                raise TaskMQError(f"a task was not started within {PATIENCE:g} s; see taskmq doctor") from None
+                raise TaskMQError(f"a task was not started within {START_TIMEOUT:g} s; see taskmq doctor") from None
     return sorted(waits[WARM_UP:])
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from taskmq.cli.target import Target, find_target, open_app, refuse_nothing
+from taskmq.cli.target import Target, find_target, open_app, require_store
 from taskmq.cli.terminal import echo
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def _names(ctx: click.Context, incomplete: str, read: Callable[[App], list[str]]
     try:
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
             target = find_target(Target(given.get("app"), given.get("url"), given.get("namespace")))
-            refuse_nothing(target)
+            require_store(target)
             with closing(open_app(target)) as app:
                 names = read(app)
     except Exception:  # without a working app and store there are no suggestions

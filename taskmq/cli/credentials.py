@@ -20,15 +20,15 @@ if TYPE_CHECKING:
     from taskmq.server.database.tenants import NewToken
     from taskmq.server.permissions import Grant
 
-_LONGEST = 10 * 365 * 86400.0
-_PLACE = ("application", "namespace", "environment")
+_MAX_DURATION = 10 * 365 * 86400.0
+_SCOPE_OPTIONS = ("application", "namespace", "environment")
 
 
-def place_options(command: Any) -> Any:
+def scope_options(command: Any) -> Any:
     """Add ``--application``, ``--namespace`` and ``--environment``."""
-    for name in reversed(_PLACE):
+    for name in reversed(_SCOPE_OPTIONS):
         command = click.option(
-            f"--{name}", metavar="NAME", required=True, callback=a_name, help=f"Name of the {name}."
+            f"--{name}", metavar="NAME", required=True, callback=validate_name, help=f"Name of the {name}."
         )(command)
     return command
 
@@ -45,7 +45,7 @@ def file_options(command: Any) -> Any:
     return command
 
 
-def a_name(_: click.Context, param: click.Parameter, value: str | None) -> str | None:
+def validate_name(_: click.Context, param: click.Parameter, value: str | None) -> str | None:
     """Validate a name given on the command line."""
     return value if value is None else check_name(f"--{param.name}", value)
 
@@ -56,7 +56,7 @@ def days(_: click.Context, param: click.Parameter, value: str | None) -> int | N
         return None
     if re.fullmatch(r"[0-9]{1,5}d", value):
         value = f"{int(value[:-1]) * 24}h"
-    return microseconds(f"--{param.name}", value, 1.0, _LONGEST)
+    return microseconds(f"--{param.name}", value, 1.0, _MAX_DURATION)
 
 
 @contextlib.contextmanager

@@ -26,17 +26,17 @@ SQL = ("sqlite", "postgresql", "mysql", "mariadb", "mysql+mysqldb", "mariadb+mys
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
-_TEXT = "URL of the SQL database. [default: TASKMQ_DATABASE_URL, or TASKMQ_URL if it is a SQL database]"
+_DATABASE_HELP = "URL of the SQL database. [default: TASKMQ_DATABASE_URL, or TASKMQ_URL if it is a SQL database]"
 
 
 def database_option(command: _Command) -> _Command:
     """Add ``--database``."""
-    return click.option("--database", metavar="URL", help=_TEXT)(command)
+    return click.option("--database", metavar="URL", help=_DATABASE_HELP)(command)
 
 
 def database_or_url_option(command: _Command) -> _Command:
     """Add ``--database`` with the alias ``--url``, for commands that take no other URL."""
-    return click.option("--database", "--url", "database", metavar="URL", help=_TEXT)(command)
+    return click.option("--database", "--url", "database", metavar="URL", help=_DATABASE_HELP)(command)
 
 
 def database_url(given: str | None) -> str:

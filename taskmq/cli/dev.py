@@ -16,7 +16,7 @@ from taskmq.cli.errors import OK
 from taskmq.cli.target import app_option, find_app
 from taskmq.errors import ConfigError
 
-TICK = 100
+POLL_INTERVAL_MS = 100
 """The interval, in milliseconds, between checks of whether the worker has exited."""
 
 
@@ -77,7 +77,7 @@ def changes(watchfiles: Any, paths: Iterable[str], stop: Event) -> Iterator[list
         *paths,
         watch_filter=watchfiles.PythonFilter(),
         stop_event=stop,
-        rust_timeout=TICK,
+        rust_timeout=POLL_INTERVAL_MS,
         yield_on_timeout=True,
         raise_interrupt=False,
     )

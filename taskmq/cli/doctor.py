@@ -9,7 +9,7 @@ import click
 
 from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table, json_option
-from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.target import Target, open_app, require_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding
@@ -30,7 +30,7 @@ def command(target: Target, as_json: bool) -> int:
     \b
     Exit codes: 0 no problems, or only warnings; 1 at least one error (tasks are being lost or do not run).
     """  # noqa: D301 - click reads the \b
-    refuse_nothing(target)
+    require_store(target)
     findings = _examine(target)
     if as_json:
         for finding in findings:

@@ -46,8 +46,8 @@ _STDIN = "-"
 _FILE = click.Path(exists=True, dir_okay=False, readable=True, allow_dash=True)
 _KEY_TTL = "30d"
 _USING = ("queue", "priority", "partition", "delay")
-_ONE_ONLY = {"args_json": "--args", "kwargs_json": "--kwargs", "key": "--key"}
-_ROWS_ONLY = {
+_SINGLE_TASK_OPTIONS = {"args_json": "--args", "kwargs_json": "--kwargs", "key": "--key"}
+_FILE_OPTIONS = {
     "form": "--format",
     "encoding": "--encoding",
     "separator": "--separator",
@@ -179,7 +179,11 @@ def command(target: Target, handler: str, as_json: bool, **options: Any) -> None
       and so does every row of a renamed file, unless you pass the old name as --source-id.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
     rows = options["path"] is not None
-    _refuse(options, _ONE_ONLY if rows else _ROWS_ONLY, "cannot be used with --from" if rows else "requires --from")
+    _reject_options(
+        options,
+        _SINGLE_TASK_OPTIONS if rows else _FILE_OPTIONS,
+        "cannot be used with --from" if rows else "requires --from",
+    )
     using = {name: options[name] for name in _USING if options[name] is not None}
     with closing(open_app(target)) as app:
         task = _task(app, handler, target).using(**using)
@@ -189,7 +193,7 @@ def command(target: Target, handler: str, as_json: bool, **options: Any) -> None
             _enqueue_one(task, options, as_json)
 
 
-def _refuse(options: dict[str, Any], names: Mapping[str, str], why: str) -> None:
+def _reject_options(options: dict[str, Any], names: Mapping[str, str], why: str) -> None:
     for name, spelled in names.items():
         if options[name]:
             raise click.UsageError(f"{spelled} {why}")

@@ -50,7 +50,7 @@ OWN_PROCESS = "taskmq.own_process"
 """The ``obj`` of a command that owns its process, which exits when the command returns."""
 
 _DEBUG = "taskmq.debug"
-_LONGEST = 1000
+_MAX_MESSAGE_LENGTH = 1000
 
 _CODES: tuple[tuple[type[TaskMQError], int], ...] = (
     (UnknownHandler, NOT_FOUND),
@@ -62,7 +62,7 @@ _CODES: tuple[tuple[type[TaskMQError], int], ...] = (
     (TaskMQError, FAILED),
 )
 
-_NEXT: tuple[tuple[type[TaskMQError], str], ...] = (
+_NEXT_STEPS: tuple[tuple[type[TaskMQError], str], ...] = (
     (OutcomeUnknown, "it may or may not have taken effect: check with taskmq status or taskmq task list"),
     (TransportUnavailable, "nothing was changed: try again when the store is available"),
 )
@@ -83,13 +83,13 @@ class CliError(click.ClickException):
 def _line(text: str) -> str:
     """Return a message as one short line, with secrets masked and control characters escaped."""
     text = sanitize(" ".join(text.split()))
-    return text if len(text) <= _LONGEST else f"{text[: _LONGEST - 200]} … {text[-190:]}"
+    return text if len(text) <= _MAX_MESSAGE_LENGTH else f"{text[: _MAX_MESSAGE_LENGTH - 200]} … {text[-190:]}"
 
 
 def explain(error: TaskMQError) -> CliError:
     """Convert a library error to a CliError with the matching exit code."""
     code = next(code for kind, code in _CODES if isinstance(error, kind))
-    advice = next((f" ({text})" for kind, text in _NEXT if isinstance(error, kind)), "")
+    advice = next((f" ({text})" for kind, text in _NEXT_STEPS if isinstance(error, kind)), "")
     return CliError("; ".join([f"{error}{advice}", *getattr(error, "__notes__", ())]), code)
 
 

@@ -22,7 +22,7 @@ _LIST = ("id", "state", "queue", "handler", "priority", "partition", "attempt", 
 _DEAD = ("id", "queue", "handler", "partition", "attempt", "died", "reason", "error")
 
 
-_GONE = "not found: it was never enqueued, or its retention period has passed"
+_NOT_FOUND_MESSAGE = "not found: it was never enqueued, or its retention period has passed"
 
 
 def check_ids(ctx: click.Context, param: click.Parameter, ids: tuple[str, ...]) -> tuple[str, ...]:
@@ -208,7 +208,7 @@ def echo_outcomes(outcomes: Iterable[tuple[str, int, str]], as_json: bool) -> in
 def cancel_outcome(task_id: str, state: TaskState | None) -> tuple[str, int, str]:
     """Return the outcome of a cancel request, given the task's state afterwards."""
     if state is None:
-        return task_id, NOT_FOUND, _GONE
+        return task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
     if state is TaskState.RUNNING:
         return task_id, OK, "is running: its worker has been asked to stop it"
     if state is TaskState.CANCELLED:
@@ -222,7 +222,7 @@ def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[st
     store.purge([task.id for task in found if task is not None and task.state is TaskState.FAILED])
     for task_id, task in zip(task_ids, found, strict=True):
         if task is None:
-            yield task_id, NOT_FOUND, _GONE
+            yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         elif task.state is not TaskState.FAILED:
             yield task_id, FAILED, f"is not a dead letter: {task.state}; it was not deleted"
         else:
@@ -237,7 +237,7 @@ def replay_outcomes(store: Store, task_ids: Sequence[str], queue: str | None) ->
         if done:
             yield task_id, OK, f"queued again in {task.queue}" if task else "queued again"
         elif task is None:
-            yield task_id, NOT_FOUND, _GONE
+            yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         else:
             yield task_id, FAILED, f"is not a dead letter: {task.state}; only a FAILED task can be queued again"
 

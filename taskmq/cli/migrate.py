@@ -43,14 +43,14 @@ def up(database: str | None, to: int | None, namespace: str | None, as_json: boo
         if broker := _broker(database, namespace):
             if to is not None:
                 raise click.UsageError("--to is not available on RabbitMQ: leave it out")
-            _say(as_json, applied=len(broker.up()), current=f"{broker.status().found:06d}")
+            _echo_result(as_json, applied=len(broker.up()), current=f"{broker.status().found:06d}")
             return
         from taskmq.server.database import migrations
 
         url = database_url(database)
         applied = migrations.up(url, to)
         current = migrations.status(url).current
-    _say(as_json, applied=applied, current=f"{current:06d}")
+    _echo_result(as_json, applied=applied, current=f"{current:06d}")
 
 
 @command.command()
@@ -65,12 +65,14 @@ def status(database: str | None, namespace: str | None, as_json: bool) -> int:
     with protocol_exits():
         if broker := _broker(database, namespace):
             layout = broker.status()
-            _say(as_json, current=f"{layout.found:06d}", latest=f"{layout.needed:06d}", pending=len(layout.steps))
+            _echo_result(
+                as_json, current=f"{layout.found:06d}", latest=f"{layout.needed:06d}", pending=len(layout.steps)
+            )
             return int(bool(layout.steps))
         from taskmq.server.database import migrations
 
         found = migrations.status(database_url(database))
-    _say(as_json, current=f"{found.current:06d}", latest=f"{migrations.LATEST:06d}", pending=found.pending)
+    _echo_result(as_json, current=f"{found.current:06d}", latest=f"{migrations.LATEST:06d}", pending=found.pending)
     return int(found.pending > 0)
 
 
@@ -89,7 +91,7 @@ def down(database: str | None, to: int, yes: bool, as_json: bool) -> None:
         url = database_url(database)
         undone = migrations.down(url, to)
         current = migrations.status(url).current
-    _say(as_json, undone=undone, current=f"{current:06d}")
+    _echo_result(as_json, undone=undone, current=f"{current:06d}")
 
 
 @command.command()
@@ -113,7 +115,7 @@ def _broker(url: str | None, namespace: str | None) -> Any:
     return open_broker_migrator(url, namespace or find("namespace")) if url else None
 
 
-def _say(as_json: bool, **values: int | str) -> None:
+def _echo_result(as_json: bool, **values: int | str) -> None:
     if as_json:
         echo_json(values)
     else:

@@ -20,7 +20,7 @@ from taskmq.transport.base import QueueStats
 from taskmq.transport.registry import open_store
 from taskmq.transport.transfer import MovingStore, moving
 
-_STAYS = {
+_LEFT_BEHIND = {
     "running": "that are running: they finish there; repeat this afterwards to move any that are retried",
     "behind": "in partitions that are blocked by a running, delayed, dead or rejected task, or by a workflow: "
     "repeat this later",
@@ -31,7 +31,7 @@ _STAYS = {
     "full": "that exceed max_queued at the new store: raise the limit or wait for room, then repeat this",
 }
 """The explanation for each field of ``Left``."""
-_NAMED = 20
+_MAX_NAMES = 20
 """Number of tasks or partitions that a message names; ``--json`` lists all of them."""
 
 
@@ -58,9 +58,9 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
 
     Exit code 1: tasks other than dead letters remain in the old store, or a partition stays paused in the new one.
     """  # noqa: D301 - click reads the \b, which keeps the lines as they are
-    _refuse_new_file(source)
+    _require_existing_file(source)
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
-        _refuse_memory(target)
+        _reject_memory(target)
         move = Move(old, new, queues)
         found = move.look()
         if dry_run:
@@ -74,16 +74,16 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
         except TaskMQError as error:
             cli_error = explain(error)
             raise CliError(f"{cli_error.message}; {_so_far(move)}", cli_error.exit_code) from error
-    return _tell(move, left, as_json)
+    return _report(move, left, as_json)
 
 
-def _refuse_new_file(url: str) -> None:
+def _require_existing_file(url: str) -> None:
     file = sqlite_file(url)
     if file is not None and not file.exists():
         raise ConfigError(f"there is no store to move from: no file {file}")
 
 
-def _refuse_memory(url: str) -> None:
+def _reject_memory(url: str) -> None:
     if scheme_of(url) == "memory":
         raise ConfigError(
             "cannot move to memory://: the tasks would be lost when this command exits. "
@@ -113,7 +113,7 @@ def _show(found: Sequence[QueueStats], as_json: bool) -> None:
         )
 
 
-def _tell(move: Move, left: Left, as_json: bool) -> int:
+def _report(move: Move, left: Left, as_json: bool) -> int:
     """Report what has moved, what is left and how to continue. Return the exit code."""
     if as_json:
         details = {
@@ -133,8 +133,8 @@ def _tell(move: Move, left: Left, as_json: bool) -> int:
 def _remarks(move: Move, left: Left) -> Iterator[str]:
     for name, count in left._asdict().items():
         if count:
-            yield f"the old store keeps {count:,} {_STAYS[name]}"
-    for task_id, conflict in islice(move.conflicts.items(), _NAMED):
+            yield f"the old store keeps {count:,} {_LEFT_BEHIND[name]}"
+    for task_id, conflict in islice(move.conflicts.items(), _MAX_NAMES):
         yield f"task {task_id} was not moved: {conflict}"
     if move.paused:
         yield (
@@ -154,5 +154,5 @@ def _remarks(move: Move, left: Left) -> Iterator[str]:
 
 
 def _partitions(keys: Collection[PartitionKey]) -> str:
-    names = ", ".join(f"{code!r} of queue {queue}" for queue, code in sorted(keys)[:_NAMED])
-    return f"{counted(len(keys), 'partition')} ({names}{', …' if len(keys) > _NAMED else ''})"
+    names = ", ".join(f"{code!r} of queue {queue}" for queue, code in sorted(keys)[:_MAX_NAMES])
+    return f"{counted(len(keys), 'partition')} ({names}{', …' if len(keys) > _MAX_NAMES else ''})"

@@ -17,7 +17,7 @@ from taskmq.cli.output import echo_json, echo_table, iso, json_option, short_tim
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import PartitionControl
-from taskmq.transport.base import MOST_SHOWN, PartitionInfo
+from taskmq.transport.base import MAX_PAGE_SIZE, PartitionInfo
 
 _queue = click.argument("queue", metavar="QUEUE", shell_complete=complete_queues)
 _code = click.argument("code", metavar="CODE")
@@ -49,7 +49,7 @@ def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None
 
     A partition is active if it has queued or running tasks, or is blocked or stopped.
     """
-    page = limit if limit is not None and limit <= MOST_SHOWN else None
+    page = limit if limit is not None and limit <= MAX_PAGE_SIZE else None
     with opened_store(target) as store:
         partitions = store.partitions(check_name("queue", queue), stopped=stopped, limit=page)
     _echo(partitions[:limit], as_json)

@@ -16,9 +16,9 @@ from threading import Event
 from types import FrameType
 
 from taskmq.cli.terminal import echo
-from taskmq.worker.os_signals import meant_for_us
+from taskmq.worker.os_signals import shutdown_signals
 
-STUBBORN = 15.0
+KILL_DELAY = 15.0
 """Seconds after the grace period before a worker that has not stopped is killed. It should need less than half."""
 
 Changes = Callable[[Event], Iterable[list[str]]]
@@ -33,14 +33,14 @@ class Reloader:
     """A supervisor that runs ``taskmq`` with the arguments ``words``, allowing ``grace`` seconds for each stop."""
 
     def __init__(self, words: Sequence[str], grace: float) -> None:
-        self._patience = grace + STUBBORN
+        self._stop_timeout = grace + KILL_DELAY
         self._argv = [sys.executable, "-m", "taskmq", *words]
         self._worker: subprocess.Popen[bytes] | None = None
         self._stop = Event()
 
     def run(self, changes: Changes) -> None:
         """Start the worker, restart it after each change, and stop it on a signal."""
-        before = {number: signal.signal(number, self._signalled) for number in meant_for_us()}
+        before = {number: signal.signal(number, self._signalled) for number in shutdown_signals()}
         try:
             watching = iter(changes(self._stop))
             next(watching, None)  # watch before the worker reads the code, or a change in between would be missed
@@ -49,7 +49,7 @@ class Reloader:
                 if self._stop.is_set():
                     break
                 if changed:
-                    _say(f"changed: {', '.join(changed)}; restarting")
+                    _echo(f"changed: {', '.join(changed)}; restarting")
                     self._end()
                     self._start()
                 else:
@@ -69,7 +69,7 @@ class Reloader:
     def _report_exit(self) -> None:
         """Report once if the worker has exited on its own."""
         if self._worker is not None and self._worker.poll() is not None:
-            _say(f"the worker has ended with exit code {self._worker.returncode}; waiting for the next change")
+            _echo(f"the worker has ended with exit code {self._worker.returncode}; waiting for the next change")
             self._worker = None
 
     def _end(self, told: bool = False) -> None:
@@ -79,9 +79,9 @@ class Reloader:
         if not told:
             self._worker.terminate()
         try:
-            self._worker.wait(self._patience)
+            self._worker.wait(self._stop_timeout)
         except subprocess.TimeoutExpired:
-            _say("the worker did not stop in time; killing it")
+            _echo("the worker did not stop in time; killing it")
             self._kill()
 
     def _kill(self) -> None:
@@ -96,7 +96,7 @@ class Reloader:
             self._worker.terminate()
 
 
-def _say(text: str) -> None:
+def _echo(text: str) -> None:
     echo(f"taskmq dev: {text}", err=True)
 
 

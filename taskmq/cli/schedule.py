@@ -12,7 +12,7 @@ import click
 from taskmq._utils.validation import short
 from taskmq.cli.completion import complete_schedules
 from taskmq.cli.output import duration, echo_json, echo_table, iso, json_option, short_time
-from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.target import Target, open_app, require_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.errors import InvalidArgument
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _name = click.argument("name", metavar="NAME", shell_complete=complete_schedules)
 _COLUMNS = ("schedule", "status", "when", "queue", "handler", "next", "last")
-SHOWN = 20
+MAX_DECISIONS_SHOWN = 20
 """The number of recent ticks in the table. JSON output includes all of them."""
 
 
@@ -34,7 +34,7 @@ def command() -> None:
 
 @contextmanager
 def _opened(target: Target) -> Iterator[App]:
-    refuse_nothing(target)
+    require_store(target)
     with closing(open_app(target)) as app:
         yield app
 
@@ -93,7 +93,10 @@ def show(target: Target, name: str, as_json: bool) -> None:
             echo(f"{field:<9} {text}")
     if info.decisions:
         echo()
-        echo_table(("tick", "outcome", "decided", "version", "task"), map(_decision, info.decisions[: -SHOWN - 1 : -1]))
+        echo_table(
+            ("tick", "outcome", "decided", "version", "task"),
+            map(_decision, info.decisions[: -MAX_DECISIONS_SHOWN - 1 : -1]),
+        )
 
 
 @command.command("next")

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from taskmq.transport.base import QueueStats, Store, WorkerInfo
 
 _COUNTS = ("ready", "scheduled", "running", "retrying", "dead")
-_BANDS = range(MAX_PRIORITY, -1, -1)
+_PRIORITIES = range(MAX_PRIORITY, -1, -1)
 _WORKER = ("worker", "host", "pid", "pool", "slots", "running", "held", "seen", "queues")
 
 
@@ -73,9 +73,9 @@ def _worker_row(worker: WorkerInfo) -> tuple[str, ...]:
 
 
 def _echo_by_priority(queues: list[QueueStats]) -> None:
-    levels = [f"p{priority}" for priority in _BANDS]
+    levels = [f"p{priority}" for priority in _PRIORITIES]
     rows = (
-        (queue.name, str(queue.ready), *(str(queue.by_priority.get(priority, 0)) for priority in _BANDS))
+        (queue.name, str(queue.ready), *(str(queue.by_priority.get(priority, 0)) for priority in _PRIORITIES))
         for queue in queues
     )
     echo_table(("queue", "ready", *levels), rows, numbers=("ready", *levels))

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from taskmq.app import App
     from taskmq.transport.base import Store
 
-_HOW = "give --app module:name, set TASKMQ_APP, or set app in [tool.taskmq] of ./pyproject.toml"
+_APP_HINT = "give --app module:name, set TASKMQ_APP, or set app in [tool.taskmq] of ./pyproject.toml"
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -84,7 +84,7 @@ def find_app(app: str | None) -> str:
     """Return the given or configured app. Raise ConfigError if there is none."""
     found = app or named("app")
     if not found:
-        raise ConfigError(f"no app is configured: {_HOW}")
+        raise ConfigError(f"no app is configured: {_APP_HINT}")
     return str(found)
 
 
@@ -138,7 +138,7 @@ def opened_store(target: Target) -> Iterator[Store]:
     Raise ConfigError instead of creating an empty default database, which would give misleading results. If any other
     SQLite file is created, warn that the user may have meant a file in a different directory.
     """
-    refuse_nothing(target)
+    require_store(target)
     with closing(open_app(target)) as app:
         file = sqlite_file(app.config.url)
         new = file is not None and not file.exists()
@@ -147,10 +147,12 @@ def opened_store(target: Target) -> Iterator[Store]:
             echo(f"taskmq: {file} is new: there was no such file", err=True)
 
 
-def refuse_nothing(target: Target) -> None:
+def require_store(target: Target) -> None:
     """Raise ConfigError if no store is configured and taskmq.db is missing."""
     if target.app is None and target.url is None and find("url") == DEFAULT_URL and not Path("taskmq.db").exists():
-        raise ConfigError(f"no store is configured and there is no taskmq.db in {Path.cwd()}; give --url, or {_HOW}")
+        raise ConfigError(
+            f"no store is configured and there is no taskmq.db in {Path.cwd()}; give --url, or {_APP_HINT}"
+        )
 
 
 def open_app(target: Target) -> App:

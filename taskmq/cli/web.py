@@ -13,7 +13,7 @@ import click
 from taskmq._utils.urls import address_of, is_loopback
 from taskmq.cli.errors import FAILED, CliError
 from taskmq.cli.metrics_auth import metrics_token
-from taskmq.cli.target import Target, open_app, refuse_nothing, target_options
+from taskmq.cli.target import Target, open_app, require_store, target_options
 from taskmq.cli.terminal import echo, echo_unmasked
 from taskmq.errors import ConfigError
 
@@ -69,10 +69,10 @@ def command(
         return
     host, port = address_of(listen)
     token = metrics_token()
-    refuse_nothing(target)
+    require_store(target)
     sign_in = _sign_in(host, password_file, user_header, proxy, insecure or tls_cert is not None)
     with closing(open_app(target)) as app, closing(_bound(host, port)) as listening:
-        from taskmq.web.auth_middleware import Door
+        from taskmq.web.auth_middleware import AuthMiddleware
         from taskmq.web.dashboard import Dashboard
         from taskmq.web.server import serve
         from taskmq.worker.logs import log_to_stderr
@@ -95,7 +95,7 @@ def command(
         echo_unmasked(f"{scheme}://{shown}:{listening.getsockname()[1]}{root}/{f'?key={key}' if key else ''}")
         with closing(dashboard):
             dashboard.begin()
-            serve(Door(dashboard, sign_in, token).answer, listening, root, tls_cert, tls_key)
+            serve(AuthMiddleware(dashboard, sign_in, token).answer, listening, root, tls_cert, tls_key)
 
 
 def _sign_in(host: str, file: Path | None, header: str | None, proxy: tuple[str, ...], safe: bool) -> SignIn:

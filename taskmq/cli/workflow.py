@@ -20,7 +20,7 @@ from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
 
-MANY = 10
+MAX_STEPS_LISTED = 10
 """A stage with more steps than this is summarized in one row."""
 MISSING = "missing"
 
@@ -79,12 +79,12 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
 
 def _rows(store: Store, view: WorkflowView, stage: Stage) -> Iterator[tuple[str, ...]]:
     steps = view.read(stage.numbers)
-    if stage.last - stage.first < MANY:
+    if stage.last - stage.first < MAX_STEPS_LISTED:
         for number, task in steps:
             if task is None:
                 yield str(number), "", MISSING, "its record was deleted, or never stored"
             else:
-                yield str(number), task.handler, task.state, _words(store, view, task)
+                yield str(number), task.handler, task.state, _detail(store, view, task)
         return
     handlers: set[str] = set()
     states: Counter[str] = Counter()
@@ -95,7 +95,7 @@ def _rows(store: Store, view: WorkflowView, stage: Stage) -> Iterator[tuple[str,
     yield f"{stage.first}–{stage.last}", ", ".join(sorted(handlers)), counts, ""
 
 
-def _words(store: Store, view: WorkflowView, task: TaskInfo) -> str:
+def _detail(store: Store, view: WorkflowView, task: TaskInfo) -> str:
     if task.state is TaskState.WAITING:
         return waits_for(store, task, view)
     if task.state is TaskState.RUNNING:

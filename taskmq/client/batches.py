@@ -16,9 +16,9 @@ from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.client.execution import Token
 
-MOST = 100
+MAX_ITEMS = 100
 """Maximum number of items in one message."""
-ROOM = MAX_MESSAGE - 1024
+MAX_ITEM_BYTES = MAX_MESSAGE - 1024
 """Maximum size of those items in bytes."""
 
 Message = dict[str, Any]
@@ -30,14 +30,14 @@ class Batches:
     def __init__(self, send: Callable[[Message], int | None]) -> None:
         self._send = send
         self._waiting: dict[Token, Message] = {}
-        self._asked: list[Token] = []
+        self._in_flight: list[Token] = []
         self._ref: int | None = None
-        self._most = MOST
+        self._max_items = MAX_ITEMS
 
     def reset(self) -> None:
         """Discard all pending requests for a new connection."""
         self._waiting.clear()
-        self._ref, self._asked, self._most = None, [], MOST
+        self._ref, self._in_flight, self._max_items = None, [], MAX_ITEMS
 
     def add(self, token: Token, message: Message) -> None:
         """Queue a request for a task."""
@@ -50,14 +50,14 @@ class Batches:
         first = next(iter(self._waiting.values()))
         items: list[msgspec.Raw] = []
         size = 0
-        for message in islice(self._waiting.values(), self._most):
+        for message in islice(self._waiting.values(), self._max_items):
             data = strict_json.pack({name: value for name, value in message.items() if name != "type"})
             size += len(data) + 1
-            if items and size > ROOM:
+            if items and size > MAX_ITEM_BYTES:
                 break
             items.append(msgspec.Raw(data))
-        self._asked = list(islice(self._waiting, len(items)))
-        for token in self._asked:
+        self._in_flight = list(islice(self._waiting, len(items)))
+        for token in self._in_flight:
             del self._waiting[token]
         together = {"type": first["type"], "items": items} if len(items) > 1 else first
         self._ref = self._send(together)  # without a connection, the request is repeated when the session resumes
@@ -66,9 +66,9 @@ class Batches:
         """Return the deliveries of the in-flight request if ``ref`` matches it, and allow the next request."""
         if ref is None or ref != self._ref:
             return []
-        asked, self._asked, self._ref = self._asked, [], None
+        asked, self._in_flight, self._ref = self._in_flight, [], None
         return asked
 
     def one_by_one(self) -> None:
         """Send one task per request, because the server rejected a batch without naming the task."""
-        self._most = 1
+        self._max_items = 1

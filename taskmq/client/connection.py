@@ -33,14 +33,14 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("taskmq.client")
 
-FINAL = frozenset(close.reason for close in CLOSES if close.code == 1008 and not close.again)
+FATAL_REASONS = frozenset(close.reason for close in CLOSES if close.code == 1008 and not close.again)
 """Reasons of close code 1008 after which the worker does not reconnect."""
-ENDING = frozenset(close.code for close in CLOSES if close.code != 1008 and not close.again)
+FATAL_CODES = frozenset(close.code for close in CLOSES if close.code != 1008 and not close.again)
 """Other close codes after which the worker does not reconnect: drained, protocol error, or superseded."""
-FIRST_PAUSE, LONGEST_PAUSE = 0.5, 10.0
-STEADY = 60.0
+INITIAL_BACKOFF, MAX_BACKOFF = 0.5, 10.0
+BACKOFF_RESET_AFTER = 60.0
 """Seconds that a connection must last for the backoff to reset."""
-GRANTING = ("start", "renew")
+LEASE_REQUESTS = ("start", "renew")
 """Requests whose responses grant a lease. The lease counts from when the request was sent."""
 
 Message = dict[str, Any]
@@ -62,7 +62,7 @@ class _Connect(connect):
         return exc
 
 
-class _Quiet(ClientConnection):
+class _UnloggedConnection(ClientConnection):
     """A connection without debug logging, which would expose the token and task payloads."""
 
     def __init__(self, protocol: ClientProtocol, **options: Any) -> None:
@@ -70,7 +70,7 @@ class _Quiet(ClientConnection):
         super().__init__(protocol, **options)
 
 
-class Line:
+class OpenSocket:
     """A thread-safe wrapper of an open connection. Create it on the connection's event loop."""
 
     def __init__(self, link: ClientConnection) -> None:
@@ -144,7 +144,7 @@ class Link:
         self._lock = lock
         self._ref = 0
         self._sent: dict[int, float] = {}
-        self.socket: Line | None = None
+        self.socket: OpenSocket | None = None
 
     def send(self, message: Message) -> int | None:
         """Send a request and return its ref. Return None if disconnected; resuming the session repeats the request."""
@@ -152,7 +152,7 @@ class Link:
             if self.socket is None:
                 return None
             self._ref += 1
-            if message["type"] in GRANTING:
+            if message["type"] in LEASE_REQUESTS:
                 self._sent[self._ref] = monotonic()
             self.socket.say(strict_json.pack({**message, "ref": self._ref}).decode())
             return self._ref
@@ -165,14 +165,14 @@ class Link:
 
     def run(self, over: Callable[[], bool], wait: Callable[[float], object], lost: Callable[[], None]) -> None:
         """Connect, read and reconnect until ``over()`` is true. Call ``lost`` on each disconnect. May raise Final."""
-        pause, first = FIRST_PAUSE, True
+        pause, first = INITIAL_BACKOFF, True
         while not over():
             if not first:
                 wait(random.uniform(0, pause))
-                pause = min(LONGEST_PAUSE, pause * 2)
+                pause = min(MAX_BACKOFF, pause * 2)
             first, began = False, monotonic()
             try:
-                asyncio.run(self._converse(over))
+                asyncio.run(self._run_connection(over))
             except (ConnectionClosed, InvalidHandshake, OSError, TimeoutError, EOFError) as error:
                 if self.socket is None:
                     log.warning("cannot connect to %s, retrying: %s", self._client.url, error)
@@ -183,8 +183,8 @@ class Link:
                     self.socket = None
                     self._sent.clear()
                 lost()
-            if monotonic() - began > STEADY:
-                pause = FIRST_PAUSE
+            if monotonic() - began > BACKOFF_RESET_AFTER:
+                pause = INITIAL_BACKOFF
 
     async def _connect(self) -> ClientConnection:
         url = "ws" + self._client.url.removeprefix("http") + "/v1/workers/connect"
@@ -198,7 +198,7 @@ class Link:
                 compression=None,
                 open_timeout=10,
                 close_timeout=1,
-                create_connection=_Quiet,
+                create_connection=_UnloggedConnection,
                 ssl=trust if url.startswith("wss:") else None,
             )
         except InvalidStatus as error:
@@ -206,12 +206,12 @@ class Link:
                 raise Final(_refused(error)) from None
             raise ConnectionRefusedError(str(_refused(error))) from None
 
-    async def _converse(self, over: Callable[[], bool]) -> None:
+    async def _run_connection(self, over: Callable[[], bool]) -> None:
         async with await self._connect() as link:
             sent = monotonic()
             await link.send(strict_json.dumps(self._hello()).decode())
             welcome = await _welcome(link)
-            line = Line(link)
+            line = OpenSocket(link)
             writer = asyncio.create_task(line.write())
             with self._lock:
                 self.socket, self._ref = line, 0
@@ -225,9 +225,9 @@ class Link:
             finally:
                 writer.cancel()
                 closed = link.protocol.close_rcvd
-                if closed is not None and closed.code == 1008 and closed.reason in FINAL:
+                if closed is not None and closed.code == 1008 and closed.reason in FATAL_REASONS:
                     raise Final(_of_close(closed.reason))
-                if closed is not None and closed.code in ENDING and not over():
+                if closed is not None and closed.code in FATAL_CODES and not over():
                     raise Final(TaskMQError(f"the server disconnected this worker: {closed.code} {closed.reason}"))
 
 

@@ -24,7 +24,7 @@ MAX_TRACEBACK = 12_000
 Token = tuple[str, int]
 
 
-class RunPlace(msgspec.Struct, frozen=True):
+class RunPosition(msgspec.Struct, frozen=True):
     """A task's position in a run of an ordered partition."""
 
     id: str
@@ -50,7 +50,7 @@ class Dispatched(msgspec.Struct, kw_only=True):
     deadline: datetime | None = None
     timeout_ms: int | None = None
     partition: str | None = None
-    run: RunPlace | None = None
+    run: RunPosition | None = None
     resource_key: str | None = None
     traceparent: str | None = None
     schedule_id: str | None = None
@@ -69,8 +69,8 @@ class Execution:
         self._lost = False
         self._stop_seen = False
         self._cancelled = threading.Event()
-        self._say = say
-        self._progressed = 0.0
+        self._send = say
+        self._progress_sent_at = 0.0
         self._news: dict[str, Any] | None = None
         """The latest progress message that has not been sent."""
         self.until = float("inf")
@@ -120,15 +120,15 @@ class Execution:
         update = {"type": "progress", "task_id": self.task.task_id, "epoch": self.task.epoch, "done": done}
         self._news = update | _given(total=total, note=None if note is None else note[:MAX_NOTE])
         now = monotonic()
-        if now - self._progressed >= 1.0:
-            self._progressed = now
+        if now - self._progress_sent_at >= 1.0:
+            self._progress_sent_at = now
             self.say_rest()
 
     def say_rest(self) -> None:
         """Send the latest progress update if it has not been sent."""
         update, self._news = self._news, None
         if update is not None:
-            self._say(update)
+            self._send(update)
 
 
 def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
@@ -153,7 +153,7 @@ def finish(task: Dispatched, run: Callable[[], Any]) -> dict[str, Any]:
     try:
         result = _readable(data)
     except NotStrict as error:
-        return message | unkept(str(error))
+        return message | invalid_result(str(error))
     return message | {"outcome": "success", "result": result}
 
 
@@ -165,7 +165,7 @@ def finish_at_shutdown(task: Dispatched) -> dict[str, Any]:
     return message | {"outcome": "retry", "delay_ms": 0, "error": _failure(Interrupted(STOPPED))}
 
 
-def unkept(why: str) -> dict[str, Any]:
+def invalid_result(why: str) -> dict[str, Any]:
     """Return the outcome for a result that the server rejects. The task fails, since a retry would not help."""
     return {"outcome": "dead", "error": {"type": "InvalidResult", "message": why, "traceback": ""}}
 
@@ -196,4 +196,4 @@ def _given(**values: Any) -> dict[str, Any]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-__all__ = ["Dead", "Defer", "Dispatched", "Execution", "RetryLater", "finish", "finish_at_shutdown", "unkept"]
+__all__ = ["Dead", "Defer", "Dispatched", "Execution", "RetryLater", "finish", "finish_at_shutdown", "invalid_result"]

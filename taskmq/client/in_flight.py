@@ -12,13 +12,13 @@ from typing import Any
 import msgspec
 
 from taskmq.client.batches import Batches
-from taskmq.client.execution import Dispatched, Execution, Token, finish_at_shutdown, unkept
+from taskmq.client.execution import Dispatched, Execution, Token, finish_at_shutdown, invalid_result
 
 log = logging.getLogger("taskmq.client")
 
-AGAIN = 0.5
+RETRY_DELAY = 0.5
 """Seconds before a request with an unknown outcome is repeated."""
-NOT_TAKEN = ("PAYLOAD_TOO_LARGE", "INVALID_ARGUMENT")
+INVALID_RESULT_CODES = ("PAYLOAD_TOO_LARGE", "INVALID_ARGUMENT")
 """Error codes that reject the content of a ``finish`` message while the worker still holds the task."""
 
 Message = dict[str, Any]
@@ -46,8 +46,8 @@ class HeldTasks:
         self.queue: queue.SimpleQueue[Held | None] = queue.SimpleQueue()
         self.shorter = threading.Event()
         """Set when a lease is granted that is shorter than the last result of ``shortest``."""
-        self._told = float("inf")
-        self._stray: set[Held] = set()
+        self._last_shortest = float("inf")
+        self._lost_running: set[Held] = set()
         """Lost deliveries whose handlers are still running."""
         self._send = send
         self._held: dict[Token, Held] = {}
@@ -58,11 +58,11 @@ class HeldTasks:
         """Number of deliveries put on ``queue`` for which no worker slot has called ``may_begin``."""
 
     def __len__(self) -> int:
-        return len(self._held) + len(self._stray)
+        return len(self._held) + len(self._lost_running)
 
     def busy(self) -> int:
         """Count the deliveries that use or will use a worker slot. Unconfirmed results do not count."""
-        return sum(held.result is None for held in self._held.values()) + len(self._stray)
+        return sum(held.result is None for held in self._held.values()) + len(self._lost_running)
 
     def named(self) -> list[Message]:
         """Return the task id and epoch of every delivery."""
@@ -71,8 +71,8 @@ class HeldTasks:
     def shortest(self) -> float:
         """Return the shortest lease in seconds, or infinity if there is none."""
         self.shorter.clear()
-        self._told = min((held.lease for held in self._held.values()), default=float("inf"))
-        return self._told
+        self._last_shortest = min((held.lease for held in self._held.values()), default=float("inf"))
+        return self._last_shortest
 
     def cancel(self) -> None:
         """Ask every handler to stop."""
@@ -107,7 +107,7 @@ class HeldTasks:
 
         If ``alone`` is false, the outcome is held back and sent with others by ``say``.
         """
-        self._stray.discard(held)
+        self._lost_running.discard(held)
         self.unsaid += 1
         if self.stands(held) and held.result is None:
             held.execution.say_rest()
@@ -159,7 +159,7 @@ class HeldTasks:
             self._cancel(message)
         elif kind == "error":
             asked = [(message["task_id"], message["epoch"])] if "task_id" in message else asked
-            self._refused(message, asked)
+            self._handle_error(message, asked)
         self._go()
         return bool(asked)
 
@@ -167,7 +167,7 @@ class HeldTasks:
         """Apply the response to one task's ``start`` or ``finish``."""
         token = (item["task_id"], item["epoch"])
         if "error" in item:
-            self._refused(item["error"], [token])
+            self._handle_error(item["error"], [token])
         elif kind == "finished":
             self._confirmed(token)
             for released in item.get("released", ()):
@@ -180,11 +180,11 @@ class HeldTasks:
         if task.run is None or task.run.pos == 0:
             self._ask(held)
         else:  # stays reserved until the previous task of the run has finished
-            self._lasts(held, task.reserve_ms / 1000)
+            self._set_lease(held, task.reserve_ms / 1000)
 
-    def _lasts(self, held: Held, seconds: float) -> None:
+    def _set_lease(self, held: Held, seconds: float) -> None:
         held.lease = seconds
-        if seconds < self._told:
+        if seconds < self._last_shortest:
             self.shorter.set()
 
     def _ask(self, held: Held) -> None:
@@ -201,7 +201,7 @@ class HeldTasks:
 
     def _begin(self, held: Held, lease_ms: int, sent: float) -> None:
         """Hand a started task to a worker slot. A repeated call only updates the lease."""
-        self._lasts(held, lease_ms / 1000)
+        self._set_lease(held, lease_ms / 1000)
         held.execution.until = sent + held.lease
         if not held.running:
             held.running = True
@@ -229,7 +229,7 @@ class HeldTasks:
             return
         held.execution.cancel(lost=True)
         if held.running and held.result is None:
-            self._stray.add(held)
+            self._lost_running.add(held)
         if held.running:
             log.warning("task %s lost its lease; its result is discarded", token[0])
 
@@ -251,11 +251,11 @@ class HeldTasks:
         if held is not None:
             held.execution.cancel()
 
-    def _refused(self, error: Message, asked: Sequence[Token]) -> None:
+    def _handle_error(self, error: Message, asked: Sequence[Token]) -> None:
         """Handle a rejected request: repeat it, replace it, or drop its deliveries."""
         remaining = [(token, held) for token in asked if (held := self._held.get(token)) is not None]
         if error.get("retryable") or error["code"] == "TIMEOUT":
-            timer = threading.Timer(AGAIN, self._again, [remaining])
+            timer = threading.Timer(RETRY_DELAY, self._retry, [remaining])
             timer.daemon = True
             timer.start()
         elif len(asked) > 1:  # the error does not say which task caused it
@@ -265,13 +265,17 @@ class HeldTasks:
                 self._ask(held)
         else:
             for token, held in remaining:
-                if error["code"] in NOT_TAKEN and held.result is not None and held.result["outcome"] == "success":
-                    held.result = {"type": "finish", **named(token), **unkept(error["message"])}
+                if (
+                    error["code"] in INVALID_RESULT_CODES
+                    and held.result is not None
+                    and held.result["outcome"] == "success"
+                ):
+                    held.result = {"type": "finish", **named(token), **invalid_result(error["message"])}
                     self._ask(held)
                 else:
                     self.lose(token)
 
-    def _again(self, remaining: Sequence[tuple[Token, Held]]) -> None:
+    def _retry(self, remaining: Sequence[tuple[Token, Held]]) -> None:
         """Repeat requests whose outcome is unknown."""
         with self._lock:
             for token, held in remaining:

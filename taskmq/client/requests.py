@@ -74,7 +74,7 @@ def ms(name: str, value: Duration) -> int:
     return round(value * 1000)
 
 
-def moment(name: str, value: datetime) -> str:
+def format_datetime(name: str, value: datetime) -> str:
     """Format an aware datetime for the API."""
     if not isinstance(value, datetime) or value.tzinfo is None:
         raise invalid(f"{name} must be a datetime with a time zone", name)
@@ -141,7 +141,7 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
         elif name in _DURATIONS:
             fields[_DURATIONS[name]] = ms(name, value)
         elif name in _TIMES:
-            fields[name] = moment(name, value)
+            fields[name] = format_datetime(name, value)
         elif name == "retry":
             fields[name] = {_RETRY.get(k, k): ms(k, v) if k in _RETRY else v for k, v in value.items()}
         else:
@@ -305,7 +305,7 @@ def list_page(path: str, kind: type[T], filters: Mapping[str, Any]) -> Call[tupl
     for name, value in filters.items():
         if value is not None:
             listed = isinstance(value, (list, tuple, set))
-            query[name] = moment(name, value) if name in _TIMES else ",".join(value) if listed else str(value)
+            query[name] = format_datetime(name, value) if name in _TIMES else ",".join(value) if listed else str(value)
     return Call("GET", f"{path}?{urlencode(query)}" if query else path, page_of(kind), again=True)
 
 

@@ -31,7 +31,7 @@ from taskmq.errors import TaskMQError
 T = TypeVar("T")
 FAILURES = (httpx2.TransportError, TaskMQError)
 _NOT_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout)
-_AGAIN = (429, 502, 503, 504)
+_RETRY_STATUSES = (429, 502, 503, 504)
 _NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """Used for ``http://`` URLs, because loading the system's certificates takes 20 ms."""
 
@@ -112,7 +112,7 @@ class Attempts(Generic[T]):
         return unknown(f"the response from {self._url} was lost: {failure}"), True
 
     def _pause(self, error: TaskMQError, sent: bool) -> float | None:
-        if self._left <= 0 or (self._status and self._status not in _AGAIN):
+        if self._left <= 0 or (self._status and self._status not in _RETRY_STATUSES):
             return None
         if self._status == 429 and not self._call.patient:
             return None

@@ -70,14 +70,14 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.queue_config import config_drift
-from taskmq.transport.reconnect import RESTART, ServerAway, until_stored
+from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerAway, until_stored
 from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
 
 T = TypeVar("T")
 
-ROOM = MAX_BATCH_BODY - 64 * 1024
+MAX_REQUEST_BYTES = MAX_BATCH_BODY - 64 * 1024
 """Maximum bytes of outcomes or messages in one request."""
-LONGEST_WATCH = 20.0
+MAX_WATCH_TIMEOUT = 20.0
 _OPTIONS = {"insecure", "verify"}
 _DEFAULTS = QueueConfig()
 _encode = msgspec.json.Encoder().encode
@@ -109,7 +109,7 @@ class ServerStore:
     name = "server"
     capabilities = Capabilities(durable=True, shared=True)
     limitations: Mapping[str, str] = LIMITATIONS
-    max_batch_bytes = ROOM
+    max_batch_bytes = MAX_REQUEST_BYTES
     _client: Client
 
     def __init__(self, connect: Callable[[], Client]) -> None:
@@ -135,7 +135,7 @@ class ServerStore:
 
     # ── requests ──
 
-    def _ask(self, verb: str, body: Any, kind: type[T], *, again: bool = False) -> T:
+    def _request(self, verb: str, body: Any, kind: type[T], *, again: bool = False) -> T:
         """Call a store operation and return its result. ``again`` marks it as safe to retry."""
         call: Call[T] = _call(verb, _encode(body), kind, again=again)
         return self._run(call)
@@ -153,9 +153,9 @@ class ServerStore:
                 raise
             raise TransportError("the store is closed") from error
         except TaskMQError as error:
-            raise self._as_of_a_store(error) from error
+            raise self._as_store_error(error) from error
 
-    def _as_of_a_store(self, error: TaskMQError) -> TaskMQError:
+    def _as_store_error(self, error: TaskMQError) -> TaskMQError:
         """Convert a client error to the error that other stores raise."""
         where = self._client.url
         if isinstance(error, Unauthenticated):
@@ -193,7 +193,7 @@ class ServerStore:
         if not messages:
             return []
         call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
-        return until_stored(lambda: self._into_queues(call), messages, RESTART)
+        return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)
 
     def _into_queues(self, call: Call[T]) -> T:
         """Run a call that adds tasks to queues, creating missing queues on first use as other stores do."""
@@ -205,7 +205,7 @@ class ServerStore:
                 if name is None:
                     raise
                 try:
-                    self._make_queue(name)
+                    self._ensure_queue(name)
                 except ConfigError as refusal:
                     message = f"{self._client.url} has no queue {name!r}, and the token may not create it"
                     raise ConfigError(f"{message}: that needs the scope queues:manage for all queues") from refusal
@@ -224,7 +224,7 @@ class ServerStore:
     def _exchange(self, ended: list[bytes], claim: Reserve | None) -> tuple[list[bool], Reserved]:
         """Settle and claim in one request, unless the outcomes are too large for one."""
         settled: list[bool] = []
-        portions = list(_portions(ended)) or [[]]
+        portions = list(_split_outcomes(ended)) or [[]]
         found = Reserved(deliveries=[])
         for portion in portions:
             last = portion is portions[-1]
@@ -239,10 +239,10 @@ class ServerStore:
 
     def extend(self, params: Extend) -> list[Renewed]:
         answers: list[Renewed] = []
-        for start in range(0, len(params.items), store_api.MOST):
-            items = params.items[start : start + store_api.MOST]
+        for start in range(0, len(params.items), store_api.MAX_TASKS):
+            items = params.items[start : start + store_api.MAX_TASKS]
             renewals = [store_api.Renewal(str(item.delivery.token), item.started, item.progress) for item in items]
-            answers += self._ask("extend", store_api.Extend(renewals), list[Renewed])
+            answers += self._request("extend", store_api.Extend(renewals), list[Renewed])
         return answers
 
     def wait(self, params: Wait) -> bool:
@@ -278,10 +278,10 @@ class ServerStore:
             answers.put(False)
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
-        self._ask("heartbeat", store_api.Heartbeat(worker, ttl), type(None), again=True)
+        self._request("heartbeat", store_api.Heartbeat(worker, ttl), type(None), again=True)
 
     def forget(self, worker_id: str) -> None:
-        self._ask("forget", store_api.Names([worker_id]), type(None), again=True)
+        self._request("forget", store_api.Names([worker_id]), type(None), again=True)
 
     # ── operations that the server performs itself ──
 
@@ -320,13 +320,13 @@ class ServerStore:
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
         found: list[TaskInfo | None] = []
-        for start in range(0, len(task_ids), store_api.MOST):
-            page = store_api.Tasks(task_ids[start : start + store_api.MOST])
-            found += self._ask("get", page, list[TaskInfo | None], again=True)
+        for start in range(0, len(task_ids), store_api.MAX_TASKS):
+            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS])
+            found += self._request("get", page, list[TaskInfo | None], again=True)
         return found
 
     def find(self, params: Find) -> Found:
-        return self._ask("find", store_api.Search(params), Found, again=True)
+        return self._request("find", store_api.Search(params), Found, again=True)
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         return self._in_pages("cancel", task_ids, list[TaskState | None], again=True)
@@ -336,15 +336,15 @@ class ServerStore:
 
     def _in_pages(self, verb: str, task_ids: Sequence[str], kind: type[list[T]], **more: Any) -> list[T]:
         again, found = more.pop("again", False), []
-        for start in range(0, len(task_ids), store_api.MOST):
-            page = store_api.Tasks(task_ids[start : start + store_api.MOST], **more)
+        for start in range(0, len(task_ids), store_api.MAX_TASKS):
+            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS], **more)
             found += self._into_queues(_call(verb, _encode(page), kind, again=again))
         return found
 
     def watch(self, task_id: str, timeout: float) -> bool:
         def ask() -> bool:
             try:
-                task = self._run(requests.get_task(task_id, min(max(0.0, timeout), LONGEST_WATCH)))
+                task = self._run(requests.get_task(task_id, min(max(0.0, timeout), MAX_WATCH_TIMEOUT)))
             except NotFound:
                 return True
             return task.terminal or self.get([task_id]) == [None]  # it may have been deleted when it finished
@@ -352,16 +352,16 @@ class ServerStore:
         return self._interruptible(ask, self._watching)
 
     def now(self) -> int:
-        return self._ask("now", store_api.Nothing(), int, again=True)
+        return self._request("now", store_api.Nothing(), int, again=True)
 
     def workers(self) -> list[WorkerInfo]:
-        return self._ask("workers", store_api.Nothing(), list[WorkerInfo], again=True)
+        return self._request("workers", store_api.Nothing(), list[WorkerInfo], again=True)
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        return self._ask("limits", store_api.Names(keys), list[LimitInfo], again=True)
+        return self._request("limits", store_api.Names(keys), list[LimitInfo], again=True)
 
     def line(self, params: Line) -> Found:
-        return self._ask("line", store_api.Listing(params), Found, again=True)
+        return self._request("line", store_api.Listing(params), Found, again=True)
 
     def partitions(
         self,
@@ -374,11 +374,11 @@ class ServerStore:
         by: Order = "code",
     ) -> list[PartitionInfo]:
         wanted = store_api.Partitions(queue, codes, stopped, after, limit, by)
-        return self._ask("partitions", wanted, list[PartitionInfo], again=True)
+        return self._request("partitions", wanted, list[PartitionInfo], again=True)
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
         return [
-            _stats(found) for found in self._ask("stats", store_api.Names(queues), list[dict[str, Any]], again=True)
+            _stats(found) for found in self._request("stats", store_api.Names(queues), list[dict[str, Any]], again=True)
         ]
 
     # ── queues ──
@@ -386,7 +386,7 @@ class ServerStore:
     def _find_queue(self, name: str) -> Queue | None:
         return next(iter(self._run(requests.list_page("/v1/queues", Queue, {"name": name}))[0]), None)
 
-    def _make_queue(self, name: str, config: QueueConfig = _DEFAULTS) -> tuple[Queue, bool]:
+    def _ensure_queue(self, name: str, config: QueueConfig = _DEFAULTS) -> tuple[Queue, bool]:
         """Return the named queue, creating it if necessary, and whether it was created."""
         found = self._find_queue(name)
         if found is not None:
@@ -394,12 +394,12 @@ class ServerStore:
         try:
             return self._run(requests.create_queue(name, as_server(asdict(config)))), True
         except AlreadyExists:  # created concurrently
-            return self._make_queue(name, config)
+            return self._ensure_queue(name, config)
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
         drift = {}
         for name, wanted in queues.items():
-            queue, made = self._make_queue(name, wanted)
+            queue, made = self._ensure_queue(name, wanted)
             known = as_library(queue)
             differs = [] if made else config_drift(wanted, known, known.paused)
             unset = queue.revision == 1 and known == _DEFAULTS  # created implicitly by an enqueue
@@ -416,10 +416,10 @@ class ServerStore:
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         checked = asdict(QueueConfig(**changes))
         wanted = as_server({name: checked[name] for name in changes})
-        return as_library(self._run(requests.update_queue(self._make_queue(queue)[0].queue_id, None, wanted)))
+        return as_library(self._run(requests.update_queue(self._ensure_queue(queue)[0].queue_id, None, wanted)))
 
     def pause_queue(self, queue: str, paused: bool) -> None:
-        self._run(requests.queue_action(self._make_queue(queue)[0].queue_id, "pause" if paused else "resume"))
+        self._run(requests.queue_action(self._ensure_queue(queue)[0].queue_id, "pause" if paused else "resume"))
 
     def delete_queue(self, queue: str) -> bool:
         found = self._find_queue(queue)
@@ -429,7 +429,7 @@ class ServerStore:
             return False
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        self._act(self._make_queue(queue)[0], code, "pause" if paused else "resume")
+        self._act(self._ensure_queue(queue)[0], code, "pause" if paused else "resume")
 
     def release_partition(self, queue: str, code: str) -> bool:
         return self._act(self._find_queue(queue), code, "release")
@@ -478,11 +478,11 @@ def _ended(params: Settle) -> list[bytes]:
     return [_encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago)) for item in params.items]
 
 
-def _portions(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
+def _split_outcomes(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     """Split encoded outcomes into batches that each fit in one request."""
     start = size = 0
     for index, data in enumerate(ended):
-        if index > start and (index - start == store_api.MOST or size + len(data) > ROOM):
+        if index > start and (index - start == store_api.MAX_TASKS or size + len(data) > MAX_REQUEST_BYTES):
             yield ended[start:index]
             start, size = index, 0
         size += len(data) + 1

@@ -42,13 +42,13 @@ sanitize_own_records()
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """The signals that stop ``run``."""
-REFUSED_PAUSE = 1.0
+REJECTED_CLAIM_DELAY = 1.0
 """Seconds before the next claim after a rejection that gives no retry delay."""
-FASTEST_BEAT = 0.25
+MIN_HEARTBEAT_INTERVAL = 0.25
 """Minimum seconds between heartbeats. Renewing cannot extend a lease that a deadline has shortened."""
 CONFIRM_TIMEOUT = 2.0
 """Seconds that ``stop`` waits for the server to confirm the last results."""
-STRAGGLER = 0.002
+BATCH_DELAY = 0.002
 """Seconds that a burst's outcomes wait for its last task, which would otherwise need separate transactions."""
 
 Handler = Callable[[Execution], Any]
@@ -104,12 +104,12 @@ class Worker:
         self._stopping = threading.Event()
         self._draining = False
         """Whether a drain was requested. It is never reset."""
-        self._leaving = False
+        self._server_draining = False
         """Whether the current server is shutting down. It is reset on reconnecting."""
         self._drained = threading.Event()
         self._finished = threading.Event()
         """Set when the worker has drained, was stopped or has failed."""
-        self._told = False
+        self._drain_sent = False
         self._failure: BaseException | None = None
         self._threads: list[threading.Thread] = []
 
@@ -179,8 +179,8 @@ class Worker:
 
     def _ask_to_drain(self) -> None:
         self._draining = True
-        if not self._told and self._session is not None and self._link.send({"type": "drain"}) is not None:
-            self._told = True
+        if not self._drain_sent and self._session is not None and self._link.send({"type": "drain"}) is not None:
+            self._drain_sent = True
 
     def stop(self) -> None:
         """Stop now. Running handlers see ``cancelled``, and their tasks are given back without using an attempt.
@@ -218,7 +218,9 @@ class Worker:
     def _read(self) -> None:
         """Run the connection until the worker stops, and record any fatal error."""
         try:
-            self._link.run(lambda: self._stopping.is_set() or self._drained.is_set(), self._stopping.wait, self._cut)
+            self._link.run(
+                lambda: self._stopping.is_set() or self._drained.is_set(), self._stopping.wait, self._on_disconnect
+            )
         except Final as error:
             self._failure = error.cause
         except Exception as error:
@@ -226,10 +228,10 @@ class Worker:
             self._failure = error
         self._end()
 
-    def _cut(self) -> None:
+    def _on_disconnect(self) -> None:
         """Reset the state of a lost connection."""
         with self._lock:
-            self._claim, self._told, self._leaving = None, False, False
+            self._claim, self._drain_sent, self._server_draining = None, False, False
 
     def _hello(self) -> dict[str, Any]:
         hello: dict[str, Any] = {
@@ -265,16 +267,16 @@ class Worker:
             if kind == "drain" and message["reason"] == "operator":
                 self._ask_to_drain()
             elif kind == "drain":
-                self._leaving = True
+                self._server_draining = True
             elif kind == "drained":
                 self._drained.set()
                 self._finished.set()
             elif kind == "empty":
                 pause = message.get("retry_after_ms", 0) / 1000
-                self._leaving = self._leaving or message["reason"] == "draining"
+                self._server_draining = self._server_draining or message["reason"] == "draining"
             elif kind == "error" and not about_tasks:
                 log.warning("worker %s: %s %s", self.worker_id, message["code"], message["message"])
-                pause = message.get("details", {}).get("retry_after_ms", REFUSED_PAUSE * 1000) / 1000
+                pause = message.get("details", {}).get("retry_after_ms", REJECTED_CLAIM_DELAY * 1000) / 1000
         if not pause:
             self._claim_more()
         elif self._claim is None:
@@ -286,7 +288,7 @@ class Worker:
         """Claim a task for each free worker slot, unless a claim is in flight."""
         with self._lock:
             free = self._capacity - self._held.busy()
-            over = self._draining or self._leaving or self._stopping.is_set()
+            over = self._draining or self._server_draining or self._stopping.is_set()
             if free > 0 and self._claim is None and not over:
                 claim = {"type": "claim", "queues": self._queues, "n": min(free, self._max_claim)}
                 self._claim = self._link.send(claim)
@@ -298,7 +300,7 @@ class Worker:
         last_heartbeat = monotonic()
         while True:
             with self._lock:
-                pause = max(FASTEST_BEAT, min(self._heartbeat, self._held.shortest() / 3))
+                pause = max(MIN_HEARTBEAT_INTERVAL, min(self._heartbeat, self._held.shortest() / 3))
             if self._stopping.is_set():
                 return
             if self._held.shorter.wait(max(0.0, last_heartbeat + pause * random.uniform(0.8, 1.0) - monotonic())):
@@ -319,14 +321,14 @@ class Worker:
             with self._lock:
                 begins = self._held.may_begin(held)
                 if self._held.unsaid and not self._held.unbegun and self._link.socket is not None:
-                    self._link.socket.later(STRAGGLER, self._speak)
+                    self._link.socket.later(BATCH_DELAY, self._flush_outcomes)
             if begins:
                 message = finish(task, lambda f=function, e=held.execution: self._run(f, e))  # type: ignore[misc]
             with self._lock:
                 self._held.ended(held, message, alone=False)
-                self._speak()
+                self._flush_outcomes()
 
-    def _speak(self) -> None:
+    def _flush_outcomes(self) -> None:
         """Send outcomes and claim again, unless more tasks are about to run, so that a burst is sent as one batch."""
         with self._lock:
             if self._held.unsaid and (not self._held.unbegun or self._stopping.is_set()):

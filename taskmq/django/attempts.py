@@ -106,13 +106,13 @@ class _Attempts:
         if (connection := self._sqlite()) is not None:
             guard_commits(connection)
         if (info := _running.get()) is not None:
-            self._tell(task_started, info)
+            self._send_signal(task_started, info)
 
     def _end(self, context: Context, outcome: Outcome) -> None:
         try:
             # After a child process has died, the worker calls this hook without having called before_run.
             if isinstance(outcome, Ack | Dead) and (info := _running.get() or self._describe(context)) is not None:
-                self._tell(task_finished, _ended(info, outcome))
+                self._send_signal(task_finished, _ended(info, outcome))
         finally:
             _close_connections()
 
@@ -133,7 +133,7 @@ class _Attempts:
             worker=None if context._host is None else context._host.worker,
         )
 
-    def _tell(self, signal: Any, info: TaskInfo) -> None:
+    def _send_signal(self, signal: Any, info: TaskInfo) -> None:
         signal.send(self._sender, task_result=to_result(info, self._tasks[info.handler], self._backend))
 
     @cached_property

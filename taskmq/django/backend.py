@@ -36,7 +36,7 @@ from taskmq.errors import ConfigError, InvalidArgument, TaskNotFound
 from taskmq.task import default_name
 from taskmq.transport.registry import open_schema
 
-_OF_TASKS = ("retry", "timeout", "expires", "retention")
+_TASK_DEFAULTS = ("retry", "timeout", "expires", "retention")
 
 _apps: dict[str, DjangoApp] = {}
 """The apps, keyed by alias and settings."""
@@ -78,7 +78,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
         self._lists_queues = "QUEUES" in params
         if not self._lists_queues:
             self.queues: set[str] = set()
-        self._of_tasks = {name: self._settings.pop(name) for name in _OF_TASKS if name in self._settings}
+        self._task_defaults = {name: self._settings.pop(name) for name in _TASK_DEFAULTS if name in self._settings}
 
     @property
     def supports_get_result(self) -> bool:
@@ -95,7 +95,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             self._database,
             self._store_alias is not None,
             self._test_url,
-            self._of_tasks,
+            self._task_defaults,
             self._settings,
         )
         key = repr(settings)

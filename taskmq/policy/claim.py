@@ -197,14 +197,14 @@ class Queue:
         self._heap: list[tuple[_HeapKey, Flow]] = []
         self._last: Flow | None = None
         if plain is not None:
-            self._stand(plain)
+            self._push(plain)
         self._admit()
 
     def _key(self, flow: Flow) -> _HeapKey:
         key = flow.keys[flow.position]
         return (key[0], key[1], key[2], flow.code) if self.aging else (key[0], flow.tag, 0, flow.code)
 
-    def _stand(self, flow: Flow) -> None:
+    def _push(self, flow: Flow) -> None:
         """Push the flow onto the heap with its next key, if it has one that this claim may take."""
         key = flow.head()
         if key is not None and flow.room != 0 and (self.gate is None or not self.gate.hides(key)):
@@ -215,7 +215,7 @@ class Queue:
         for flow in self.flows[self._unread :]:
             flow.head()
             self._last_read = self._key(flow)
-            self._stand(flow)
+            self._push(flow)
         self._unread = len(self.flows)
 
     def best(self) -> Flow | None:
@@ -223,12 +223,12 @@ class Queue:
         flow = self._last
         if flow is not None:
             self._last = None
-            self._stand(flow)
+            self._push(flow)
         while (
             (flow := self._first()) is not None and self.gate is not None and self.gate.full(flow.keys[flow.position])
         ):
             if not self.gate.may_park():
-                raise _Enough
+                raise _StopClaim
             self._park(heappop(self._heap)[1])
         return flow
 
@@ -249,7 +249,7 @@ class Queue:
         self.parked.append((flow, flow.keys[flow.position]))
         flow.position += 1
         if not flow.ordered:
-            self._stand(flow)
+            self._push(flow)
 
     def band(self) -> int:
         """Return the priority with which the queue competes. Valid only while ``best`` is not None.
@@ -309,7 +309,7 @@ class Queue:
             self.gate.start(key)
 
 
-class _Enough(Exception):
+class _StopClaim(Exception):
     """The claim must stop early, because it reached the parking limit or an unopened queue is next."""
 
 
@@ -335,7 +335,7 @@ def choose(
     if len(queues) == 1 and queues[0].is_line() and rival is None:
         return queues[0].take_line(n)
     picks: list[Pick] = []
-    with suppress(_Enough):
+    with suppress(_StopClaim):
         claimed = _take_heads(picks, queues, n, rival)
         if runs and rival is None:
             _take_followers(picks, claimed, n, prefetch)
@@ -378,7 +378,7 @@ def _next_queue(candidates: Sequence[Queue], rival: Line | None) -> Queue:
     floor = (top if rival is None else max(top, rival.top)) - CATCH_UP
     f, queue = min(own, key=lambda one: (max(one[0], floor), one[1].name))
     if rival is not None and (rival.band > band or rival.key(floor) < (max(f, floor), queue.name)):
-        raise _Enough
+        raise _StopClaim
     queue.served = queue.served + 1 if f >= floor else floor * queue.weight + 1
     return queue
 

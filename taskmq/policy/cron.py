@@ -87,14 +87,14 @@ def ticks(expression: str, place: ZoneInfo, after: datetime) -> Iterator[datetim
     start = after.astimezone(place).replace(tzinfo=None) - (change + _MINUTE if change else change)
     last, repeats = after, set[datetime]()
     for wall in CronSim(expression, start):
-        while fixed and not _shown(wall, place):
+        while fixed and not _exists(wall, place):
             wall += _MINUTE
         first = wall.replace(tzinfo=place).astimezone(UTC)
         # First occurrences are in order, but the second occurrence of an earlier wall time may precede this one.
         ready = sorted(at for at in repeats if at < first)
         repeats.difference_update(ready)
         yield from ready
-        if fixed or _shown(wall, place):
+        if fixed or _exists(wall, place):
             if first > last:
                 last = first
                 yield first
@@ -104,7 +104,7 @@ def ticks(expression: str, place: ZoneInfo, after: datetime) -> Iterator[datetim
     yield from sorted(repeats)
 
 
-def _shown(wall: datetime, place: ZoneInfo) -> bool:
+def _exists(wall: datetime, place: ZoneInfo) -> bool:
     """Return whether this wall time exists in the zone, that is, whether no clock change skips it."""
     return wall.replace(tzinfo=place).astimezone(UTC).astimezone(place).replace(tzinfo=None) == wall
 

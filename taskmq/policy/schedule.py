@@ -35,7 +35,7 @@ GRACE = MINUTE
 MOST = 1000
 """The maximum number of missed ticks that are run at once."""
 KEPT_VERSIONS, KEPT_DECISIONS = 20, 100
-FORGET = 7 * DAY
+UNDECLARED_RETENTION = 7 * DAY
 """How long a schedule that no worker declares is kept before it is deleted."""
 PENDING = 10_000_000
 """A tick at most this old counts as being in progress, and survives a change to its schedule."""
@@ -264,10 +264,10 @@ def newest(definition: Definition, after: int, until: int, most: int) -> list[in
 
 def delay(name: str, tick: int, jitter: int) -> int:
     """Return a tick's jitter delay, which is below ``jitter`` and the same in every process."""
-    return _chance(f"{name}:{tick}") % jitter if jitter else 0
+    return _stable_hash(f"{name}:{tick}") % jitter if jitter else 0
 
 
-def _chance(text: str) -> int:
+def _stable_hash(text: str) -> int:
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest())
 
 
@@ -296,7 +296,7 @@ def look_at(schedule: Schedule, tick: int | None, now: int) -> int | None:
     """
     if tick is None and not schedule.state.declared:
         return None
-    hourly = now + HOUR - (now - _chance(schedule.name)) % HOUR
+    hourly = now + HOUR - (now - _stable_hash(schedule.name)) % HOUR
     return hourly if tick is None else min(tick, hourly)
 
 
@@ -321,7 +321,7 @@ def decide(
         return Decided(schedule, None)
     if version is None:
         state = replace(state, resting_at=now if state.resting_at is None else state.resting_at)
-        if now - (state.resting_at or now) >= FORGET:
+        if now - (state.resting_at or now) >= UNDECLARED_RETENTION:
             return Decided(None, None)
         schedule = schedule._replace(state=state)
         rested = now - (state.resting_at or now)  # its worker may only be late, so check soon and then less often

@@ -16,11 +16,11 @@ from taskmq._utils.clock import SystemClock
 from taskmq.server.errors import ApiError
 from taskmq.server.permissions import Identity
 
-REMEMBERED = 1.5
+CACHE_SECONDS = 1.5
 """Seconds for which an identity is cached. Revocation must take effect within five seconds."""
 LookUp = Callable[[str, str | None], Awaitable[Identity | None]]
-MOST_REMEMBERED = 4096
-SESSION = 12 * 3600
+MAX_CACHED = 4096
+SESSION_SECONDS = 12 * 3600
 """Lifetime of a session in seconds."""
 
 
@@ -81,7 +81,7 @@ class Tokens:
         """Return the identity of a token or session, or raise UNAUTHENTICATED."""
         token_id, secret = self._read(token)
         known = self._known.get(token)
-        if known is None or time.monotonic() - known.looked_up > REMEMBERED:
+        if known is None or time.monotonic() - known.looked_up > CACHE_SECONDS:
             identity = await self._look_up(token_id, secret)
             if identity is None:
                 self._known.pop(token, None)
@@ -89,7 +89,7 @@ class Tokens:
             bucket = known.bucket if known is not None else Bucket(self._rate, self._burst)
             known = self._known[token] = _Known(identity, time.monotonic(), bucket)
             self._known.move_to_end(token)
-            if len(self._known) > MOST_REMEMBERED:
+            if len(self._known) > MAX_CACHED:
                 self._known.popitem(last=False)
         if known.identity.expires_at is not None and known.identity.expires_at <= SystemClock().now():
             raise unauthenticated()
@@ -109,7 +109,7 @@ class Tokens:
 
     def session(self, token_id: str) -> str:
         """Create a browser session for a token."""
-        return self._signed(token_id, str(int(time.time()) + SESSION))
+        return self._signed(token_id, str(int(time.time()) + SESSION_SECONDS))
 
     def _signed(self, token_id: str, until: str) -> str:
         name = f"{token_id}.{until}"

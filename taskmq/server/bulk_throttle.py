@@ -26,15 +26,15 @@ from typing import NamedTuple
 
 BULK = 16
 """Minimum number of tasks in a bulk call."""
-LATELY = 2.0
+ACTIVITY_WINDOW = 2.0
 """Seconds for which a call classifies its application as light or not."""
 NEXT_STEP = 0.003
 """Seconds after a light call within which the next one is expected."""
-PATIENCE = 0.0004
+WAIT_PER_TASK = 0.0004
 """Maximum seconds per task that a bulk call waits once it is next."""
-COUNTED = 100
+MAX_COUNTED_TASKS = 100
 """Maximum number of tasks counted for that wait, because all other bulk calls wait behind it."""
-LONGEST = 1.0
+MAX_WAIT = 1.0
 """Maximum total seconds that a bulk call waits."""
 NEVER = float("-inf")
 
@@ -45,7 +45,7 @@ class _Waiting(NamedTuple):
     go: asyncio.Event
 
 
-class Precedence:
+class BulkThrottle:
     """The scheduler of a node's calls that move tasks. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class Precedence:
             finally:
                 self._begin(line, call)  # remove a cancelled call from its wait list
                 self._end()
-        elif clock() - self._heavy.get(application, NEVER) < LATELY:
+        elif clock() - self._heavy.get(application, NEVER) < ACTIVITY_WINDOW:
             yield
         else:
             if tasks:
@@ -98,7 +98,7 @@ class Precedence:
 
     async def _wait(self, line: tuple[str, str], call: _Waiting) -> None:
         self._admit()
-        latest = asyncio.get_running_loop().call_later(LONGEST, self._begin, line, call)
+        latest = asyncio.get_running_loop().call_later(MAX_WAIT, self._begin, line, call)
         try:
             await call.go.wait()
         finally:
@@ -135,6 +135,8 @@ class Precedence:
 
     def _due(self, call: _Waiting) -> float:
         """Return when the next call is due, given the current state."""
-        light_until = next(reversed(self._light.values()), NEVER) + LATELY
-        latest = min(light_until, max(call.since, self._bulk_began) + min(call.tasks, COUNTED) * PATIENCE)
+        light_until = next(reversed(self._light.values()), NEVER) + ACTIVITY_WINDOW
+        latest = min(
+            light_until, max(call.since, self._bulk_began) + min(call.tasks, MAX_COUNTED_TASKS) * WAIT_PER_TASK
+        )
         return latest if self._under_way else min(latest, self._light_ended + NEXT_STEP)

@@ -23,18 +23,18 @@ from taskmq.server.permissions import Identity
 from taskmq.server.resources import Resources
 from taskmq.server.schedules import Schedules
 from taskmq.server.settings import Settings
-from taskmq.server.task_waiters import Changes
+from taskmq.server.task_waiters import TaskWaiters
 from taskmq.server.workflows import Workflows
 from taskmq.transport.base import Maintain
 from taskmq.transport.server_store import ServingStore
 
 log = logging.getLogger("taskmq.server")
 
-SWEEP = 0.5
+SWEEP_INTERVAL = 0.5
 """Seconds between maintenance rounds, so that expired leases are reclaimed at most a second late."""
-IN_TURN = 50
+SWEEP_BATCH = 50
 """Number of environments that each round sweeps in rotation, even if nothing is due in them."""
-ENVIRONMENTS_REMEMBERED = 5.0
+ENVIRONMENT_CACHE_SECONDS = 5.0
 SESSIONS_KEPT = 8
 """Days for which session records are kept: longer than task histories refer to them by default."""
 DAY = 86_400_000_000
@@ -53,7 +53,7 @@ class Node(Resources):
         self.documents = documents
         self.schedules = Schedules(self.stores, settings.node)
         self.workflows = Workflows(self.stores, settings.node)
-        self.changes = Changes()
+        self.changes = TaskWaiters()
         self.tokens = Tokens(self._look_up, settings.request_rate, settings.request_burst)
         self.shared = False
         """Whether there are several applications."""
@@ -121,7 +121,7 @@ class Node(Resources):
         looked = forgot = float("-inf")
         while True:
             try:
-                if time.monotonic() - looked > ENVIRONMENTS_REMEMBERED:
+                if time.monotonic() - looked > ENVIRONMENT_CACHE_SECONDS:
                     before = self.stores.opened()
                     known, looked = await self.on("sweep", self._environments), time.monotonic()
                     deleted = set(before).difference(known)
@@ -134,16 +134,16 @@ class Node(Resources):
                     forgot = forgot if await self.on("sweep", self._forget) else time.monotonic()
             except (TaskMQError, TimeoutError) as error:
                 log.warning("sweeping: %s", error)
-            await asyncio.sleep(SWEEP)
+            await asyncio.sleep(SWEEP_INTERVAL)
 
     async def _in_turn(self, environment_ids: set[str]) -> set[str]:
         """Return the environments to sweep: all, or if there are many, a rotating subset and those with due work."""
-        if len(environment_ids) <= IN_TURN:
+        if len(environment_ids) <= SWEEP_BATCH:
             return environment_ids
         order = sorted(environment_ids)
-        self._turn = (self._turn + IN_TURN) % len(order)
+        self._turn = (self._turn + SWEEP_BATCH) % len(order)
         due = await self.on("sweep", self._due_places, order[0])
-        return {*order[self._turn : self._turn + IN_TURN], *due} & environment_ids
+        return {*order[self._turn : self._turn + SWEEP_BATCH], *due} & environment_ids
 
     async def _tidy(self, environment_id: str) -> None:
         try:

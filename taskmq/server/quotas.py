@@ -40,7 +40,7 @@ class KnownQuotas:
         return self.bound(environment_id)
 
     def _read(self, connection: Connection, environment_id: str | None = None) -> dict[str, InForce]:
-        self.kept = self.kept or quota_rows.are_kept(connection)
+        self.kept = self.kept or quota_rows.has_tables(connection)
         return quota_rows.in_force(connection, environment_id) if self.kept else {}
 
     def bound(self, environment_id: str) -> Collection[str]:

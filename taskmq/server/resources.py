@@ -16,7 +16,7 @@ from typing import ParamSpec, TypeVar
 
 import msgspec
 
-from taskmq.server.bulk_throttle import Precedence
+from taskmq.server.bulk_throttle import BulkThrottle
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.database.engine import Database
@@ -38,7 +38,7 @@ LARGE = 32 * 1024
 """Bytes of JSON above which decoding and encoding run on a thread instead of the event loop."""
 SEPARATOR = "/"
 """Separates the token id from the name in a library worker's id. Other workers are identified by session."""
-QUEUE_REMEMBERED = 1.0
+QUEUE_CACHE_SECONDS = 1.0
 """Seconds for which a queue's settings are cached. Changes on this node are visible immediately."""
 
 
@@ -61,7 +61,7 @@ class Resources:
         self.stores = Stores(settings.database_url)
         self.quotas = KnownQuotas(self.database, self.stores)
         self.metrics = Metrics()
-        self.precedence = Precedence()
+        self.precedence = BulkThrottle()
         self._pools = {name: Threads(size, share, f"taskmq-{name}") for name, size, share in POOLS}
         self._queues: dict[tuple[str, str], tuple[float, QueueRecord]] = {}
         self._lists: dict[str, tuple[float, list[QueueRecord]]] = {}
@@ -104,7 +104,7 @@ class Resources:
     async def queue(self, environment_id: str, *, queue_id: str | None = None, name: str | None = None) -> QueueRecord:
         """Return a queue by id or name. Raise NOT_FOUND if it does not exist or is deleted."""
         known = self._queues.get((environment_id, queue_id or f"={name}"))
-        if known is not None and time.monotonic() - known[0] < QUEUE_REMEMBERED:
+        if known is not None and time.monotonic() - known[0] < QUEUE_CACHE_SECONDS:
             return known[1]
         asked = (environment_id, queue_id, name)
         reading = self._reading.get(asked)
@@ -121,7 +121,7 @@ class Resources:
     async def queues(self, environment_id: str) -> list[QueueRecord]:
         """Return an environment's queues, except deleted ones."""
         known = self._lists.get(environment_id)
-        if known is None or time.monotonic() - known[0] >= QUEUE_REMEMBERED:
+        if known is None or time.monotonic() - known[0] >= QUEUE_CACHE_SECONDS:
             records = await self.on_behalf(environment_id, "http", self.read_queues, environment_id)
             known = self._lists[environment_id] = time.monotonic(), records
         return known[1]
@@ -171,7 +171,7 @@ class Resources:
         missing = set()
         for queue_id in {info.queue for info in infos}:
             known = self._queues.get((environment_id, queue_id))
-            if known is not None and now - known[0] < QUEUE_REMEMBERED:
+            if known is not None and now - known[0] < QUEUE_CACHE_SECONDS:
                 found[queue_id] = known[1]
             else:
                 missing.add(queue_id)

@@ -29,7 +29,7 @@ from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.server.app import Application
 from taskmq.server.http.protocols import HttpProtocol, SocketProtocol
 from taskmq.server.settings import Settings
-from taskmq.worker.os_signals import meant_for_us
+from taskmq.worker.os_signals import shutdown_signals
 
 log = logging.getLogger("taskmq.server")
 
@@ -46,7 +46,7 @@ class Server(uvicorn.Server):
         self._application = application
         self._draining: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._meant = meant_for_us((signal.SIGTERM, signal.SIGINT))
+        self._meant = shutdown_signals((signal.SIGTERM, signal.SIGINT))
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start the server and print its address."""

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from uuid import UUID, uuid5
 
-from taskmq._scheduler import Looked
+from taskmq._scheduler import PollResult
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Store
 from taskmq.transport.scheduling import scheduling
-from taskmq.worker.maintenance import Right
-from taskmq.worker.scheduler import LOOK, MIGRATED, Looks
+from taskmq.worker.maintenance import MaintenanceLease
+from taskmq.worker.scheduler import MIGRATION_POLL_INTERVAL, POLL_INTERVAL, SchedulePoller
 
 
 def schedule_id(environment_id: str, name: str) -> str:
@@ -28,7 +28,7 @@ class Schedules:
     def __init__(self, stores: Stores, node: str) -> None:
         self._stores = stores
         self._node = node
-        self._places: dict[str, _Place] = {}
+        self._places: dict[str, _EnvironmentScheduler] = {}
         self._names: dict[str, dict[str, str]] = {}
 
     def name(self, environment_id: str, wanted: str) -> str | None:
@@ -41,11 +41,13 @@ class Schedules:
             self._names[environment_id] = known
         return known.get(wanted)
 
-    def look(self, environment_id: str) -> Looked:
+    def look(self, environment_id: str) -> PollResult:
         """Process one batch of due ticks, if it is time for this node to poll."""
         place = self._places.get(environment_id)
         if place is None:
-            place = self._places[environment_id] = _Place(self._stores.of(environment_id), f"server {self._node}")
+            place = self._places[environment_id] = _EnvironmentScheduler(
+                self._stores.of(environment_id), f"server {self._node}"
+            )
         return place.look()
 
     def close(self) -> None:
@@ -55,26 +57,26 @@ class Schedules:
                 place.right.give_up()
 
 
-class _Place:
+class _EnvironmentScheduler:
     """The scheduler state of one environment."""
 
     def __init__(self, store: Store, owner: str) -> None:
-        self.right = Right(store, owner)
-        self._looks = Looks(store, self._mine)
+        self.right = MaintenanceLease(store, owner)
+        self._looks = SchedulePoller(store, self._mine)
         self._next = 0.0
 
     def _mine(self) -> bool:
         """Return whether this node may fire ticks. Without schedules, skip the write that acquires the lease."""
         return not self._looks.some or self.right.ask()
 
-    def look(self) -> Looked:
+    def look(self) -> PollResult:
         if monotonic() < self._next:
-            return Looked(more=False, fired=0, pause=None)
+            return PollResult(more=False, fired=0, pause=None)
         try:
             looked = self._looks.look()
         except ConfigError:  # the schedules table does not exist yet
-            self._next = monotonic() + MIGRATED
-            return Looked(more=False, fired=0, pause=None)
-        pause = LOOK if looked.pause is None else min(LOOK, looked.pause / 1e6)
+            self._next = monotonic() + MIGRATION_POLL_INTERVAL
+            return PollResult(more=False, fired=0, pause=None)
+        pause = POLL_INTERVAL if looked.pause is None else min(POLL_INTERVAL, looked.pause / 1e6)
         self._next = monotonic() + (0.0 if looked.more else pause)
         return looked

@@ -6,11 +6,11 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 
-FIRST_LOOK, LAST_LOOK = 0.1, 1.0
+MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.1, 1.0
 """Initial and maximum seconds between polls of the store for changes made on other nodes."""
 
 
-class Changes:
+class TaskWaiters:
     """A registry of requests that wait for tasks. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ from taskmq._protocol.credentials import TOKEN, Credentials
 from taskmq.app import App
 from taskmq.client.client import Client
 from taskmq.client.store import ServerStore
-from taskmq.server.auth import SESSION
+from taskmq.server.auth import SESSION_SECONDS
 from taskmq.server.errors import ApiError
 from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
@@ -35,11 +35,11 @@ from taskmq.web.context import link
 from taskmq.web.dashboard import Dashboard
 from taskmq.web.http import Refused, Request, Response, redirect
 from taskmq.web.rendering import Renderer, static
-from taskmq.web.signin import keep, kept
+from taskmq.web.signin import cookie_header, read_cookie
 
 ROOT = "/ui"
 COOKIE = "taskmq-session"
-DASHBOARDS = 64
+MAX_DASHBOARDS = 64
 """Number of dashboards that are cached. Each session has its own, with its own view of the store."""
 ACTING = {"tasks:manage", "queues:manage", "schedules:manage"}
 INSIDE = "http://localhost"
@@ -47,7 +47,7 @@ _NO_TOKEN = Credentials(token=f"tmq_{'0' * 16}_{'0' * 43}")
 """A placeholder that each request replaces with the session."""
 
 
-class Inside(httpx2.BaseTransport):
+class InProcessTransport(httpx2.BaseTransport):
     """An httpx2 transport that calls this process's ASGI application from other threads."""
 
     def __init__(self, application: ASGIApp, loop: asyncio.AbstractEventLoop, session: str) -> None:
@@ -97,7 +97,7 @@ class Ui:
     def __init__(self, node: Node, application: ASGIApp) -> None:
         self._node = node
         self._application = application
-        self._face = asgi(self.answer)
+        self._asgi = asgi(self.answer)
         self._renderer = Renderer("", "")
         self._dashboards: OrderedDict[tuple[str, bytes], tuple[App, Dashboard]] = OrderedDict()
         self._lock = threading.Lock()
@@ -105,7 +105,7 @@ class Ui:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request under ``/ui``."""
         self._loop = asyncio.get_running_loop()
-        await self._face({**scope, "root_path": ROOT}, receive, send)
+        await self._asgi({**scope, "root_path": ROOT}, receive, send)
 
     def close(self) -> None:
         """Close all dashboards."""
@@ -120,10 +120,10 @@ class Ui:
         try:
             if request.method == "POST" and request.path == "/sign-in":
                 return self._signed_in(request)
-            session = kept(request, COOKIE)
+            session = read_cookie(request, COOKIE)
             return self._dashboard(session, self._identify(session)).answer(request)
         except ApiError:
-            return self._question(request, "")
+            return self._sign_in_form(request, "")
         except Refused as refused:
             return self._renderer.refusal(request, refused)
 
@@ -134,11 +134,11 @@ class Ui:
             # Accept only tokens. Otherwise a session could renew itself indefinitely.
             identity = self._identify(token if TOKEN.match(token) else "")
         except ApiError:
-            return self._question(request, "The token is unknown, revoked or has expired")
+            return self._sign_in_form(request, "The token is unknown, revoked or has expired")
         session = self._node.tokens.session(identity.token_id)
-        return redirect(link(request, "/"), **{"set-cookie": keep(request, COOKIE, session, SESSION)})
+        return redirect(link(request, "/"), **{"set-cookie": cookie_header(request, COOKIE, session, SESSION_SECONDS)})
 
-    def _question(self, request: Request, error: str) -> Response:
+    def _sign_in_form(self, request: Request, error: str) -> Response:
         body = self._renderer.plain(request, "token.html", "Sign in", error=error)
         return Response(status=403 if error else 401, body=body)
 
@@ -151,12 +151,12 @@ class Ui:
         with self._lock:
             found = self._dashboards.pop(key, None) or self._open(session, identity)
             self._dashboards[key] = found
-            old = [self._dashboards.popitem(last=False)[1] for _ in range(len(self._dashboards) - DASHBOARDS)]
+            old = [self._dashboards.popitem(last=False)[1] for _ in range(len(self._dashboards) - MAX_DASHBOARDS)]
         _close(old)
         return found[1]
 
     def _open(self, session: str, identity: Identity) -> tuple[App, Dashboard]:
-        inside = Inside(self._application, self._loop, session)
+        inside = InProcessTransport(self._application, self._loop, session)
         app = App(INSIDE, credentials=_NO_TOKEN)
         app._store = ServerStore(partial(Client, INSIDE, _NO_TOKEN, transport=inside))
         user = Access(f"token {identity.token_id}", act=bool(ACTING & {*identity.by_scope}))

@@ -24,17 +24,17 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.server_store import ServingStore
 from taskmq.worker.blocked_queues import BlockedQueueLog
 from taskmq.worker.failure import describe
-from taskmq.worker.maintenance import LOOK
+from taskmq.worker.maintenance import WORKFLOW_CHECK_INTERVAL
 from taskmq.worker.workflows import Arguments, look
 
 log = logging.getLogger("taskmq.server")
 
 LEASE = 30 * SECOND
-MOST = 100
+CLAIM_BATCH = 100
 """Number of roots per claim."""
-MOST_ARGUMENTS = 900 * 1024
+MAX_ARGUMENT_BYTES = 900 * 1024
 """Maximum bytes of a payload including all results, which must fit in one message."""
-PAUSE = 5.0
+POLL_INTERVAL = 5.0
 """Seconds between polls for roots that no notification announced, as after a lost lease or a server crash."""
 _RETURNED = b'"returned":'
 
@@ -64,9 +64,9 @@ def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
         found = look(store, delivery, envelope)
         if not isinstance(found, Arguments):
             return found
-        if len(found.args) > MOST_ARGUMENTS:
+        if len(found.args) > MAX_ARGUMENT_BYTES:
             raise InvalidArgument(
-                f"the results that it takes are {len(found.args):,} bytes; {MOST_ARGUMENTS:,} are allowed"
+                f"the results that it takes are {len(found.args):,} bytes; {MAX_ARGUMENT_BYTES:,} are allowed"
             )
     except InvalidArgument as error:
         return Dead("arguments", describe(error))
@@ -93,7 +93,7 @@ class Workflows:
         self._concluded[environment_id] = monotonic()
         ended: list[str] = []
         while queues := store.queues_with(ROOT):
-            claim = Reserve(queues=queues, limit=MOST, worker=self._owner, lease=LEASE, handlers=((ROOT, ""),))
+            claim = Reserve(queues=queues, limit=CLAIM_BATCH, worker=self._owner, lease=LEASE, handlers=((ROOT, ""),))
             found = store.reserve(claim)
             completed(store, found.deliveries)
             ended += [delivery.id for delivery in found.deliveries]
@@ -104,9 +104,13 @@ class Workflows:
     def tidy(self, environment_id: str) -> list[str]:
         """Periodically repair interrupted workflows, and finish ready roots that no notification announced."""
         now = monotonic()
-        if now - self._looked.setdefault(environment_id, now) > LOOK:
+        if now - self._looked.setdefault(environment_id, now) > WORKFLOW_CHECK_INTERVAL:
             self._looked[environment_id] = now
             store = self._stores.of(environment_id)
             look_after(store)
             self._blocked.setdefault(environment_id, BlockedQueueLog(only_partitions=True)).check_if_due(store)
-        return self.conclude(environment_id) if now - self._concluded.get(environment_id, -PAUSE) >= PAUSE else []
+        return (
+            self.conclude(environment_id)
+            if now - self._concluded.get(environment_id, -POLL_INTERVAL) >= POLL_INTERVAL
+            else []
+        )

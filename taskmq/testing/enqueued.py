@@ -23,7 +23,7 @@ from taskmq.task import BoundTask, Task
 
 R = TypeVar("R")
 
-LISTED = 20
+MAX_LISTED = 20
 """The maximum number of tasks that a failed assertion lists."""
 _DURATIONS = ("key_ttl", "retention", "timeout")
 _ANY = Signature("", None)

@@ -35,10 +35,10 @@ from taskmq.logs import mark_records
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.state import Progress, TaskState
-from taskmq.testing.sandbox_store import INLINE, LOOK, SandboxStore
+from taskmq.testing.sandbox_store import INLINE, POLL_INTERVAL, SandboxStore
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement, WorkerInfo
 from taskmq.worker.attempt import Execution, Pause
-from taskmq.worker.blocking_guard import Waits
+from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.coroutines import CoroutineRun
 from taskmq.worker.executor import Executor
 from taskmq.worker.failure import from_handler
@@ -51,7 +51,7 @@ T = TypeVar("T")
 Work = Generator[tuple[Context, Pause | Callable[[], Any]], Any, T]
 """A generator that yields a context with something to await or call in it."""
 
-MOST = 10_000
+MAX_TASKS_PER_INSTANT = 10_000
 """The maximum number of tasks that may run without the clock advancing. More are treated as an infinite loop."""
 _FAILURES = (Exception, SystemExit, asyncio.CancelledError)
 """Exceptions that fail an attempt. All others, such as KeyboardInterrupt and ``pytest.fail``, reach the test."""
@@ -115,7 +115,7 @@ class InlineWorker:
     def attempt(self, delivery: Delivery) -> Work[BaseException | None]:
         """Run one attempt of a task, store its outcome, and return its exception if it failed."""
         __tracebackhide__ = True
-        self._refuse_circles()
+        self._check_for_loop()
         yield from self._start()
         self._busy.add(delivery.id)
         try:
@@ -136,7 +136,7 @@ class InlineWorker:
         task, ended = self._executor.handler(delivery), Event()
         _, can_be_cancelled = self._executor.bound(delivery) or (0, True)
         if not can_be_cancelled:
-            Thread(target=self._watch_over, args=(ended,), name="taskmq-timeouts", daemon=True).start()
+            Thread(target=self._watch_timeouts, args=(ended,), name="taskmq-timeouts", daemon=True).start()
         try:
             step = context.run(begin) if task is not None and task.is_coroutine else (yield context, begin)
             while type(step) is Pause:
@@ -147,9 +147,9 @@ class InlineWorker:
         self._executor.end_fork()
         return cast(Outcome, step)
 
-    def _watch_over(self, ended: Event) -> None:
+    def _watch_timeouts(self, ended: Event) -> None:
         """Signal timeouts to synchronous handlers, as a worker's heartbeat does."""
-        while not ended.wait(LOOK):
+        while not ended.wait(POLL_INTERVAL):
             self._executor.overdue(monotonic())
 
     def finish(self, task_id: str) -> bool:
@@ -189,12 +189,14 @@ class InlineWorker:
             if me is not None:
                 self._busy.add(me.task_id)
 
-    def _refuse_circles(self) -> None:
+    def _check_for_loop(self) -> None:
         now = self._store.now()
         self._ran = self._ran + 1 if now == self._moment else 1
         self._moment = now
-        if self._ran > MOST:
-            raise TaskMQError(f"{MOST:,} tasks have run and more are due at once: does a handler enqueue itself?")
+        if self._ran > MAX_TASKS_PER_INSTANT:
+            raise TaskMQError(
+                f"{MAX_TASKS_PER_INSTANT:,} tasks have run and more are due at once: does a handler enqueue itself?"
+            )
 
     def _start(self) -> Work[None]:
         if not self._started:
@@ -281,7 +283,7 @@ class _Executor(Executor):
             store.extend(Extend(items=[Renewal(delivery, started=True, progress=progress)]))
 
         loop = asyncio.get_running_loop  # the worker's loop is whichever one is running
-        super().__init__(app, loop, Random(0), report, Waits(INLINE, (), loop))
+        super().__init__(app, loop, Random(0), report, BlockingGuard(INLINE, (), loop))
         self._misfit_wait = 0
         self.raised: dict[str, BaseException] = {}
 

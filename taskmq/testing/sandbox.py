@@ -18,7 +18,7 @@ from taskmq.handle import Handle
 from taskmq.message import Delivery
 from taskmq.task import BoundTask
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.enqueued import LISTED, Enqueued, Published, call_text, check_task
+from taskmq.testing.enqueued import MAX_LISTED, Enqueued, Published, call_text, check_task
 from taskmq.testing.inline import InlineWorker, Work, on_loop
 from taskmq.testing.sandbox_store import SandboxStore
 from taskmq.transport.base import Maintain, Store
@@ -122,16 +122,16 @@ class Sandbox:
                 if failure is not None and raise_errors:
                     raise failure
             elif found is not None and found <= end:
-                self._turn(found)
+                self._advance_to(found)
             else:
-                self._turn(end)
+                self._advance_to(end)
                 return ran
 
     def advance(self, duration: Duration) -> None:
         """Advance the store's clock by ``duration`` without running any tasks."""
-        self._turn(self._clock.now() + _length(duration))
+        self._advance_to(self._clock.now() + _length(duration))
 
-    def _turn(self, to: int) -> None:
+    def _advance_to(self, to: int) -> None:
         self._clock.advance(max(0, to - self._clock.now()) / 1e6)  # another coroutine may have advanced it further
         while self._store.maintain(Maintain()).more:
             pass
@@ -191,5 +191,5 @@ def _length(duration: Duration) -> int:
 def _listed(found: list[Enqueued[Any]]) -> str:
     if not found:
         return "nothing was enqueued"
-    more = [f"and {len(found) - LISTED:,} before"] if len(found) > LISTED else []
-    return "\n  ".join(["enqueued tasks:", *more, *map(repr, found[-LISTED:])])
+    more = [f"and {len(found) - MAX_LISTED:,} before"] if len(found) > MAX_LISTED else []
+    return "\n  ".join(["enqueued tasks:", *more, *map(repr, found[-MAX_LISTED:])])

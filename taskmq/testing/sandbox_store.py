@@ -18,7 +18,7 @@ from taskmq.transport.memory.transport import MemoryTransport
 
 INLINE = "sandbox"
 """The name of the worker that runs tasks in the test's own thread."""
-LOOK = 0.01
+POLL_INTERVAL = 0.01
 """Seconds between polls of a task that is running elsewhere."""
 
 
@@ -63,12 +63,12 @@ class SandboxStore(MemoryTransport):
         __tracebackhide__ = True
         if self._has_worker():
             return super().watch(task_id, timeout)
-        return self.inline.finish(task_id) or super().watch(task_id, min(timeout, LOOK))
+        return self.inline.finish(task_id) or super().watch(task_id, min(timeout, POLL_INTERVAL))
 
     async def awatch(self, task_id: str, timeout: float) -> None:  # noqa: ASYNC109  # async watch
         __tracebackhide__ = True
         if self._has_worker() or not await self.inline.afinish(task_id):
-            await asyncio.sleep(min(timeout, LOOK))
+            await asyncio.sleep(min(timeout, POLL_INTERVAL))
 
     def _has_worker(self) -> bool:
         return any(worker.id != INLINE for worker in self.workers())

@@ -6,8 +6,8 @@ import msgspec
 
 from taskmq.state import Attempt
 
-FIRST = 5
-LAST = 32
+KEEP_FIRST = 5
+KEEP_LAST = 32
 """Recent attempts to keep. A server recognizes a repeated finish request only while its attempt is among these."""
 
 
@@ -27,5 +27,5 @@ def append_attempt(log: list[Attempt], attempt: Attempt) -> None:
     if log and log[-1].traceback is not None:
         log[-1] = msgspec.structs.replace(log[-1], traceback=None)
     log.append(attempt)
-    if len(log) > FIRST + LAST:
-        del log[FIRST]
+    if len(log) > KEEP_FIRST + KEEP_LAST:
+        del log[KEEP_FIRST]

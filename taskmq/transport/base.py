@@ -350,11 +350,11 @@ class Found:
     cursor: str | None = None
 
 
-MOST_SHOWN = 200
+MAX_PAGE_SIZE = 200
 """Maximum number of tasks that ``line`` returns, unless ``brief`` is set."""
-MOST_LOOKED_AT = 5000
+MAX_SCANNED = 5000
 """Maximum number of records that one ``line`` call reads."""
-MOST_COUNTED = 10_000
+MAX_COUNTED = 10_000
 """The cap on counts that a store has to compute by scanning."""
 
 
@@ -389,7 +389,7 @@ class Line:
     partition: str | None = None
     after: str | None = None
     limit: int = 50
-    look: int = MOST_LOOKED_AT
+    look: int = MAX_SCANNED
     brief: bool = False
     backwards: bool = False
 
@@ -398,8 +398,8 @@ class Line:
             raise InvalidArgument(f"cannot list {self.state} tasks in queue order; use get() or find()")
         if self.backwards and self.state is TaskState.QUEUED:
             raise InvalidArgument("cannot list QUEUED tasks backwards; omit backwards or choose another state")
-        _check_between("look", self.look, MOST_LOOKED_AT)
-        _check_between("limit", self.limit, self.look if self.brief else MOST_SHOWN)
+        _check_between("look", self.look, MAX_SCANNED)
+        _check_between("limit", self.limit, self.look if self.brief else MAX_PAGE_SIZE)
 
 
 def _check_between(name: str, value: int, maximum: int) -> None:

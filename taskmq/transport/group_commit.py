@@ -82,7 +82,7 @@ class Group(Generic[T, R]):
                 try:
                     self._together((call,))
                 except TaskMQError as error:
-                    if _open(call):
+                    if _is_pending(call):
                         call.error = error
                 self._leave(call)
             else:
@@ -111,18 +111,18 @@ class Group(Generic[T, R]):
                 self._waiting = [call for call in self._waiting if call not in group]
             self._together(group)
         except TaskMQError as error:
-            for call in filter(_open, group):
+            for call in filter(_is_pending, group):
                 call.error = error
         except BaseException:
-            others = [call for call in group if _open(call) and call is not me]
+            others = [call for call in group if _is_pending(call) and call is not me]
             with self._mutex:
                 self._waiting = others + [call for call in self._waiting if call not in group]
             group = [call for call in group if call not in others]
             raise
         finally:
-            self._pass_on(me, group)
+            self._hand_over(me, group)
 
-    def _pass_on(self, me: Call[T, R], group: Sequence[Call[T, R]]) -> None:
+    def _hand_over(self, me: Call[T, R], group: Sequence[Call[T, R]]) -> None:
         """Pass leadership on and wake the group. If interrupted, start over and re-raise afterwards."""
         interrupt: BaseException | None = None
         while True:
@@ -173,5 +173,5 @@ def _wake(call: Call[T, R]) -> None:
         call.wake.release()
 
 
-def _open(call: Call[T, R]) -> bool:
+def _is_pending(call: Call[T, R]) -> bool:
     return not call.settled and call.error is None

@@ -60,12 +60,12 @@ def publish(
             receipts = send(messages)
         except IdempotencyConflict as conflict:
             own.update(message.id for message in messages if message.queue in conflict.stored)
-            messages = _recognised(store, messages, conflict, digest)
+            messages = _with_known_digests(store, messages, conflict, digest)
             continue
         return [Receipt(one.id, one.duplicate and one.id not in own) for one in receipts] if own else receipts
 
 
-def _recognised(
+def _with_known_digests(
     store: Inspect, messages: Sequence[Message], conflict: IdempotencyConflict, digest: Digest
 ) -> list[Message]:
     """Return the messages with added digests that the store will recognize, or raise ``conflict`` if it is real."""
@@ -100,7 +100,7 @@ def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: 
 
 def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
     """Return the names of the fields that differ. ``options`` stands for fields that the record does not show."""
-    mine, other = _facts(message), _facts(task)
+    mine, other = _content_fields(message), _content_fields(task)
     found = [name for name in mine if name in other and mine[name] != other[name]]
     if codec.decode(message.body).returned is not None:
         return tuple(found) or ("steps",)
@@ -113,7 +113,7 @@ def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
     return tuple(found) or ("options",)
 
 
-def _facts(task: TaskInfo | Message) -> dict[str, Any]:
+def _content_fields(task: TaskInfo | Message) -> dict[str, Any]:
     facts: dict[str, Any] = {"handler": task.handler}
     # a task with a signature mismatch is stored under another version
     if isinstance(task, Message) or task.misfit is None:

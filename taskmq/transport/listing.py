@@ -17,7 +17,7 @@ from taskmq.errors import InvalidArgument
 from taskmq.policy import claim
 from taskmq.policy.order import Key
 from taskmq.state import TaskInfo
-from taskmq.transport.base import MOST_SHOWN, Find, Line, Order
+from taskmq.transport.base import MAX_PAGE_SIZE, Find, Line, Order
 
 E = TypeVar("E")
 
@@ -59,7 +59,7 @@ def cursor(place: msgspec.Struct) -> str:
     return msgspec.json.encode(place).decode()
 
 
-def place_of(text: str | None, kind: type[P]) -> P | None:
+def decode_cursor(text: str | None, kind: type[P]) -> P | None:
     """Decode a cursor. Raise InvalidArgument if it does not belong to this kind of listing."""
     try:
         return None if text is None else msgspec.json.decode(text, type=kind)
@@ -132,24 +132,24 @@ def check_page(codes: Any, stopped: bool, after: str | None, limit: int | None, 
     """Raise InvalidArgument if the options of ``partitions`` are incompatible or out of range."""
     if by not in ("code", "turn"):
         raise InvalidArgument(f"by must be 'code' or 'turn', not {short(by)}")
-    if limit is not None and not 1 <= limit <= MOST_SHOWN:
-        raise InvalidArgument(f"limit {limit} is not between 1 and {MOST_SHOWN}")
+    if limit is not None and not 1 <= limit <= MAX_PAGE_SIZE:
+        raise InvalidArgument(f"limit {limit} is not between 1 and {MAX_PAGE_SIZE}")
     if codes and (after is not None or by == "turn"):
         raise InvalidArgument("codes cannot be combined with after or by='turn'")
     if stopped and by == "turn":
         raise InvalidArgument("stopped partitions cannot be listed by turn; use by='code'")
 
 
-SLOTS, LONGEST_SAMPLE, SAMPLES_AT_ONCE = 10_000, 65_536, 1000
+SLOTS, MAX_SAMPLE_BYTES, MAX_SAMPLES_PER_CALL = 10_000, 65_536, 1000
 """Limits of ``keep_sample`` and ``samples`` (base.py)."""
 
 
 def check_samples(slots: Sequence[int], data: str = "") -> None:
     """Raise InvalidArgument if there are too many slots, a slot is out of range, or the data is too long."""
-    if len(slots) > SAMPLES_AT_ONCE:
-        raise InvalidArgument(f"cannot read {len(slots)} slots at once; the maximum is {SAMPLES_AT_ONCE}")
+    if len(slots) > MAX_SAMPLES_PER_CALL:
+        raise InvalidArgument(f"cannot read {len(slots)} slots at once; the maximum is {MAX_SAMPLES_PER_CALL}")
     for slot in slots:
         if not 0 <= slot < SLOTS:
             raise InvalidArgument(f"slot {slot} is not between 0 and {SLOTS - 1}")
-    if len(data.encode()) > LONGEST_SAMPLE:
-        raise InvalidArgument(f"a sample of {len(data.encode())} bytes exceeds the maximum of {LONGEST_SAMPLE}")
+    if len(data.encode()) > MAX_SAMPLE_BYTES:
+        raise InvalidArgument(f"a sample of {len(data.encode())} bytes exceeds the maximum of {MAX_SAMPLE_BYTES}")

@@ -18,28 +18,33 @@ from taskmq.transport.base import Receipt, Store
 
 T = TypeVar("T")
 
-RESTART = 10.0
+RESTART_TIMEOUT = 10.0
 """Seconds to allow for a server restart."""
 FIRST_PAUSE, LAST_PAUSE = 0.02, 0.5
 """Minimum and maximum seconds between connection attempts."""
 
 
-SILENT = 5.0
+DEAD_HOST_TIMEOUT = 5.0
 """Seconds without a TCP acknowledgement after which a host counts as down. A busy host still acknowledges."""
-ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": round(SILENT * 1000)}
+KEEPALIVE_OPTIONS = {
+    "TCP_KEEPIDLE": 30,
+    "TCP_KEEPINTVL": 10,
+    "TCP_KEEPCNT": 3,
+    "TCP_USER_TIMEOUT": round(DEAD_HOST_TIMEOUT * 1000),
+}
 """Keepalive settings that stop firewalls from dropping idle connections and detect dead hosts."""
 
 
 def keep_alive() -> dict[int, int]:
     """Return the TCP keepalive options that this platform supports."""
-    return {getattr(socket, name): value for name, value in ALIVE.items() if hasattr(socket, name)}
+    return {getattr(socket, name): value for name, value in KEEPALIVE_OPTIONS.items() if hasattr(socket, name)}
 
 
 class ServerAway(TransportUnavailable):
     """The server is unreachable, the connection was closed, or a failover is in progress. It may recover soon."""
 
 
-class Mendable(ConfigError):
+class RecoverableConfigError(ConfigError):
     """A configuration error that an operator can fix in the store, such as a password, a permission or the schema.
 
     Callers that can wait treat it as an outage. Any other ConfigError requires restarting the program with different
@@ -54,19 +59,19 @@ def check_writable(store: Store) -> None:
     store.unlock(own, own)
 
 
-def until_back(work: Callable[[], T], patience: float) -> T:
+def retry_while_unreachable(work: Callable[[], T], patience: float) -> T:
     """Call ``work``, retrying for up to ``patience`` seconds after it first raises ServerAway."""
     backoff = None
     while True:
         try:
             return work()
         except ServerAway:
-            backoff = backoff or _Pauses(patience)
+            backoff = backoff or _Backoff(patience)
             if not backoff.take():
                 raise
 
 
-class _Pauses:
+class _Backoff:
     """Exponential backoff with jitter and an overall timeout."""
 
     def __init__(self, patience: float) -> None:
@@ -99,7 +104,7 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
                 if any(message.retention == 0 for message in messages):
                     raise
                 unknown = unknown or error
-            backoff = backoff or _Pauses(patience)
+            backoff = backoff or _Backoff(patience)
             if isinstance(error, OutcomeUnknown | ServerAway) and backoff.take():
                 continue
             if unknown is None or unknown is error:

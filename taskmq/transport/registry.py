@@ -56,7 +56,7 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
     if scheme in _STORES:  # a third-party store defines its own URL syntax
         check_url(url)
     more = {"credentials": credentials} if scheme in SERVERS else {}
-    return cast(Store, _imported(scheme, factory)(url, namespace=namespace, clock=clock, **more))
+    return cast(Store, _import_factory(scheme, factory)(url, namespace=namespace, clock=clock, **more))
 
 
 def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
@@ -73,7 +73,7 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
             f"only {known} is migrated"
         )
     check_url(url)
-    return cast(Schema, _imported(scheme, factory)(url, *plan))
+    return cast(Schema, _import_factory(scheme, factory)(url, *plan))
 
 
 def open_broker_migrator(url: str, namespace: str) -> Any:
@@ -82,15 +82,15 @@ def open_broker_migrator(url: str, namespace: str) -> Any:
     if scheme not in BROKERS:
         return None
     check_url(url)
-    return _imported(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(url, namespace)
+    return _import_factory(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(url, namespace)
 
 
 def open_database(url: str) -> Any:
     """Return a ``taskmq.transport.sql.database.Database`` for ``url``, to access tables other than the store's."""
-    return _imported(scheme_of(url), "taskmq.transport.sql.database:Database")(url)
+    return _import_factory(scheme_of(url), "taskmq.transport.sql.database:Database")(url)
 
 
-def _imported(scheme: str, name: str) -> Callable[..., Any]:
+def _import_factory(scheme: str, name: str) -> Callable[..., Any]:
     """Import a store's factory. Raise ConfigError if the extra that it needs is not installed."""
     module, _, function = name.partition(":")
     try:

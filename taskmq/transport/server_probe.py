@@ -20,7 +20,7 @@ from taskmq.transport.reconnect import ServerAway
 T = TypeVar("T")
 Address = tuple[str, int]
 
-LISTENED = 0.5
+PROBE_TIMEOUT = 0.5
 """Seconds to wait for a response to a probe."""
 
 MYSQL, POSTGRESQL, REDIS = "MySQL or MariaDB", "PostgreSQL", "Redis or Valkey without TLS"
@@ -31,26 +31,26 @@ _TLS_REQUEST = struct.pack("!ii", 8, 80877103)
 """PostgreSQL's SSLRequest, to which the server responds with one letter."""
 
 
-def who_answers(address: Address) -> str:
+def identify_server(address: Address) -> str:
     """Return the type of server at this address, or an empty string if there is none or it is not recognized."""
     with suppress(OSError):
-        response = _said(address, b"") or _said(address, _PLAIN_REQUEST)
+        response = _probe(address, b"") or _probe(address, _PLAIN_REQUEST)
         if response[4:5] in (b"\x0a", b"\xff"):  # MySQL's protocol version, or an error packet
             return MYSQL
         if response.startswith(b"HTTP/"):
             return WEB
         if response[:1] in (b"-", b"+"):
             return REDIS
-        if not response and _said(address, _TLS_REQUEST) in (b"S", b"N"):
+        if not response and _probe(address, _TLS_REQUEST) in (b"S", b"N"):
             return POSTGRESQL
         if _speaks_tls(address):
             return TLS
     return ""
 
 
-def _said(address: Address, request: bytes) -> bytes:
+def _probe(address: Address, request: bytes) -> bytes:
     """Send a request and return the first bytes of the response. Raise OSError if the connection fails."""
-    with socket.create_connection(address, LISTENED) as sock:
+    with socket.create_connection(address, PROBE_TIMEOUT) as sock:
         sock.sendall(request)
         with suppress(OSError):
             return sock.recv(64)
@@ -63,7 +63,7 @@ def _speaks_tls(address: Address) -> bool:
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with socket.create_connection(address, LISTENED) as sock, context.wrap_socket(sock):
+    with socket.create_connection(address, PROBE_TIMEOUT) as sock, context.wrap_socket(sock):
         return True
 
 
@@ -86,14 +86,14 @@ def refuse_strangers(shown: str, kind: str, addresses: Sequence[Address]) -> boo
     """Raise ConfigError if an address has another type of server. Return whether the expected type responded."""
     found = ""
     for address in addresses:
-        found = who_answers(address)
+        found = identify_server(address)
         if found and found != kind:
             host, port = address
             raise ConfigError(f"{shown}: {found} answers at {host}:{port}, not {kind}; check the URL's scheme and port")
     return bool(found)
 
 
-class Door:
+class ServerProbe:
     """Checks the type of server at a database URL when the first connection fails.
 
     ``known`` is set once the server has responded, even with a refusal. The server is then not probed again, because
@@ -115,4 +115,14 @@ class Door:
         return connection
 
 
-__all__ = ["MYSQL", "POSTGRESQL", "REDIS", "TLS", "WEB", "Door", "is_silent", "refuse_strangers", "who_answers"]
+__all__ = [
+    "MYSQL",
+    "POSTGRESQL",
+    "REDIS",
+    "TLS",
+    "WEB",
+    "ServerProbe",
+    "identify_server",
+    "is_silent",
+    "refuse_strangers",
+]

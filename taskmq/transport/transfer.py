@@ -19,7 +19,7 @@ BATCH = 400
 """Number of tasks moved together. Some managed servers accept no more in one command."""
 MOVED = "moved"
 """The ``reason`` of a moved task in the source store."""
-WHERE = "another store has it now"
+MOVED_ERROR = "another store has it now"
 """The ``error`` of a moved task in the source store."""
 
 

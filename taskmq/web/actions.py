@@ -13,17 +13,17 @@ from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.web.bulk import VERBS
-from taskmq.web.context import Look, Page, leads_back, link, number_of, queue_path
+from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
 from taskmq.web.http import Refused, Response, redirect
-from taskmq.web.pages.failures import FIRST, MOST_PACE, PACE
+from taskmq.web.pages.failures import FIRST, MAX_PACE, PACE
 from taskmq.web.pages.queue import SETTINGS, as_text, settings_form
 from taskmq.web.selection import BATCH, Selection
 
 log = logging.getLogger("taskmq.web")
 
 
-Do = Callable[[Look, Mapping[str, str]], bool]
+Do = Callable[[PageContext, Mapping[str, str]], bool]
 """A function that performs a form's action. It returns False if there was nothing to do."""
 
 
@@ -40,7 +40,7 @@ def _task(form: Mapping[str, str]) -> list[str]:
 
 
 def _paused(paused: bool) -> Do:
-    def pause(look: Look, form: Mapping[str, str]) -> bool:
+    def pause(look: PageContext, form: Mapping[str, str]) -> bool:
         look.store.pause_queue(look.queue(_queue(form)).name, paused)
         return True
 
@@ -48,7 +48,7 @@ def _paused(paused: bool) -> Do:
 
 
 def _partition_paused(paused: bool) -> Do:
-    def pause(look: Look, form: Mapping[str, str]) -> bool:
+    def pause(look: PageContext, form: Mapping[str, str]) -> bool:
         look.store.pause_partition(look.queue(_queue(form)).name, _code(form), paused)
         return True
 
@@ -56,7 +56,7 @@ def _partition_paused(paused: bool) -> Do:
 
 
 def _schedule_paused(paused: bool) -> Do:
-    def pause(look: Look, form: Mapping[str, str]) -> bool:
+    def pause(look: PageContext, form: Mapping[str, str]) -> bool:
         schedule = look.app.schedule(form.get("schedule", ""))
         schedule.pause() if paused else schedule.resume()
         return True
@@ -64,19 +64,19 @@ def _schedule_paused(paused: bool) -> Do:
     return pause
 
 
-def _skip_head(look: Look, form: Mapping[str, str]) -> bool:
+def _skip_head(look: PageContext, form: Mapping[str, str]) -> bool:
     """Skip the head only if it is still the task in the form, so that a double click skips one task."""
     queue, code = _queue(form), _code(form)
     found = look.store.partitions(queue, [code])
     return bool(found) and [found[0].head] == _task(form) and look.store.skip_head(queue, code)
 
 
-def _run_schedule(look: Look, form: Mapping[str, str]) -> bool:
+def _run_schedule(look: PageContext, form: Mapping[str, str]) -> bool:
     look.app.schedule(form.get("schedule", "")).run()
     return True
 
 
-def _delete_queue(look: Look, form: Mapping[str, str]) -> bool:
+def _delete_queue(look: PageContext, form: Mapping[str, str]) -> bool:
     check_deletable(look.store, _queue(form))
     return look.store.delete_queue(_queue(form))
 
@@ -120,7 +120,7 @@ ON = ("queue", "code", "schedule", "task")
 """The form fields that identify an action's target."""
 
 
-def act(look: Look, name: str) -> Response | Page:
+def act(look: PageContext, name: str) -> Response | Page:
     """Perform the action of a submitted form."""
     form = look.request.form
     if name == "settings":
@@ -131,14 +131,14 @@ def act(look: Look, name: str) -> Response | Page:
         raise Refused(404, f"there is no action {name}")
     done = ACTIONS[name](look, form)
     on = {field: form[field] for field in ON if form.get(field)}
-    _tell(look, name, on, int(done))
+    _log_action(look, name, on, int(done))
     if not done:
         raise Refused(409, "there was nothing to do: the state changed after the page was loaded")
     message = {f"done_{field}": value for field, value in on.items()}
-    return redirect(leads_back(look.request, form.get("back") or "/", done=name, **message))
+    return redirect(return_url(look.request, form.get("back") or "/", done=name, **message))
 
 
-def _tell(look: Look, name: str, on: Mapping[str, Any], tasks: int) -> None:
+def _log_action(look: PageContext, name: str, on: Mapping[str, Any], tasks: int) -> None:
     log.info("%s: %s %s, %d", look.access.user, name, " ".join(f"{key}={value!r}" for key, value in on.items()), tasks)
 
 
@@ -162,7 +162,7 @@ def notice(query: Mapping[str, str]) -> Notice | None:
     return Notice(message, undo, {field: value for field, value in on.items() if value})
 
 
-def _settings(look: Look, form: Mapping[str, str]) -> Response | Page:
+def _settings(look: PageContext, form: Mapping[str, str]) -> Response | Page:
     """Save the settings that the user edited, unless another user has changed the same settings since."""
     queue = look.queue(_queue(form))
     (config,) = (one.config for one in look.store.stats([queue.name]))
@@ -183,7 +183,7 @@ def _settings(look: Look, form: Mapping[str, str]) -> Response | Page:
             look.store.change_queue(queue.name, changes)
     except InvalidArgument as error:
         return settings_form(look, queue, config, form, str(error))
-    _tell(look, "settings", {"queue": queue.name, **changes}, len(changes))
+    _log_action(look, "settings", {"queue": queue.name, **changes}, len(changes))
     return redirect(link(look.request, queue_path(queue.name), done="settings", done_queue=queue.name))
 
 
@@ -194,7 +194,7 @@ def _value(name: str, text: str) -> Any:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
-def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
+def _bulk(look: PageContext, what: str, form: Mapping[str, str]) -> Response:
     """Apply a bulk action to one batch."""
     verb = VERBS.get(what)
     if verb is None:
@@ -202,7 +202,7 @@ def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
     selection = Selection.of(form, look.now)
     look.queue(selection.queue)
     first = form.get("n") == "first"
-    pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MOST_PACE)
+    pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MAX_PACE)
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
     batch = verb.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
     # The preview names its ten tasks, because the oldest ten would differ if the form were submitted again.
@@ -212,7 +212,7 @@ def _bulk(look: Look, what: str, form: Mapping[str, str]) -> Response:
         done = verb.act(look.store, ids) if ids else 0
     except QueueFull as error:
         raise Refused(409, f"{error}. This batch was not queued; {number(sofar)} were queued earlier") from None
-    _tell(look, what, selection.words(), done)
+    _log_action(look, what, selection.words(), done)
     if first:
         more = {"ids": ",".join(named), "pace": pace, "at": look.store.now()}
         return redirect(link(look.request, "/failures/first", **selection.words(), **more))

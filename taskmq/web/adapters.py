@@ -9,7 +9,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
 
-from taskmq.web.http import HEADERS, LARGEST_FORM, Refused, Request, Response, fields, form
+from taskmq.web.http import HEADERS, MAX_FORM_BYTES, Refused, Request, Response, fields, form
 
 Answer = Callable[[Request], Response]
 THREADS = 4
@@ -48,7 +48,7 @@ def asgi(answer: Answer) -> Callable[..., Awaitable[None]]:
             await send({"type": "websocket.close", "code": 1000})
             return
         body, more = b"", True
-        while more and len(body) <= LARGEST_FORM:
+        while more and len(body) <= MAX_FORM_BYTES:
             message = await receive()
             body, more = body + message.get("body", b""), message.get("more_body", False)
         root = scope.get("root_path", "").rstrip("/")
@@ -76,7 +76,7 @@ def wsgi(answer: Answer) -> Callable[[Mapping[str, Any], Callable[..., Any]], It
 
     def app(environ: Mapping[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         length = environ.get("CONTENT_LENGTH") or "0"
-        size = min(int(length), LARGEST_FORM + 1) if length.isdigit() else 0
+        size = min(int(length), MAX_FORM_BYTES + 1) if length.isdigit() else 0
         headers = {name[5:].replace("_", "-").lower(): value for name, value in environ.items() if name[:5] == "HTTP_"}
         headers["content-type"] = environ.get("CONTENT_TYPE", "")
         response = _request(
@@ -106,7 +106,7 @@ def django(answer: Answer) -> Callable[..., Any]:
 
         response = _request(
             answer,
-            request.read(LARGEST_FORM + 1) if request.method == "POST" else b"",
+            request.read(MAX_FORM_BYTES + 1) if request.method == "POST" else b"",
             request.META.get("QUERY_STRING", ""),
             {name.lower(): value for name, value in request.headers.items()},
             method=request.method,

@@ -6,10 +6,10 @@ from taskmq._protocol.metrics_auth import may_scrape
 from taskmq.web.dashboard import Dashboard
 from taskmq.web.http import Refused, Request, Response
 from taskmq.web.rendering import static
-from taskmq.web.signin import SignIn, meant_here
+from taskmq.web.signin import SignIn, has_local_host
 
 
-class Door:
+class AuthMiddleware:
     """Middleware that passes authenticated requests to the dashboard and asks other users to sign in."""
 
     def __init__(self, dashboard: Dashboard, sign_in: SignIn, metrics_token: str | None = None) -> None:
@@ -20,7 +20,7 @@ class Door:
     def answer(self, request: Request) -> Response:
         """Return the dashboard's response, or the sign-in response for an unauthenticated request."""
         if request.path == "/metrics":
-            client = request.client if meant_here(request) else None
+            client = request.client if has_local_host(request) else None
             if may_scrape(client, request.headers.get, self._token):
                 return self._dashboard.metrics()
         if static(request.path) is not None or self._sign_in.access(request) is not None:

@@ -21,7 +21,7 @@ from taskmq.web.access import Access
 from taskmq.web.failures import Groups
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request
-from taskmq.web.redaction import covered_by_position
+from taskmq.web.redaction import redacted_by_position
 from taskmq.web.snapshot import Shared, Snapshot
 
 
@@ -36,7 +36,7 @@ class Page(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Look:
+class PageContext:
     """The context of one page request.
 
     * ``findings``: the cached results of ``taskmq doctor``.
@@ -101,7 +101,7 @@ class Look:
     def args(self, task: TaskInfo) -> list[Any]:
         """Return a task's positional arguments, with secrets hidden if the app defines its handler."""
         handler = self.app.handlers.get(task.handler)
-        return task.args if handler is None else covered_by_position(task.args, handler.function, self.hide)
+        return task.args if handler is None else redacted_by_position(task.args, handler.function, self.hide)
 
     def url(self, path: str, **query: object) -> str:
         """Return a dashboard link that keeps the current time zone."""
@@ -130,7 +130,7 @@ def link(request: Request, path: str, /, **query: object) -> str:
     return quote(request.root + path, safe="/:") + (f"?{urlencode(given)}" if given else "")
 
 
-def leads_back(request: Request, place: str, **done: object) -> str:
+def return_url(request: Request, place: str, **done: object) -> str:
     """Return the URL of the page that contained a form. It is always inside the dashboard, whatever ``place`` is."""
     path, _, given = place.partition("?")
     query = {name: value for name, value in parse_qsl(given) if not name.startswith("done") and name != "tz"}

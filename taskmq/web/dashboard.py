@@ -18,7 +18,7 @@ from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNo
 from taskmq.web import adapters
 from taskmq.web.access import Access, Rule, check_origin
 from taskmq.web.actions import act
-from taskmq.web.context import Look, Page
+from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import Groups
 from taskmq.web.history import History
 from taskmq.web.http import Refused, Request, Response
@@ -35,12 +35,12 @@ from taskmq.web.pages.workflows import workflow, workflows
 from taskmq.web.redaction import HIDE
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.snapshot import Shared, Snapshot, stopped
-from taskmq.web.timeouts import Patience
+from taskmq.web.timeouts import CallTimeouts
 
 if TYPE_CHECKING:
     from taskmq.app import App
 
-FINDINGS_OFTEN = 30.0
+FINDINGS_INTERVAL = 30.0
 PAGES: list[tuple[Pattern[str], Callable[..., Page | Response]]] = [
     (re.compile(path), page)
     for path, page in (
@@ -95,24 +95,24 @@ class Dashboard:
         self._access = access
         self._hide = re.compile(hide)
         self._trace_url = trace_url
-        self._patience = Patience()
-        call = self._patience.call
+        self._timeouts = CallTimeouts()
+        call = self._timeouts.call
         self._snapshots = Shared(lambda: Snapshot.read(app.store), within=partial(call, "queues and workers"))
         self._findings = Shared(
-            lambda: examine(app, write=False, quick=True), FINDINGS_OFTEN, partial(call, "findings")
+            lambda: examine(app, write=False, quick=True), FINDINGS_INTERVAL, partial(call, "findings")
         )
         self._stopped = Shared(
-            lambda: stopped(app.store, self._snapshots.get()), FINDINGS_OFTEN, partial(call, "badge")
+            lambda: stopped(app.store, self._snapshots.get()), FINDINGS_INTERVAL, partial(call, "badge")
         )
         self.renderer = Renderer(title or app.config.namespace, app.config.url)
 
     @cached_property
     def _history(self) -> History:
-        return History(self._patience.store(self._app.store), self._snapshots)
+        return History(self._timeouts.store(self._app.store), self._snapshots)
 
     @cached_property
     def _groups(self) -> Groups:
-        return Groups(self._patience.store(self._app.store))
+        return Groups(self._timeouts.store(self._app.store))
 
     @cached_property
     def asgi(self) -> Callable[..., Any]:
@@ -180,10 +180,10 @@ class Dashboard:
             if "\0" in value:  # PostgreSQL's error for NUL would look like an outage
                 raise Refused(400, f"{name} contains a NUL character")
         look = self._look(request, access)
-        result = self._acted(look) if acts else _page(look)
+        result = self._run_action(look) if acts else _page(look)
         return result if isinstance(result, Response) else self.renderer.page(look, result, self._snapshots.error)
 
-    def _acted(self, look: Look) -> Page | Response:
+    def _run_action(self, look: PageContext) -> Page | Response:
         if not look.request.path.startswith("/do/"):
             raise Refused(405, "this page does not accept forms")
         try:
@@ -194,17 +194,17 @@ class Dashboard:
             if "sofar" not in look.request.form:  # not for every batch of a bulk action
                 self._stopped.forget()
 
-    def _look(self, request: Request, access: Access) -> Look:
+    def _look(self, request: Request, access: Access) -> PageContext:
         snapshot = self._snapshots.get()
         if snapshot is None:
             raise self._snapshots.error or TransportError("the snapshot could not be read")
         self.begin()
-        return Look(
+        return PageContext(
             request=request,
             access=access,
             app=self._app,
             # Actions have no page timeout: an abandoned action could still take effect without being logged.
-            store=self._app.store if request.method == "POST" else self._patience.store(self._app.store),
+            store=self._app.store if request.method == "POST" else self._timeouts.store(self._app.store),
             snapshot=snapshot,
             history=self._history,
             findings=self._findings,
@@ -215,7 +215,7 @@ class Dashboard:
         )
 
 
-def _page(look: Look) -> Page | Response:
+def _page(look: PageContext) -> Page | Response:
     for path, page in PAGES:
         if (found := path.fullmatch(look.request.path)) is not None:
             return page(look, *found.groups())

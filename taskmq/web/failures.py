@@ -11,18 +11,18 @@ from typing import NamedTuple
 
 from taskmq.errors import TransportError
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import MOST_LOOKED_AT, Line, QueueStats, Store
+from taskmq.transport.base import MAX_SCANNED, Line, QueueStats, Store
 from taskmq.web.formatting import SHOWN, plain
 from taskmq.web.snapshot import Shared, Snapshot
 
-MOST_MESSAGES = 20
+MAX_MESSAGES = 20
 """An error type with more distinct messages than this becomes a single group."""
-KEPT = 15.0
+CACHE_SECONDS = 15.0
 """Seconds for which groups are cached."""
 SELECTIONS = 16
-LONGEST = 200
+MAX_KEY_LENGTH = 200
 """Number of characters of an error type or message that distinguish groups."""
-WORST = 10
+MAX_QUEUES = 10
 """Number of queues that are scanned, in equal parts, when no queue is selected."""
 _DIGITS = re.compile(r"(?<!\S)[^\s\d]*\d\S*")
 
@@ -71,7 +71,9 @@ def kind_of(task: TaskInfo) -> Kind:
     error, colon, message = _line(task.error or task.reason or "unknown").partition(": ")
     if not colon:
         error, message = _line(task.reason or "failed"), error
-    return Kind(task.queue, task.handler, error[:LONGEST], _DIGITS.sub("…", message)[:LONGEST] or "no message")
+    return Kind(
+        task.queue, task.handler, error[:MAX_KEY_LENGTH], _DIGITS.sub("…", message)[:MAX_KEY_LENGTH] or "no message"
+    )
 
 
 def _line(text: str) -> str:
@@ -81,11 +83,11 @@ def _line(text: str) -> str:
 
 def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Failures:
     """Group the latest dead letters of these queues. Counts are estimated if not all dead letters are scanned."""
-    worst = sorted((queue for queue in queues if queue.dead), key=lambda queue: (-queue.dead, queue.name))[:WORST]
+    worst = sorted((queue for queue in queues if queue.dead), key=lambda queue: (-queue.dead, queue.name))[:MAX_QUEUES]
     groups: list[Group] = []
     looked_at = 0
     for queue in worst:
-        look = MOST_LOOKED_AT if len(worst) == 1 else MOST_LOOKED_AT // 5
+        look = MAX_SCANNED if len(worst) == 1 else MAX_SCANNED // 5
         found = store.line(Line(queue=queue.name, state=TaskState.FAILED, brief=True, limit=look, look=look))
         tasks = [task for task in found.tasks if (task.finished_at or 0) >= since]
         looked_at += len(found.tasks)
@@ -104,7 +106,7 @@ def grouped(tasks: Iterable[TaskInfo]) -> list[Group]:
     messages = Counter(kind._replace(message=None) for kind in kinds)
     for kind in list(kinds):
         merged = kind._replace(message=None)
-        if messages[merged] > MOST_MESSAGES:
+        if messages[merged] > MAX_MESSAGES:
             kinds[merged] += kinds.pop(kind)
     return [_group(kind, members) for kind, members in kinds.items()]
 
@@ -139,7 +141,7 @@ class Groups:
             return failures(self._store, queues, since)
 
         with self._lock:
-            shared = self._kept.pop((queue, since), None) or Shared(read, KEPT)
+            shared = self._kept.pop((queue, since), None) or Shared(read, CACHE_SECONDS)
             self._kept[queue, since] = shared
             while len(self._kept) > SELECTIONS:
                 self._kept.popitem(last=False)

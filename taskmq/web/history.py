@@ -25,7 +25,7 @@ from taskmq.web.snapshot import Shared, Snapshot
 from taskmq.worker.counters import OTHERS
 
 LEASE = 40_000_000
-MOST_QUEUES = 200
+MAX_QUEUES = 200
 """Maximum number of queues in a sample. The least busy ones are summed under ``OTHERS``."""
 
 
@@ -116,9 +116,9 @@ def sample(before: Snapshot | None, now: Snapshot) -> Sample:
     }
     if OTHERS in counts:  # from workers with more queues than they count individually
         points[OTHERS] = Point(0, 0, *(count / minutes for count in counts[OTHERS]))
-    if len(points) > MOST_QUEUES:
+    if len(points) > MAX_QUEUES:
         busiest = sorted(points, key=lambda name: (points[name].ready + points[name].dead, name), reverse=True)
-        rest = sum((points.pop(name) for name in busiest[MOST_QUEUES - 1 :]), Point())
+        rest = sum((points.pop(name) for name in busiest[MAX_QUEUES - 1 :]), Point())
         points[OTHERS] = rest
     return Sample(now.at, points)
 
@@ -135,7 +135,7 @@ class History:
         self._before: Snapshot | None = None
         self.paces: Mapping[str, float] = {}
         """Each worker's successful attempts per minute between the last two samples."""
-        self._alone = not {"listings", "samples_replace_one_another"}.isdisjoint(store.limitations)
+        self._local_only = not {"listings", "samples_replace_one_another"}.isdisjoint(store.limitations)
         """Whether the store cannot keep samples. The history then has only what this process saw during requests."""
         self._lock = threading.Lock()
         self._stop = threading.Event()
@@ -143,7 +143,7 @@ class History:
 
     def start(self) -> None:
         """Start writing samples, unless already started."""
-        if self._alone:
+        if self._local_only:
             self.tick()
             return
         with self._lock:
@@ -174,7 +174,7 @@ class History:
         kept = sample(self._before, snapshot)
         self.paces = paces(self._before.workers if self._before else (), snapshot.workers)
         self._before = snapshot
-        if not self._alone and not self._store.lock("web-samples", self._owner, LEASE):
+        if not self._local_only and not self._store.lock("web-samples", self._owner, LEASE):
             return
         text = msgspec.json.encode(kept).decode()
         for ring in (HOURS, WEEK):
@@ -183,7 +183,7 @@ class History:
                 with self._lock:
                     self._samples[ring][kept.at] = kept
                     self._drop_old(ring, kept.at)
-                if not self._alone:
+                if not self._local_only:
                     self._store.keep_sample(ring.slot(kept.at), text)
 
     def samples(self, ring: Ring) -> list[Sample]:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import parse_qsl
 
-LARGEST_FORM = 64 * 1024
-MOST_FIELDS = 300
+MAX_FORM_BYTES = 64 * 1024
+MAX_FIELDS = 300
 """Enough for the ids of a page of tasks."""
 HEADERS = {
     "content-security-policy": "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; "
@@ -68,15 +68,15 @@ def redirect(to: str, **headers: str) -> Response:
 def fields(text: str) -> dict[str, str]:
     """Parse a query string or form; the last value of a repeated name wins. Raise Refused if it is malformed."""
     try:
-        return dict(parse_qsl(text, keep_blank_values=True, max_num_fields=MOST_FIELDS, errors="strict"))
+        return dict(parse_qsl(text, keep_blank_values=True, max_num_fields=MAX_FIELDS, errors="strict"))
     except ValueError as error:
         raise Refused(400, f"the request cannot be read: {error}") from None
 
 
 def form(body: bytes, kind: str) -> dict[str, str]:
     """Parse a form body. Raise Refused if it is too large or malformed."""
-    if len(body) > LARGEST_FORM:
-        raise Refused(413, f"a form may have at most {LARGEST_FORM // 1024} KiB")
+    if len(body) > MAX_FORM_BYTES:
+        raise Refused(413, f"a form may have at most {MAX_FORM_BYTES // 1024} KiB")
     if body and kind.partition(";")[0].strip().lower() != "application/x-www-form-urlencoded":
         raise Refused(415, "forms must be sent as application/x-www-form-urlencoded")
     try:

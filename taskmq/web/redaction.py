@@ -11,19 +11,19 @@ from typing import Any
 import msgspec
 
 HIDE = re.compile(r"passw|secret|token|api[-_]?key|authorization|credential|private[-_]?key", re.IGNORECASE)
-COVER = "•••"
+MASK = "•••"
 
 
-def covered(value: Any, hide: Pattern[str]) -> Any:
+def redacted(value: Any, hide: Pattern[str]) -> Any:
     """Return a value in which the values of keys that match ``hide`` are masked."""
     if isinstance(value, dict):
-        return {name: COVER if hide.search(str(name)) else covered(one, hide) for name, one in value.items()}
+        return {name: MASK if hide.search(str(name)) else redacted(one, hide) for name, one in value.items()}
     if isinstance(value, list):
-        return [covered(one, hide) for one in value]
+        return [redacted(one, hide) for one in value]
     return value
 
 
-def covered_by_position(args: list[Any], function: Callable[..., Any], hide: Pattern[str]) -> list[Any]:
+def redacted_by_position(args: list[Any], function: Callable[..., Any], hide: Pattern[str]) -> list[Any]:
     """Mask secret positional arguments. They are stored without names, so the function's parameter names are used."""
     try:
         parameters = inspect.signature(function).parameters.values()
@@ -31,16 +31,16 @@ def covered_by_position(args: list[Any], function: Callable[..., Any], hide: Pat
         return args
     names = [one.name for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
     names += [next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")] * len(args)
-    return [COVER if hide.search(name) else value for name, value in zip(names, args, strict=False)]
+    return [MASK if hide.search(name) else value for name, value in zip(names, args, strict=False)]
 
 
 def as_call(args: list[Any], kwargs: dict[str, Any], hide: Pattern[str], between: str = ", ") -> str:
     """Format arguments as in a function call."""
-    positional = [msgspec.json.encode(covered(value, hide)).decode() for value in args]
-    named = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in covered(kwargs, hide).items()]
+    positional = [msgspec.json.encode(redacted(value, hide)).decode() for value in args]
+    named = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in redacted(kwargs, hide).items()]
     return between.join([*positional, *named]) or "none"
 
 
 def as_json(value: Any, hide: Pattern[str]) -> str:
     """Format a value as indented JSON, with secrets masked."""
-    return msgspec.json.format(msgspec.json.encode(covered(value, hide)), indent=2).decode()
+    return msgspec.json.format(msgspec.json.encode(redacted(value, hide)), indent=2).decode()

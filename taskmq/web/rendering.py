@@ -17,7 +17,7 @@ from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN
 from taskmq.web import formatting
 from taskmq.web.actions import notice
-from taskmq.web.context import Look, Page, link, queue_path
+from taskmq.web.context import Page, PageContext, link, queue_path
 from taskmq.web.http import Refused, Request, Response
 
 try:
@@ -103,7 +103,7 @@ class Renderer:
             "UNKNOWN": UNKNOWN,
         }
 
-    def page(self, look: Look, page: Page, error: Exception | None = None) -> Response:
+    def page(self, look: PageContext, page: Page, error: Exception | None = None) -> Response:
         """Render a page, or return 304 if only its timestamp differs from the browser's copy."""
         now, zone = look.now, look.zone
         context = {

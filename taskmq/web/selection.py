@@ -9,14 +9,14 @@ from typing import NamedTuple
 from taskmq._utils.validation import check_name
 from taskmq.control import WAITING
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import MOST_LOOKED_AT, Find, Line, Store
+from taskmq.transport.base import MAX_SCANNED, Find, Line, Store
 from taskmq.web.context import number_of
 from taskmq.web.failures import Kind, kind_of
 from taskmq.web.http import Refused
 
 BATCH = 200
 """Maximum number of tasks that one request acts on."""
-LOOK = 1000
+SCAN_LIMIT = 1000
 """Number of dead letters that are scanned per batch when filtering by error."""
 LATEST = 8_000_000_000_000_000
 
@@ -80,7 +80,7 @@ def dead(store: Store, selection: Selection, after: str | None, most: int) -> Ba
         state=TaskState.FAILED,
         handler=selection.handler,
         after=after or None,
-        limit=most if selection.error is None else LOOK,
+        limit=most if selection.error is None else SCAN_LIMIT,
         brief=True,
         backwards=True,
     )
@@ -94,5 +94,5 @@ def dead(store: Store, selection: Selection, after: str | None, most: int) -> Ba
 
 def waiting(store: Store, selection: Selection, after: str | None, most: int) -> Batch:
     """Return the next waiting tasks, newest first."""
-    found = store.find(Find(queue=selection.queue, states=WAITING, after=after, limit=most, look=MOST_LOOKED_AT))
+    found = store.find(Find(queue=selection.queue, states=WAITING, after=after, limit=most, look=MAX_SCANNED))
     return Batch([task.id for task in found.tasks if task.created_at <= selection.until], found.cursor)

@@ -24,13 +24,13 @@ from taskmq.web.context import link
 from taskmq.web.http import Refused, Request, Response, redirect
 
 COOKIE = "taskmq-web"
-HOURS_12 = 12 * 3600
+SESSION_SECONDS = 12 * 3600
 _COST = {"n": 1 << 14, "r": 8, "p": 1}
 _NAME = re.compile(r"[A-Za-z0-9_.@+-]{1,64}")
 _LOCAL = re.compile(r"(localhost|127\.[0-9.]+|\[::1\])(:\d+)?", re.IGNORECASE)
 
 
-def meant_here(request: Request) -> bool:
+def has_local_host(request: Request) -> bool:
     """Return whether the Host header names this machine locally.
 
     The peer address is not enough: another site can use DNS rebinding, and a local proxy forwards remote requests.
@@ -50,7 +50,7 @@ class SignIn(Protocol):
         ...
 
 
-def kept(request: Request, name: str) -> str:
+def read_cookie(request: Request, name: str) -> str:
     """Return a cookie's value, or an empty string.
 
     Parsing is lenient, because other applications on this host may set malformed cookies.
@@ -61,7 +61,7 @@ def kept(request: Request, name: str) -> str:
     return cookies.get(safe) or cookies.get(plain, "")
 
 
-def keep(request: Request, name: str, value: str, seconds: int) -> str:
+def cookie_header(request: Request, name: str, value: str, seconds: int) -> str:
     """Return a Set-Cookie header for an HttpOnly, same-site cookie that lasts ``seconds``."""
     plain, safe = _cookie_names(request, name)
     rules = f"Path=/; HttpOnly; SameSite=Strict; Max-Age={seconds}"
@@ -86,11 +86,13 @@ class Sessions:
 
     def cookie(self, user: str, request: Request, credential: str = "") -> str:
         """Return a header that keeps a user signed in for twelve hours. ``credential`` is the hash that was checked."""
-        return keep(request, COOKIE, self._signed(f"{int(time.time()) + HOURS_12}.{user}", credential), HOURS_12)
+        return cookie_header(
+            request, COOKIE, self._signed(f"{int(time.time()) + SESSION_SECONDS}.{user}", credential), SESSION_SECONDS
+        )
 
     def user(self, request: Request) -> str | None:
         """Return the user who is signed in, or None."""
-        value = kept(request, COOKIE)
+        value = read_cookie(request, COOKIE)
         until, _, user = value.partition(".")[2].partition(".")
         if not user:
             return None
@@ -117,7 +119,7 @@ class Key:
 
     def answer(self, request: Request) -> Response | str | None:
         """Exchange the key for a session cookie."""
-        if not meant_here(request):
+        if not has_local_host(request):
             raise Refused(403, "open this dashboard as localhost: it accepts only local requests")
         if hmac.compare_digest(request.query.get("key", "").encode(), self.key.encode()):
             return redirect(link(request, "/"), **{"set-cookie": self._sessions.cookie("you", request)})

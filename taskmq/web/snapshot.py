@@ -14,7 +14,7 @@ from taskmq.errors import TaskMQError
 from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
 
 T = TypeVar("T")
-OFTEN = 2.0
+REFRESH_INTERVAL = 2.0
 BADGE, BADGE_QUEUES = 50, 20
 """Maximum numbers of partitions and queues that are read for the badge."""
 SHARE = 20
@@ -49,7 +49,10 @@ class Shared(Generic[T]):
     """
 
     def __init__(
-        self, read: Callable[[], T], often: float = OFTEN, within: Callable[[Callable[[], None]], None] = call
+        self,
+        read: Callable[[], T],
+        often: float = REFRESH_INTERVAL,
+        within: Callable[[Callable[[], None]], None] = call,
     ) -> None:
         self._within = within
         self._read = read

@@ -12,13 +12,13 @@ from taskmq.errors import TransportUnavailable
 from taskmq.transport.base import Store
 
 T = TypeVar("T")
-LIMIT = 5.0
+CALL_TIMEOUT = 5.0
 """Timeout of a call in seconds."""
-SHORT = 1.0
+OVERDUE_TIMEOUT = 1.0
 """Timeout while another call is overdue, so that a page does not wait the full time for each of its parts."""
 
 
-class Patience:
+class CallTimeouts:
     """Run calls with a timeout. An overdue call is not repeated, so threads do not accumulate on a frozen store."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Patience:
             except BaseException as error:  # raised again in the caller's thread
                 answer.set_exception(error)
 
-        limit = min(SHORT, LIMIT) if late else LIMIT
+        limit = min(OVERDUE_TIMEOUT, CALL_TIMEOUT) if late else CALL_TIMEOUT
         thread = threading.Thread(target=run, name="taskmq-web-call", daemon=True)
         thread.start()
         thread.join(limit)
@@ -52,16 +52,16 @@ class Patience:
 
 
 class _Limited:
-    def __init__(self, store: Store, patience: Patience) -> None:
+    def __init__(self, store: Store, patience: CallTimeouts) -> None:
         self._store = store
-        self._patience = patience
+        self._timeouts = patience
         # Since Python 3.12, isinstance() with a protocol does not call __getattr__.
         for name in dir(store):
             if not name.startswith("_") and callable(getattr(type(store), name, None)):
                 setattr(self, name, partial(self._call, name))
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
-        return self._patience.call(name, getattr(self._store, name), *args, **kwargs)
+        return self._timeouts.call(name, getattr(self._store, name), *args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._store, name)

@@ -18,7 +18,7 @@ from taskmq.errors import ConfigError, TransportError
 FAILURES = (TransportError, ConfigError)
 """The store errors that may be temporary."""
 
-QUIET = 10.0
+FAILURE_MEMORY = 10.0
 """Seconds after which a component's last failure is ignored, since the component may simply be idle."""
 
 _NUMBER = re.compile(r"\d+")
@@ -40,7 +40,7 @@ def pause(failures: int, first: float, longest: float) -> float:
     return min(longest, first * 2.0 ** min(failures - 1, 10)) * random.uniform(0.5, 1.0)
 
 
-class Trouble:
+class SharedFailures:
     """The store failures of all of a worker's components, shared so that each problem and its end are logged once.
 
     Components report the same problem with different messages. For a non-retryable error, only the first component to
@@ -51,8 +51,8 @@ class Trouble:
         self.failures = 0
         self._mutex = Lock()
         self._failed: dict[str, float] = {}
-        self._speaker = ""
-        self._told: set[str] = set()
+        self._reporter = ""
+        self._logged: set[str] = set()
         self._tries = 0
 
     def begins(self, part: str, error: BaseException) -> bool:
@@ -61,11 +61,11 @@ class Trouble:
             self.failures += 1
             is_new, now = not self._failed, monotonic()
             if not getattr(error, "retryable", False):
-                if now - self._failed.get(self._speaker, -inf) > QUIET:
-                    self._speaker = part
+                if now - self._failed.get(self._reporter, -inf) > FAILURE_MEMORY:
+                    self._reporter = part
                 reason = _QUOTED.sub("", without_numbers(error))
-                is_new = is_new or (part == self._speaker and reason not in self._told)
-                self._told.add(reason)
+                is_new = is_new or (part == self._reporter and reason not in self._logged)
+                self._logged.add(reason)
             self._failed[part] = now
             self._tries += 1
             return is_new
@@ -76,11 +76,11 @@ class Trouble:
             return 0
         with self._mutex:
             self._failed.pop(part, None)
-            if any(monotonic() - at < QUIET for at in self._failed.values()):
+            if any(monotonic() - at < FAILURE_MEMORY for at in self._failed.values()):
                 return 0
             tries, self._tries = self._tries, 0
             self._failed.clear()
-            self._told.clear()
+            self._logged.clear()
             return tries
 
 
@@ -91,9 +91,9 @@ class Outage:
     failures since the last call of ``over``. ``trouble`` is shared with components that fail for the same reasons.
     """
 
-    def __init__(self, what: str, first: float, longest: float, trouble: Trouble | None = None) -> None:
+    def __init__(self, what: str, first: float, longest: float, trouble: SharedFailures | None = None) -> None:
         self.failures = 0
-        self._trouble = trouble or Trouble()
+        self._trouble = trouble or SharedFailures()
         self._what = what
         self._first = first
         self._longest = longest
@@ -116,4 +116,4 @@ class Outage:
             log.info("%s answers again after %d failed tries", self._what, tries)
 
 
-__all__ = ["FAILURES", "Outage", "Trouble", "pause"]
+__all__ = ["FAILURES", "Outage", "SharedFailures", "pause"]

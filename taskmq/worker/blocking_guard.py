@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 
 
-class Waits:
+class BlockingGuard:
     """The checks that run before a handler waits. ``queues`` are the names and patterns that the worker serves."""
 
     def __init__(self, worker: str, queues: Collection[str], loop: Callable[[], AbstractEventLoop]) -> None:
         self.worker = worker
         self._queues = queues
         self._loop = loop
-        self._told: set[tuple[str, str]] = set()
+        self._warned: set[tuple[str, str]] = set()
 
     def may_block(self, call: str, instead: str) -> None:
         """Raise TaskMQError if called on the worker's event loop."""
@@ -47,9 +47,9 @@ class Waits:
     def waits_for(self, context: Context, queue: str) -> None:
         """Warn once if this handler waits for a task in a queue that the same worker serves."""
         wait = context.handler, queue
-        if wait in self._told or not covers(self._queues, queue):
+        if wait in self._warned or not covers(self._queues, queue):
             return
-        self._told.add(wait)
+        self._warned.add(wait)
         log.warning(
             "handler %s waits for the result of a task in queue %s, which this worker also serves. It keeps its slot "
             "while it waits, so the worker deadlocks if all slots wait. Give such tasks their own queue and worker",
@@ -57,4 +57,4 @@ class Waits:
         )
 
 
-__all__ = ["Waits"]
+__all__ = ["BlockingGuard"]

@@ -16,7 +16,7 @@ from taskmq._utils.clock import monotonic
 from taskmq.worker.attempt import Execution, Pause
 from taskmq.worker.failure import interrupted, timed_out
 
-Answer = tuple[Any, BaseException | None]
+AwaitResult = tuple[Any, BaseException | None]
 """A coroutine's return value, and its exception or None."""
 
 
@@ -28,12 +28,12 @@ class CoroutineRun:
     def __init__(self, loop: asyncio.AbstractEventLoop, pause: Pause) -> None:
         self._loop = loop
         self._pause = pause
-        self._task: asyncio.Task[Answer] | None = None
+        self._task: asyncio.Task[AwaitResult] | None = None
         self._cancelled = False
         self._ended = Lock()
         self._ended.acquire()
 
-    def result(self, context: Context) -> Answer:
+    def result(self, context: Context) -> AwaitResult:
         """Run the awaitable to completion in ``context``, which no other thread may have entered."""
         attempt = self._pause.attempt if self._pause.handler else None
         if attempt is not None:
@@ -56,12 +56,12 @@ class CoroutineRun:
         self._task = self._loop.create_task(self.answer(), context=context)
         self._task.add_done_callback(self._end)
 
-    def _end(self, task: asyncio.Task[Answer]) -> None:
+    def _end(self, task: asyncio.Task[AwaitResult]) -> None:
         """Release the waiting thread. This must be a done callback, because until then the loop is in the context."""
         self._answer = (None, interrupted()) if task.cancelled() else task.result()
         self._ended.release()
 
-    async def answer(self) -> Answer:
+    async def answer(self) -> AwaitResult:
         """Await the pause and return its result and exception. Run this as a task, in the attempt's context."""
         # Return exceptions as values: a SystemExit that escapes an asyncio task would stop the loop and all its tasks.
         pause = self._pause

@@ -14,7 +14,7 @@ from math import inf
 from taskmq.transport.base import WAITS, Totals
 from taskmq.worker.jobs import Job
 
-PAIRS = 200
+MAX_PAIRS = 200
 """The maximum number of (queue, handler) pairs that are counted separately. The rest are counted together."""
 OTHERS = ""
 ENDS = ("succeeded", "failed", "dead", "deferred", "handed_back", "lost")
@@ -34,7 +34,7 @@ class Counts:
         self.seconds = 0.0
 
 
-class Waited:
+class WaitHistogram:
     """A histogram (``WAITS``) of how long first attempts waited, for one priority in one queue or in ``OTHERS``."""
 
     __slots__ = ("counts", "microseconds")
@@ -49,7 +49,7 @@ class Meter:
 
     def __init__(self) -> None:
         self.handlers: dict[tuple[str, str], Counts] = {}
-        self.waits: dict[tuple[str, int], Waited] = {}
+        self.waits: dict[tuple[str, int], WaitHistogram] = {}
 
     def ended(self, jobs: Iterable[Job], how: int) -> None:
         """Count settled attempts with the outcome ``how``. Consecutive jobs reuse lookups where they can."""
@@ -70,7 +70,7 @@ class Meter:
                 if delivery.priority != priority:
                     priority = delivery.priority
                     key = delivery.queue if pair in self.handlers else OTHERS, priority
-                    waits = self.waits.get(key) or self.waits.setdefault(key, Waited())
+                    waits = self.waits.get(key) or self.waits.setdefault(key, WaitHistogram())
                 waited = (started - job.claimed) * 1e6 + (job.at - delivery.available_at)
                 if waited <= above or waited > up_to:
                     bucket = bisect_left(WAITS, waited)
@@ -79,7 +79,7 @@ class Meter:
                 waits.microseconds += waited
 
     def _begin(self, pair: tuple[str, str]) -> Counts:
-        return self.handlers.setdefault(pair if len(self.handlers) < PAIRS else (OTHERS, OTHERS), Counts())
+        return self.handlers.setdefault(pair if len(self.handlers) < MAX_PAIRS else (OTHERS, OTHERS), Counts())
 
     def totals(self) -> dict[str, Totals]:
         """Return the current totals for each queue."""
@@ -97,5 +97,5 @@ class Meter:
 
 __all__ = [
     *("BOUNDS", "ENDS", "OTHERS", "SUCCEEDED", "FAILED", "DEAD", "DEFERRED", "HANDED_BACK", "LOST"),
-    *("Counts", "Meter", "Waited"),
+    *("Counts", "Meter", "WaitHistogram"),
 ]

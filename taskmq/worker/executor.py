@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.worker")
 log.addFilter(write_trace)
 
-AFTER_A_FAULT = 5 * SECOND
+INTERNAL_ERROR_DELAY = 5 * SECOND
 """The retry delay after an attempt fails outside its handler."""
 MAX_MISFIT = 1000
 """The maximum length, in characters, of the stored description of a signature mismatch."""
@@ -150,7 +150,7 @@ class Executor:
         self._running.pop(id(delivery), None)
         text, frames = describe(error), trace(error)
         log.critical("task %s (%s) broke its attempt: %s\n%s", delivery.id, delivery.handler, text, frames)
-        return _again(delivery, AFTER_A_FAULT, text, frames)
+        return _retry_or_dead(delivery, INTERNAL_ERROR_DELAY, text, frames)
 
     def perished(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome:
         """Return the outcome of an attempt whose child process has died, and call its hooks. Never raises.
@@ -159,12 +159,14 @@ class Executor:
         """
         try:
             context = copy_context()
-            ended = context.run(self._perish, delivery, error, stop, started)
+            ended = context.run(self._process_died, delivery, error, stop, started)
             return self._wait(context, ended) if type(ended) is Pause else ended  # type: ignore[return-value]
         except BaseException as fault:
             return self.broken(delivery, fault)
 
-    def _perish(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome | Pause:
+    def _process_died(
+        self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float
+    ) -> Outcome | Pause:
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
@@ -234,10 +236,10 @@ class Executor:
         envelope = attempt.envelope
         if envelope.needs_store:
             reading = workflows.in_thread(workflows.look, self._app, delivery, envelope)
-            return Pause(self._looked, attempt, reading, handler=False)
+            return Pause(self._after_read, attempt, reading, handler=False)
         return self._enter(attempt)
 
-    def _looked(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
+    def _after_read(self, attempt: Execution, found: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue after reading other steps, which yielded either the arguments or an outcome without a run."""
         delivery = attempt.delivery
         try:
@@ -313,18 +315,18 @@ class Executor:
         self._running.pop(id(attempt.delivery), None)
         ended: Outcome | Pause
         if attempt.stop is not None and _stopped_early(attempt, error):
-            return self._tell(attempt, self._stopped(attempt, error))
+            return self._call_end_hooks(attempt, self._stopped(attempt, error))
         if error is not None:
             ended = self._raised(attempt, error)
         elif result is not None:
             ended = self._success(attempt, result)
         else:
-            return self._tell(attempt, _NOTHING) if self._hooks.after_run else _NOTHING
+            return self._call_end_hooks(attempt, _NOTHING) if self._hooks.after_run else _NOTHING
         if self._hooks.after_run or type(ended) is outcome.Dead or attempt.failure is not None:
-            return self._tell(attempt, ended)
+            return self._call_end_hooks(attempt, ended)
         return ended
 
-    def _tell(self, attempt: Execution, ended: Outcome | Pause) -> Outcome | Pause:
+    def _call_end_hooks(self, attempt: Execution, ended: Outcome | Pause) -> Outcome | Pause:
         """Call the ``failed``, ``dead`` and ``after_run`` hooks once the outcome is known."""
         if isinstance(ended, Pause):
             return ended
@@ -399,7 +401,7 @@ class Executor:
             ended = self._failure(attempt, error, "failed")
         elif error is not None:
             raise error
-        return self._tell(attempt, ended)
+        return self._call_end_hooks(attempt, ended)
 
     def _signal_outcome(
         self, attempt: Execution, signal: control_flow.RetryLater | control_flow.Defer | control_flow.Dead
@@ -409,7 +411,9 @@ class Executor:
             return outcome.Defer(signal.delay, partition=signal.partition)
         cause = signal.__cause__ or signal
         if isinstance(signal, control_flow.RetryLater):
-            return _again(attempt.delivery, signal.delay, describe(cause), trace(cause), partition=signal.partition)
+            return _retry_or_dead(
+                attempt.delivery, signal.delay, describe(cause), trace(cause), partition=signal.partition
+            )
         log.error(
             "task %s (%s) is dead: %s",
             attempt.delivery.id,
@@ -432,7 +436,7 @@ class Executor:
             ended: Outcome = outcome.Dead(reason, text, trace(error))
         else:
             delay = 0 if isinstance(error, Interrupted) else _policy(attempt).delay(delivery.attempt, self._rng)
-            ended = _again(delivery, delay, text, trace(error))
+            ended = _retry_or_dead(delivery, delay, text, trace(error))
         task = delivery.id, delivery.handler
         if attempt.stop is Stop.CANCEL:
             log.info("task %s (%s) stopped on request: %s", *task, text)
@@ -476,7 +480,7 @@ def _stopped_early(attempt: Execution, error: BaseException | None) -> bool:
     return attempt.context._cancel_seen or isinstance(error, Interrupted)
 
 
-def _again(delivery: Delivery, delay: int, error: str, traceback: str, *, partition: bool = False) -> Outcome:
+def _retry_or_dead(delivery: Delivery, delay: int, error: str, traceback: str, *, partition: bool = False) -> Outcome:
     """Return a retry, or a dead letter if no attempts are left."""
     if delivery.attempt >= delivery.max_attempts:
         return outcome.Dead("max_attempts", error, traceback)

@@ -21,7 +21,7 @@ MIN_MESSAGE = 600
 """Bytes that each exception message in a traceback keeps, however many frames there are."""
 STOPPED = "the worker stopped before the task had ended"
 
-_OURS = ("taskmq.worker.", "taskmq.django.")
+_INTERNAL_MODULES = ("taskmq.worker.", "taskmq.django.")
 
 
 class Interrupted(Exception):
@@ -114,6 +114,6 @@ def _cut_middle(data: bytes, limit: int) -> bytes:
 
 def from_handler(frames: TracebackType | None) -> TracebackType | None:
     """Skip the worker's own frames, which say nothing about the error."""
-    while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OURS):
+    while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith(_INTERNAL_MODULES):
         frames = frames.tb_next
     return frames

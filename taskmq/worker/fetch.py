@@ -48,20 +48,20 @@ from taskmq.state import TaskInfo
 from taskmq.transport.base import Extend, Renewal, Reserve, Reserved, Settle, Store
 from taskmq.worker import prefetch
 from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.backoff import FAILURES, Outage, Trouble
+from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.jobs import NEVER, Job, jobs_of, settlements
 from taskmq.worker.local_queue import OUT_OF_REACH, LocalQueue
 from taskmq.worker.options import Options
-from taskmq.worker.outcome_buffer import Settling
-from taskmq.worker.progress import News
+from taskmq.worker.outcome_buffer import OutcomeBuffer
+from taskmq.worker.progress import ProgressBuffer
 from taskmq.worker.shutdown import Shutdown
 from taskmq.worker.subscription import Subscription
 from taskmq.worker.waiter import Waiter
 
-FIRST_PAUSE = 0.05
-LONGEST_PAUSE = 2.0
+MIN_RETRY_DELAY = 0.05
+MAX_RETRY_DELAY = 2.0
 """The maximum delay between retries while the store fails, in seconds."""
-EARLIEST_LOOK = 0.001
+MIN_POLL_DELAY = 0.001
 """The delay in seconds before polling for a task that should already be due. It doubles after each empty claim."""
 
 
@@ -72,13 +72,13 @@ class Fetch:
         self,
         store: Store,
         queue: LocalQueue,
-        settling: Settling,
+        settling: OutcomeBuffer,
         shutdown: Shutdown,
         waiter: Waiter,
         subscription: Subscription,
         options: Options,
-        news: News,
-        trouble: Trouble,
+        news: ProgressBuffer,
+        trouble: SharedFailures,
     ) -> None:
         self.over = False
         self.turn = Lock()
@@ -92,22 +92,22 @@ class Fetch:
         self._news = news
         self.on_lease: Callable[[int], None] = lambda lease: None
         """Called with the shortest lease of each batch, in microseconds."""
-        self._hungry = True
-        self._distrust = False
+        self._should_claim = True
+        self._prefetch_paused = False
         self._freed = 0
         self._due: float | None = None
-        self._barren = 0
-        self._short_handed: float | None = None
-        self._ahead = 0  # the store's clock minus ours at the last delivery, in microseconds
+        self._empty_claims = 0
+        self._wake_threads_at: float | None = None
+        self._clock_offset = 0  # the store's clock minus ours at the last delivery, in microseconds
         self._resume_at = 0.0
-        self._outage = Outage("the store", FIRST_PAUSE, LONGEST_PAUSE, trouble)
-        self._hopeless = False
-        self._asks: deque[AutoResetEvent] = deque()
+        self._outage = Outage("the store", MIN_RETRY_DELAY, MAX_RETRY_DELAY, trouble)
+        self._fatal_store_error = False
+        self._drain_requests: deque[AutoResetEvent] = deque()
         self._drained: list[AutoResetEvent] = []
 
     def ask_drained(self, event: AutoResetEvent) -> None:
         """Set ``event`` once no job is in flight and a claim that began after this call has found nothing."""
-        self._asks.append(event)
+        self._drain_requests.append(event)
         self._queue.wake()
 
     # ── one iteration ──
@@ -122,8 +122,8 @@ class Fetch:
             try:
                 self._work(now)
             except FAILURES as error:
-                self._stumble(error)
-        if self._shutdown.asked and self._shutdown.over(monotonic(), self._hopeless):
+                self._handle_store_error(error)
+        if self._shutdown.asked and self._shutdown.over(monotonic(), self._fatal_store_error):
             self.over = True
         elif not ready():
             self._sleep()
@@ -133,16 +133,16 @@ class Fetch:
         freed = self._settling.collect()
         if freed:
             self._freed += freed
-            self._distrust = False
+            self._prefetch_paused = False
         if self._waiter.heard() or (self._due is not None and now >= self._due):
-            self._hungry = True
+            self._should_claim = True
             self._due = None
-        if self._short_handed is not None and now >= self._short_handed:
+        if self._wake_threads_at is not None and now >= self._wake_threads_at:
             self._queue.wake_parked()
-            self._short_handed = None
-        while self._asks:
-            self._drained.append(self._asks.popleft())
-            self._hungry = True
+            self._wake_threads_at = None
+        while self._drain_requests:
+            self._drained.append(self._drain_requests.popleft())
+            self._should_claim = True
 
     def _work(self, now: float) -> None:
         if self._queue.marks:
@@ -175,18 +175,18 @@ class Fetch:
         """Hand back the jobs that have been held too long, last first."""
         level = prefetch.first_overheld(self._queue.oldest(), now)
         if level is not None:
-            self._distrust = True
+            self._prefetch_paused = True
             self._settling.give_back(self._queue.take_back(level))
 
     def _room(self, now: float) -> int:
         """Return how many tasks to claim now."""
-        if self._shutdown.asked or not (self._hungry or self._settling.pending):
+        if self._shutdown.asked or not (self._should_claim or self._settling.pending):
             return 0
         slots = self._queue.places
         if not slots:
             return 0
-        cap = prefetch.most_in_hand(
-            slots, self._options.prefetch, self._settling.run_time, self._elapsed(now), self._distrust
+        cap = prefetch.max_in_flight(
+            slots, self._options.prefetch, self._settling.run_time, self._elapsed(now), self._prefetch_paused
         )
         return prefetch.room(cap, self._settling.in_hand, min(self._freed, slots))
 
@@ -213,7 +213,7 @@ class Fetch:
         else:
             results = self._store.settle(settle)
         self._outage.over()
-        self._hopeless = False
+        self._fatal_store_error = False
         self._freed = 0
         if jobs:
             self._settling.answered(jobs, results)
@@ -224,7 +224,7 @@ class Fetch:
         """Build a claim for ``room`` tasks that excludes the handlers that this worker has found it cannot run."""
         options, left = self._options, self._settling.left
         if left.pairs:
-            left.review(self._store.get if self._store.capabilities.records else _see_nothing)
+            left.review(self._store.get if self._store.capabilities.records else _no_records)
         self._subscription.look(at_once=bool(self._drained))
         return Reserve(
             queues=self._subscription.queues,
@@ -239,12 +239,12 @@ class Fetch:
         deliveries = reserved.deliveries
         if deliveries:
             self._accept(reserved, sent)
-        self._hungry = reserved.more or len(deliveries) >= room
-        if self._hungry:
+        self._should_claim = reserved.more or len(deliveries) >= room
+        if self._should_claim:
             return
         if not self._settling.ledger:
-            self._tell_drained()
-        self._barren = 0 if deliveries else self._barren + 1
+            self._notify_drained()
+        self._empty_claims = 0 if deliveries else self._empty_claims + 1
         self._due = self._when(reserved.next_due)
         self._waiter.arm(fruitless=not deliveries, without=self._settling.left.pairs)
 
@@ -257,33 +257,33 @@ class Fetch:
         self._settling.ledger.update(jobs)
         self._settling.give_back(early)
         self.on_lease(min([delivery.lease for delivery in deliveries]))
-        self._ahead = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
+        self._clock_offset = deliveries[-1].lease_until - deliveries[-1].lease - time_ns() // 1000
         wake = prefetch.threads_to_wake(len(heads), self._settling.brisk)
         self._queue.put(heads, wake)
-        self._short_handed = now + prefetch.COMPANY if wake < len(heads) else None
+        self._wake_threads_at = now + prefetch.BATCH_WINDOW if wake < len(heads) else None
 
     def _when(self, next_due: int | None) -> float | None:
         """Return the monotonic time of the next poll, or None if the waiter's one-second timeout comes first."""
         if next_due is None:
             return None
-        seconds = (next_due - self._ahead) / 1e6 - time_ns() / 1e9
+        seconds = (next_due - self._clock_offset) / 1e6 - time_ns() / 1e9
         # Our clock may be wrong until a delivery reveals the offset, and that must not make the loop spin.
-        seconds = max(seconds, EARLIEST_LOOK * 2 ** min(self._barren, 10))
+        seconds = max(seconds, MIN_POLL_DELAY * 2 ** min(self._empty_claims, 10))
         return monotonic() + seconds if seconds < 1.0 else None
 
-    def _tell_drained(self) -> None:
+    def _notify_drained(self) -> None:
         for event in self._drained:
             event.ring()
         self._drained = []
 
     # ── errors ──
 
-    def _stumble(self, error: TaskMQError) -> None:
+    def _handle_store_error(self, error: TaskMQError) -> None:
         """Handle a store failure: keep all outcomes and schedule a retry."""
         if isinstance(error, OutcomeUnknown):
             self._settling.unanswered()
-        self._hungry = True
-        self._hopeless = not error.retryable
+        self._should_claim = True
+        self._fatal_store_error = not error.retryable
         kept = len(self._settling.pending)
         self._resume_at = monotonic() + self._outage.failed(error, f"{kept} outcomes kept")
 
@@ -295,14 +295,21 @@ class Fetch:
         if now < self._resume_at:
             self._queue.sleep(OUT_OF_REACH, self._until(now, self._resume_at))
             return
-        if self._queue.marks or self._asks or self._settling.pending or (self._hungry and self._room(now)):
+        if (
+            self._queue.marks
+            or self._drain_requests
+            or self._settling.pending
+            or (self._should_claim and self._room(now))
+        ):
             return
         timer = self._timer()
         need = prefetch.wait_for_company(self._settling.gap, self._settling.in_hand)
         if need is not None:
-            window = self._until(now, now + prefetch.COMPANY if timer is None else min(timer, now + prefetch.COMPANY))
+            window = self._until(
+                now, now + prefetch.BATCH_WINDOW if timer is None else min(timer, now + prefetch.BATCH_WINDOW)
+            )
             # Do not delay for a batch while a thread is idle and the store may have a task for it.
-            if self._queue.sleep(need, window, eager=self._hungry) or self._queue.outcomes:
+            if self._queue.sleep(need, window, eager=self._should_claim) or self._queue.outcomes:
                 return
         self._queue.sleep(1, None if timer is None else timer - monotonic())
 
@@ -313,17 +320,17 @@ class Fetch:
 
     def _timer(self) -> float | None:
         """Return the next time at which the loop must wake without being notified, or None."""
-        times = [time for time in (self._due, self._short_handed) if time is not None]
+        times = [time for time in (self._due, self._wake_threads_at) if time is not None]
         if self._options.prefetch is None:
             oldest = self._queue.oldest_held()
             if oldest is not None:
-                times.append(oldest + prefetch.HOLD + 0.0005)
+                times.append(oldest + prefetch.MAX_HOLD + 0.0005)
         if self._shutdown.asked:
             times.append(self._shutdown.next_time(monotonic()))
         return min(times, default=None)
 
 
-def _see_nothing(task_ids: Sequence[str]) -> list[TaskInfo | None]:
+def _no_records(task_ids: Sequence[str]) -> list[TaskInfo | None]:
     """Replace ``get`` for a store that keeps no task records."""
     return [None] * len(task_ids)
 

@@ -27,7 +27,7 @@ from taskmq._utils.fork_safety import renew_in_forks
 
 log = logging.getLogger("taskmq.worker")
 
-PATIENCE = 5.0
+PROBE_TIMEOUT = 5.0
 """Seconds that a probe waits for a response."""
 ALIVE, READY = "alive", "ready"
 """The probe requests. The response is the same word, or an error message."""
@@ -80,7 +80,7 @@ class Health:
 
     def _answer(self, connection: socket.socket) -> None:
         with connection:
-            connection.settimeout(PATIENCE)
+            connection.settimeout(PROBE_TIMEOUT)
             try:
                 _, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
                 if user in (0, os.getuid()):
@@ -118,7 +118,7 @@ def find_workers(label: str | None = None) -> list[int]:
 def ask(pid: int, question: str) -> str:
     """Send a probe to a worker and return its response, or an empty string if there is none."""
     with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(PATIENCE)
+        connection.settimeout(PROBE_TIMEOUT)
         try:
             connection.connect(f"{_names()}{pid}")
             connection.sendall(question.encode())
@@ -133,4 +133,4 @@ def _names(label: str | None = None) -> str:
     return f"\0taskmq{kind}/{Path('/proc/self/ns/mnt').stat().st_ino}/"
 
 
-__all__ = ["ALIVE", "PATIENCE", "READY", "Health", "app_label", "ask", "find_workers", "name_label"]
+__all__ = ["ALIVE", "PROBE_TIMEOUT", "READY", "Health", "app_label", "ask", "find_workers", "name_label"]

@@ -21,22 +21,22 @@ from taskmq._utils.clock import monotonic
 from taskmq.state import Progress
 from taskmq.transport.base import Extend, Renewal, Renewed, Transport, WorkerInfo
 from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.backoff import FAILURES, Outage, Trouble
+from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.jobs import NEVER, Job
-from taskmq.worker.progress import News
+from taskmq.worker.progress import ProgressBuffer
 
 if TYPE_CHECKING:
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")
 
-PER_LEASE = 3
+BEATS_PER_LEASE = 3
 """The number of heartbeats per lease."""
-LONGEST_PAUSE = 1.0
+RETRY_DELAY = 1.0
 """Seconds between retries while the store fails."""
-LOOK = 0.5
+POLL_INTERVAL = 0.5
 """Seconds between checks for expired timeouts and new progress."""
-NEWS = 0.9
+PROGRESS_INTERVAL = 0.9
 """The minimum seconds between two progress updates of one task. It is slightly less than two poll intervals."""
 
 
@@ -50,8 +50,8 @@ class Heartbeat:
         pool: Pool,
         row: Callable[[], WorkerInfo],
         lease: int,
-        news: News,
-        trouble: Trouble,
+        news: ProgressBuffer,
+        trouble: SharedFailures,
     ) -> None:
         self._store = store
         self._ledger = ledger
@@ -62,7 +62,7 @@ class Heartbeat:
         self._shortest = lease
         self._row_due = 0.0
         self._last = monotonic()
-        self._outage = Outage("heartbeat: the store", LONGEST_PAUSE, LONGEST_PAUSE, trouble)
+        self._outage = Outage("heartbeat: the store", RETRY_DELAY, RETRY_DELAY, trouble)
         self._stopped = False
         self._event = AutoResetEvent()
 
@@ -70,7 +70,7 @@ class Heartbeat:
         """Store the worker's record."""
         now = monotonic()
         self._store.heartbeat(self._row(), self._row_lease)
-        self._row_due = now + self._row_lease / 1e6 / PER_LEASE
+        self._row_due = now + self._row_lease / 1e6 / BEATS_PER_LEASE
 
     def notice(self, lease: int) -> None:
         """Record a new lease duration in microseconds. A shorter lease than before speeds up the heartbeat."""
@@ -91,7 +91,7 @@ class Heartbeat:
             try:
                 self._beat()
                 self._outage.over()
-                pause = min(max(0.0, self._last + self._period - monotonic()), LOOK)
+                pause = min(max(0.0, self._last + self._period - monotonic()), POLL_INTERVAL)
             except FAILURES as error:
                 waiting = f"{len(self._ledger)} leases wait"
                 pause = self._outage.failed(error, waiting, at_most=self._period / 2)
@@ -100,7 +100,7 @@ class Heartbeat:
     @property
     def _period(self) -> float:
         """Seconds between two heartbeats."""
-        return self._shortest / 1e6 / PER_LEASE
+        return self._shortest / 1e6 / BEATS_PER_LEASE
 
     def _beat(self) -> None:
         if not self._news.sending.acquire(blocking=False):  # final progress is being sent; renew without waiting for it
@@ -120,7 +120,9 @@ class Heartbeat:
             self._renew(jobs, now, news)
             self._last = now
         elif news:
-            self._renew([job for job in jobs if id(job.delivery) in news and now - job.told >= NEWS], now, news)
+            self._renew(
+                [job for job in jobs if id(job.delivery) in news and now - job.told >= PROGRESS_INTERVAL], now, news
+            )
         if news:
             alive = {id(job.delivery) for job in jobs}
             for key in news.keys() - alive:

@@ -58,7 +58,7 @@ class LocalQueue:
         """The priority levels that have ever had a job, highest first. Most programs use only one or two."""
         self._priorities: set[int] = set()
         self._parked: deque[Wakeable] = deque()
-        self.stopped: dict[Flow, Job] = {}
+        self.stopped: dict[PartitionKey, Job] = {}
         """Partitions that a handler has blocked, each with the job that did so, until that job is settled."""
         self._need = OUT_OF_REACH
         self._eager = False
@@ -171,7 +171,7 @@ class LocalQueue:
     def _stop_partition(self, job: Job, outcome: Outcome) -> None:
         """If the outcome blocks the job's partition, prevent its other jobs from starting in this worker."""
         if blocked_by(outcome, job.delivery.partition):
-            self.stopped[_flow(job)] = job
+            self.stopped[_partition_key(job)] = job
             self._refuse_stopped()
 
     def _refuse_stopped(self) -> None:
@@ -183,7 +183,7 @@ class LocalQueue:
         if self.stopped:
             for level in self._bands:
                 for job in tuple(level):
-                    if _flow(job) in self.stopped:
+                    if _partition_key(job) in self.stopped:
                         job.refuse()
 
     def ask_mark(self, job: Job, own: Lock) -> None:
@@ -235,15 +235,15 @@ class LocalQueue:
     def forget_stopped(self, jobs: list[Job]) -> None:
         """Forget the partitions that these settled jobs blocked, since the store now enforces the blocks."""
         for job in jobs:
-            if self.stopped.get(_flow(job)) is job:
-                del self.stopped[_flow(job)]
+            if self.stopped.get(_partition_key(job)) is job:
+                del self.stopped[_partition_key(job)]
 
     def take_back_stopped(self) -> list[Job]:
         """Remove the waiting jobs of partitions that a handler has blocked, last first."""
         back = []
         for level in reversed(self._bands):
             for job in reversed(tuple(level)):
-                if _flow(job) in self.stopped:
+                if _partition_key(job) in self.stopped:
                     with suppress(ValueError):  # a handler thread took it and will hand it back
                         level.remove(job)
                         back.append(job)
@@ -272,11 +272,11 @@ class LocalQueue:
         self._event.ring()
 
 
-Flow = tuple[str, str | None]
+PartitionKey = tuple[str, str | None]
 """A partition, as its queue and its code."""
 
 
-def _flow(job: Job) -> Flow:
+def _partition_key(job: Job) -> PartitionKey:
     return job.delivery.queue, job.delivery.partition
 
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("taskmq.worker")
 
-BLOCKED = 1.0
+BLOCKED_AFTER = 1.0
 """Seconds without a response after which the loop is considered blocked."""
 
 
@@ -49,7 +49,7 @@ class LoopThread:
 
         loop, free = self(), Event()
         loop.call_soon_threadsafe(free.set)
-        if free.wait(BLOCKED):
+        if free.wait(BLOCKED_AFTER):
             asyncio.run_coroutine_threadsafe(coroutine, loop).result()
         else:
             log.error("a handler blocks the worker's event loop: the worker's hooks run on another one")

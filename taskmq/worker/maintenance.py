@@ -13,22 +13,22 @@ from threading import Event
 from taskmq._utils.clock import monotonic
 from taskmq._workflows.runtime import look_after
 from taskmq.transport.base import Maintain, Store
-from taskmq.worker.backoff import FAILURES, Outage, Trouble
+from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.blocked_queues import BlockedQueueLog
 
 LOCK = "maintenance"
 LEASE = 15_000_000
 """The duration of the maintenance lease, in microseconds."""
 PERIOD = 1.0
-RENEWED_FOR = 5.0
+RENEW_INTERVAL = 5.0
 """Seconds between attempts to acquire or renew the maintenance lease. Each attempt writes to the store."""
-LOOK = 2.0
+WORKFLOW_CHECK_INTERVAL = 2.0
 """Seconds between two checks for workflows that need maintenance."""
-MOST_ROUNDS = 100
+MAX_ROUNDS = 100
 """The maximum number of consecutive full rounds before the lease is renewed."""
 
 
-class Right:
+class MaintenanceLease:
     """The maintenance lease. ``mine`` says whether this owner held it at the last attempt to acquire it."""
 
     def __init__(self, store: Store, owner: str) -> None:
@@ -39,7 +39,7 @@ class Right:
 
     def ask(self) -> bool:
         """Return whether this owner holds the lease, trying to acquire or renew it every few seconds."""
-        if monotonic() - self._asked > RENEWED_FOR:
+        if monotonic() - self._asked > RENEW_INTERVAL:
             self.mine = self._store.lock(LOCK, self._owner, LEASE)
             self._asked = monotonic()
         return self.mine
@@ -54,9 +54,9 @@ class Right:
 class Maintenance:
     """The thread that calls ``Transport.maintain`` about once a second while it holds the maintenance lease."""
 
-    def __init__(self, store: Store, owner: str, trouble: Trouble) -> None:
+    def __init__(self, store: Store, owner: str, trouble: SharedFailures) -> None:
         self._store = store
-        self.right = Right(store, owner)
+        self.right = MaintenanceLease(store, owner)
         self._blocked = BlockedQueueLog()
         self._stopped = Event()
         self._outage = Outage("maintenance: the store", PERIOD, PERIOD, trouble)
@@ -74,7 +74,7 @@ class Maintenance:
             try:
                 if self.right.ask():
                     self._rounds()
-                if self.right.mine and monotonic() - last_check > LOOK:
+                if self.right.mine and monotonic() - last_check > WORKFLOW_CHECK_INTERVAL:
                     last_check = monotonic()
                     look_after(self._store)
                     self._blocked.check_if_due(self._store)
@@ -84,7 +84,7 @@ class Maintenance:
         self.right.give_up()
 
     def _rounds(self) -> None:
-        for _ in range(MOST_ROUNDS):
+        for _ in range(MAX_ROUNDS):
             if self._stopped.is_set() or not self._store.maintain(Maintain()).more:
                 return
 
@@ -93,4 +93,4 @@ def _period() -> float:
     return PERIOD * random.uniform(0.8, 1.2)
 
 
-__all__ = ["Maintenance", "Right"]
+__all__ = ["Maintenance", "MaintenanceLease"]

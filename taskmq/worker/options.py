@@ -14,7 +14,7 @@ from taskmq._utils.validation import check_int, check_name, check_queues, covers
 from taskmq.errors import InvalidArgument
 
 POOLS = ("threads", "solo", "asyncio", "processes")
-COROUTINES = 100
+ASYNCIO_CONCURRENCY = 100
 """The default concurrency of the asyncio pool."""
 MAX_CONCURRENCY = 1000
 MAX_PREFETCH = 1000
@@ -130,7 +130,7 @@ def _concurrency(given: int | None, pool: str) -> int:
         return 1
     if given is None:
         cpus = os.cpu_count() or 1
-        return {"asyncio": COROUTINES, "processes": cpus}.get(pool, min(32, cpus + 4))
+        return {"asyncio": ASYNCIO_CONCURRENCY, "processes": cpus}.get(pool, min(32, cpus + 4))
     return check_int("concurrency", given, 1, MAX_CONCURRENCY)
 
 

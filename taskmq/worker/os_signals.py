@@ -34,7 +34,7 @@ _forking = threading.local()
 """Holds ``mask``, this thread's signal mask from before the fork."""
 
 
-def meant_for_us(signals: Iterable[signal.Signals] = SIGNALS) -> list[signal.Signals]:
+def shutdown_signals(signals: Iterable[signal.Signals] = SIGNALS) -> list[signal.Signals]:
     """Return the signals that should stop this process, given how it was started and its own handlers."""
     return [number for number in signals if number == signal.SIGTERM or not _is_kept(number, signal.getsignal(number))]
 
@@ -43,9 +43,9 @@ def _is_kept(number: signal.Signals, handler: Any) -> bool:
     return handler == signal.SIG_IGN or (number != signal.SIGINT and handler != signal.SIG_DFL)
 
 
-def _take(handler: Callable[[int, FrameType | None], object]) -> None:
+def _install(handler: Callable[[int, FrameType | None], object]) -> None:
     """Install ``handler`` for the signals in this process, but not in its forks. Call this in the main thread."""
-    for number in meant_for_us():
+    for number in shutdown_signals():
         _before[number] = signal.signal(number, handler)
 
 
@@ -55,20 +55,20 @@ def signals_of_this_process(*signals: signal.Signals) -> Iterator[list[signal.Si
 
     Handlers installed for them inside the block are not inherited by forks, and are restored when the block ends.
     """
-    taken = meant_for_us(signals)
+    taken = shutdown_signals(signals)
     _before.update({number: signal.getsignal(number) for number in taken})
     try:
         yield taken
     finally:
-        _give_back()
+        _restore_all()
 
 
 def ignore_signals() -> None:
     """Ignore the shutdown signals in this process. Call this in the main thread."""
-    _take(_do_nothing)
+    _install(_do_nothing)
 
 
-def _give_back() -> None:
+def _restore_all() -> None:
     """Restore the previous signal handlers."""
     while _before:
         _restore(*_before.popitem())
@@ -127,7 +127,7 @@ class SignalWaiter:
         os.set_blocking(write, False)  # required by set_wakeup_fd; a full pipe still wakes the reader
         if threading.current_thread() is threading.main_thread():
             self._wakeup_before = signal.set_wakeup_fd(write, warn_on_full_buffer=False)
-            _take(self._handle)
+            _install(self._handle)
             self._taken = True
         return self
 
@@ -135,7 +135,7 @@ class SignalWaiter:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._taken:
-            _give_back()
+            _restore_all()
             signal.set_wakeup_fd(self._wakeup_before)
         with self._lock:
             pipe, self._pipe = self._pipe, None
@@ -163,4 +163,4 @@ class SignalWaiter:
         (self._first if self._seen == 1 else self._again)()
 
 
-__all__ = ["SIGNALS", "SignalWaiter", "ignore_signals", "meant_for_us", "signals_of_this_process"]
+__all__ = ["SIGNALS", "SignalWaiter", "ignore_signals", "shutdown_signals", "signals_of_this_process"]

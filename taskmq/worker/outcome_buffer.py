@@ -17,16 +17,16 @@ from taskmq.worker.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SU
 from taskmq.worker.failure import after_shutdown
 from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.prefetch import BRISK, LONGEST_GAP, smooth
+from taskmq.worker.prefetch import MAX_GAP, NON_BLOCKING_RUN_TIME, smooth
 from taskmq.worker.stats import Stats
-from taskmq.worker.unhandled import Left
+from taskmq.worker.unhandled import UnhandledTasks
 
 log = logging.getLogger("taskmq.worker")
 
 YIELD = Yield()
 
 
-class Settling:
+class OutcomeBuffer:
     """The outcomes that are waiting to be settled.
 
     * ``pending``: Jobs whose outcome the store has not confirmed, in order.
@@ -37,7 +37,7 @@ class Settling:
     * ``meter``: The outcome counters.
     """
 
-    def __init__(self, queue: LocalQueue, stats: Stats, left: Left) -> None:
+    def __init__(self, queue: LocalQueue, stats: Stats, left: UnhandledTasks) -> None:
         self.left = left
         self.meter = Meter()
         self.ledger: set[Job] = set()
@@ -74,19 +74,19 @@ class Settling:
                 self.pending.append(job)
         if self._queue.stopped:
             self.give_back(self._queue.take_back_stopped())
-        return self._learn(jobs)
+        return self._update_averages(jobs)
 
-    def _learn(self, jobs: list[Job]) -> int:
+    def _update_averages(self, jobs: list[Job]) -> int:
         """Update the averages of run time and of the gap between outcomes. Return the number of jobs that ran."""
         ran = [job.ended - job.started for job in jobs if job.started]
         if not ran:
             return 0
         count = len(ran)
         self.run_time = smooth(self.run_time, sum(ran) / count, count)
-        self.brisk = smooth(self.brisk, len([time for time in ran if time < BRISK]) / count, count)
+        self.brisk = smooth(self.brisk, len([time for time in ran if time < NON_BLOCKING_RUN_TIME]) / count, count)
         end = max(jobs[-1].ended, self._last_end)
         if self._last_end:
-            self.gap = smooth(self.gap, min((end - self._last_end) / count, LONGEST_GAP), count)
+            self.gap = smooth(self.gap, min((end - self._last_end) / count, MAX_GAP), count)
         self._last_end = end
         self._stats.started += count
         return count
@@ -123,7 +123,7 @@ class Settling:
             if settled or isinstance(job.outcome, Yield):
                 self._count([job])
             else:
-                self._refused(job)
+                self._rejected(job)
 
     def _count(self, jobs: list[Job]) -> None:
         stats, ended = self._stats, self.meter.ended
@@ -147,7 +147,7 @@ class Settling:
                 stats.failed += len(batch)
                 ended(batch, DEAD)
 
-    def _refused(self, job: Job) -> None:
+    def _rejected(self, job: Job) -> None:
         """Record an outcome that the store rejected because the delivery is stale. It is never sent again."""
         if job.unsure:
             log.info("task %s: settled before, or its lease was lost (the first answer was lost)", job.delivery.id)
@@ -162,4 +162,4 @@ class Settling:
         )
 
 
-__all__ = ["YIELD", "Settling"]
+__all__ = ["YIELD", "OutcomeBuffer"]

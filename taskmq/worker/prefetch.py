@@ -25,25 +25,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-HOLD = 0.020
+MAX_HOLD = 0.020
 """Seconds that a job may be held before it is started or handed back."""
-FILL = HOLD / 2
+FILL = MAX_HOLD / 2
 """Seconds of forecast work to claim in advance."""
-MOST = 256
+MAX_PREFETCHED = 256
 """The maximum number of prefetched jobs. More do not speed up even no-op tasks."""
-SHORTEST = 1e-6
+MIN_RUN_TIME = 1e-6
 """The lower bound of the run time forecast, which is used as a divisor."""
 
-CLOSE = 0.001
+BATCH_GAP = 0.001
 """Outcomes that arrive closer together than this many seconds are batched."""
-COMPANY = 0.002
+BATCH_WINDOW = 0.002
 """The maximum seconds that an outcome waits for a batch."""
-LONGEST_GAP = 0.010
+MAX_GAP = 0.010
 """The cap on each gap in the average, so that a long idle period is quickly forgotten."""
 
-BRISK = 50e-6
+NON_BLOCKING_RUN_TIME = 50e-6
 """A run shorter than this many seconds cannot have blocked on anything."""
-MOSTLY = 0.9
+NON_BLOCKING_SHARE = 0.9
 
 _KEEP = 0.9
 
@@ -56,7 +56,7 @@ def smooth(average: float | None, mean: float, count: int) -> float:
     return average * keep + mean * (1.0 - keep)
 
 
-def most_in_hand(
+def max_in_flight(
     concurrency: int, fixed: int | None, run_time: float | None, elapsed: float | None, distrust: bool = False
 ) -> int:
     """Return the maximum number of jobs that a worker may hold, including running ones.
@@ -70,8 +70,8 @@ def most_in_hand(
         return concurrency + fixed
     if run_time is None or distrust:
         return concurrency
-    forecast = max(run_time, elapsed or 0.0, SHORTEST)
-    return concurrency + min(MOST, concurrency * int(FILL / forecast))
+    forecast = max(run_time, elapsed or 0.0, MIN_RUN_TIME)
+    return concurrency + min(MAX_PREFETCHED, concurrency * int(FILL / forecast))
 
 
 def room(cap: int, in_hand: int, freed: int) -> int:
@@ -89,7 +89,7 @@ def first_overheld(oldest: Sequence[float | None], now: float) -> int | None:
     handed back, because the lower jobs would otherwise start before the returned ones.
     """
     for level, claimed in enumerate(oldest):
-        if claimed is not None and now - claimed > HOLD:
+        if claimed is not None and now - claimed > MAX_HOLD:
             return level
     return None
 
@@ -99,7 +99,7 @@ def wait_for_company(gap: float | None, in_hand: int) -> int | None:
 
     The batch is half of the jobs in flight, so that the other half keeps the pool busy during the store call.
     """
-    if gap is None or gap >= CLOSE or in_hand < 2:
+    if gap is None or gap >= BATCH_GAP or in_hand < 2:
         return None
     return max(1, in_hand // 2)
 
@@ -111,18 +111,18 @@ def threads_to_wake(jobs: int, brisk: float | None) -> int:
     threads for each batch costs more than the jobs do. If a job does take long, the fetch loop wakes the other threads
     2 ms later.
     """
-    return jobs if brisk is None or brisk < MOSTLY else min(jobs, 1)
+    return jobs if brisk is None or brisk < NON_BLOCKING_SHARE else min(jobs, 1)
 
 
 __all__ = [
-    "BRISK",
-    "COMPANY",
+    "BATCH_WINDOW",
     "FILL",
-    "HOLD",
-    "LONGEST_GAP",
-    "MOST",
+    "MAX_GAP",
+    "MAX_HOLD",
+    "MAX_PREFETCHED",
+    "NON_BLOCKING_RUN_TIME",
     "first_overheld",
-    "most_in_hand",
+    "max_in_flight",
     "room",
     "smooth",
     "threads_to_wake",

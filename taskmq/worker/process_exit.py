@@ -15,7 +15,7 @@ from threading import Thread
 
 log = logging.getLogger("taskmq.worker")
 
-LAST_WORD = 0.5
+TERMINATE_DELAY = 0.5
 """Seconds between sending SIGTERM to helper processes and exiting."""
 
 
@@ -33,7 +33,7 @@ def _leave(deadline: float, code: int) -> None:
     if multiprocessing is not None:
         for process in multiprocessing.active_children():
             process.terminate()
-    time.sleep(LAST_WORD)
+    time.sleep(TERMINATE_DELAY)
     os._exit(code)
 
 

@@ -16,7 +16,7 @@ from taskmq.transport.base import Extend, Renewal, Transport
 from taskmq.worker.jobs import Job
 
 
-class News:
+class ProgressBuffer:
     """The latest progress of each delivery, keyed by identity because a task's next attempt is a new delivery."""
 
     def __init__(self) -> None:
@@ -50,4 +50,4 @@ class News:
                     self.drop(id(delivery), progress)
 
 
-__all__ = ["News"]
+__all__ = ["ProgressBuffer"]

@@ -12,25 +12,25 @@ from contextlib import suppress
 from threading import Event
 from typing import TYPE_CHECKING
 
-from taskmq._scheduler import Looked, decide_due, declare, mark_created_on_import
+from taskmq._scheduler import PollResult, decide_due, declare, mark_created_on_import
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Store, WorkerInfo
-from taskmq.worker.backoff import FAILURES, Outage, Trouble
+from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 
 if TYPE_CHECKING:
     from taskmq.policy.schedule import Definition
 
-LOOK = 1.0
+POLL_INTERVAL = 1.0
 """Seconds between the lease holder's polls, which find new schedules that are due sooner."""
-OTHERS_LOOK = 5.0
-LATE = 2_000_000
+STANDBY_POLL_INTERVAL = 5.0
+TAKEOVER_DELAY = 2_000_000
 """Microseconds after which any worker may process an overdue tick."""
-MIGRATED = 60.0
+MIGRATION_POLL_INTERVAL = 60.0
 """Seconds between polls of a database that has no schedule table yet, if the app declares no schedules."""
 
 
-class Looks:
+class SchedulePoller:
     """A poller for due ticks. ``mine`` returns whether this process holds the maintenance lease.
 
     ``some`` says whether the last poll found that there will be more ticks.
@@ -40,21 +40,21 @@ class Looks:
         self._store = store
         self._mine = mine
         self.some = False
-        self._looked = float("-inf")
+        self._last_poll = float("-inf")
 
-    def look(self) -> Looked:
+    def look(self) -> PollResult:
         """Process a batch of due ticks, if it is time to poll."""
         mine = self._mine()
-        if not mine and monotonic() - self._looked < OTHERS_LOOK:
-            return Looked(more=False, fired=0, pause=None)
-        looked = decide_due(self._store, 0 if mine else LATE)
+        if not mine and monotonic() - self._last_poll < STANDBY_POLL_INTERVAL:
+            return PollResult(more=False, fired=0, pause=None)
+        looked = decide_due(self._store, 0 if mine else TAKEOVER_DELAY)
         if not looked.more:
-            self._looked = monotonic()
+            self._last_poll = monotonic()
         self.some = looked.more or looked.pause is not None
         return looked
 
 
-class Ticks:
+class SchedulerThread:
     """The thread that processes a worker's schedule ticks."""
 
     def __init__(
@@ -64,17 +64,17 @@ class Ticks:
         row: Callable[[], WorkerInfo],
         lease: int,
         mine: Callable[[], bool],
-        trouble: Trouble,
+        trouble: SharedFailures,
     ) -> None:
         self._store = store
         self._declared = declared
         self._is_declared = False
         self._row = row
         self._lease = lease
-        self._poller = Looks(store, mine)
+        self._poller = SchedulePoller(store, mine)
         self._stopped = Event()
-        self._outage = Outage("schedules: the store", LOOK, OTHERS_LOOK, trouble)
-        self._missing = Outage("the table of schedules", OTHERS_LOOK, OTHERS_LOOK)
+        self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, trouble)
+        self._missing = Outage("the table of schedules", STANDBY_POLL_INTERVAL, STANDBY_POLL_INTERVAL)
 
     def stop(self) -> None:
         """Make ``run`` return after the current poll."""
@@ -88,7 +88,7 @@ class Ticks:
                 if not self._is_declared:
                     self._declare()
                 looked = self._poller.look()
-                pause = 0.0 if looked.more else LOOK
+                pause = 0.0 if looked.more else POLL_INTERVAL
                 if looked.pause is not None:
                     pause = min(pause, max(0.0, looked.pause / 1e6))
                 self._outage.over()
@@ -101,7 +101,9 @@ class Ticks:
         if isinstance(error, ConfigError):
             with suppress(*FAILURES):
                 self._store.heartbeat(self._row(), self._lease)
-                return self._missing.failed(error) if self._declared and not self._is_declared else MIGRATED
+                return (
+                    self._missing.failed(error) if self._declared and not self._is_declared else MIGRATION_POLL_INTERVAL
+                )
         return self._outage.failed(error)
 
     def _declare(self) -> None:
@@ -115,4 +117,4 @@ class Ticks:
         self._is_declared = True
 
 
-__all__ = ["Looks", "Ticks"]
+__all__ = ["SchedulePoller", "SchedulerThread"]

@@ -10,23 +10,23 @@ from taskmq.outcome import Dead
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import NEVER, Job
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.outcome_buffer import Settling
+from taskmq.worker.outcome_buffer import OutcomeBuffer
 
 if TYPE_CHECKING:
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")
 
-LAST_MOMENT = 0.2
+STOP_DELAY = 0.2
 """Seconds between asking a handler to stop and abandoning it or killing its process."""
-PATIENCE = 2.0
+SETTLE_TIMEOUT = 2.0
 """Seconds that an unresponsive store may delay the exit after all jobs have been abandoned."""
 
 
 class Shutdown:
     """The state of a shutdown. After ``ask``, each ``step`` does what is due, until ``over`` returns True."""
 
-    def __init__(self, queue: LocalQueue, settling: Settling, pool: Pool, grace: float) -> None:
+    def __init__(self, queue: LocalQueue, settling: OutcomeBuffer, pool: Pool, grace: float) -> None:
         self.asked = False
         self.abandoned: list[Job] = []
         """The jobs that were still running after the grace period."""
@@ -47,7 +47,7 @@ class Shutdown:
     @property
     def latest_end(self) -> float:
         """The monotonic time by which the shutdown ends, unless a store call hangs."""
-        return self._grace_end + LAST_MOMENT + PATIENCE
+        return self._grace_end + STOP_DELAY + SETTLE_TIMEOUT
 
     def step(self, now: float) -> None:
         """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
@@ -60,7 +60,7 @@ class Shutdown:
         self._refuse_marks()
         if now >= self._grace_end:
             self._cancel()
-        if now >= self._grace_end + LAST_MOMENT:
+        if now >= self._grace_end + STOP_DELAY:
             self._give_up()
 
     def over(self, now: float, hopeless: bool) -> bool:
@@ -80,8 +80,8 @@ class Shutdown:
 
     def next_time(self, now: float) -> float:
         """Return the next time at which ``step`` or ``over`` may act without any other event."""
-        times = (self._grace_end, self._grace_end + LAST_MOMENT, self.latest_end)
-        return min((time for time in times if time > now), default=now + PATIENCE)
+        times = (self._grace_end, self._grace_end + STOP_DELAY, self.latest_end)
+        return min((time for time in times if time > now), default=now + SETTLE_TIMEOUT)
 
     def _running(self) -> int:
         return sum(job is not None for job in self._queue.running)
@@ -111,4 +111,4 @@ class Shutdown:
                 log.warning("task %s (%s) still runs: given back", *task)
 
 
-__all__ = ["LAST_MOMENT", "Shutdown"]
+__all__ = ["STOP_DELAY", "Shutdown"]

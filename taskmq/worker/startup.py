@@ -14,15 +14,15 @@ from threading import Event, Thread
 from typing import TypeVar
 
 from taskmq.errors import TransportError
-from taskmq.transport.reconnect import Mendable
-from taskmq.worker.backoff import Trouble, pause
+from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.worker.backoff import SharedFailures, pause
 from taskmq.worker.os_signals import SignalWaiter
 
 T = TypeVar("T")
 
 log = logging.getLogger("taskmq.worker")
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 2.0
 """The minimum and maximum seconds between retries, the same as for a running worker."""
 
 
@@ -43,15 +43,15 @@ def wait_for(ask: Callable[[], T], signals: SignalWaiter, stopping: Callable[[],
 
 def _ask(ask: Callable[[], T], future: Future[T], over: Event) -> None:
     """Retry ``ask`` until it succeeds, fails permanently, or ``over`` is set."""
-    failures, trouble = 0, Trouble()
+    failures, trouble = 0, SharedFailures()
     while not over.is_set():
         try:
             found = ask()
-        except (TransportError, Mendable) as error:
+        except (TransportError, RecoverableConfigError) as error:
             failures += 1
             if trouble.begins("start", error):
                 log.warning("the store is not ready; the start waits for it: %s", error)
-            over.wait(pause(failures, FIRST_PAUSE, LONGEST_PAUSE))
+            over.wait(pause(failures, MIN_RETRY_DELAY, MAX_RETRY_DELAY))
         except BaseException as error:
             future.set_exception(error)
             return

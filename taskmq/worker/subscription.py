@@ -17,11 +17,11 @@ from taskmq.transport.queue_config import queue_names
 
 log = logging.getLogger("taskmq.worker")
 
-LOOK = 0.9
+POLL_INTERVAL = 0.9
 """Seconds between reads of the queue names. It is slightly less than an idle worker's sleep."""
-MANY = 2000
+QUEUE_WARNING_THRESHOLD = 2000
 """The number of queues above which the worker warns, because each claim checks all of them for work."""
-NAMED = 5
+MAX_NAMES = 5
 """The maximum number of names in one log message."""
 
 
@@ -37,32 +37,32 @@ class Subscription:
         self._patterns = [one for one in asked if "*" in one]
         self._named = tuple(one for one in asked if "*" not in one)
         self._known: list[str] = []
-        self._look_at = 0.0 if self._patterns else inf
+        self._next_poll = 0.0 if self._patterns else inf
         self.queues: Sequence[str] = self._named
         self._warn_of_many()
 
     def look(self, *, at_once: bool = False) -> None:
         """Add new queues and remove deleted ones, if the poll interval has passed."""
-        if not self._patterns or (monotonic() < self._look_at and not at_once):
+        if not self._patterns or (monotonic() < self._next_poll and not at_once):
             return
         names = queue_names(self._store)
         if names != self._known:
             covered = [name for name in names if name not in self._named and covers(self._patterns, name)]
             if new := sorted({*covered}.difference(self.queues)):
-                more = f" and {len(new) - NAMED:,} more" if len(new) > NAMED else ""
-                log.info("queues found for %s: %s%s", ", ".join(self._patterns), ", ".join(new[:NAMED]), more)
+                more = f" and {len(new) - MAX_NAMES:,} more" if len(new) > MAX_NAMES else ""
+                log.info("queues found for %s: %s%s", ", ".join(self._patterns), ", ".join(new[:MAX_NAMES]), more)
                 self._found(new)
             self._known, self.queues = names, (*self._named, *covered)
             if new:
                 self._warn_of_many()
-        self._look_at = monotonic() + LOOK
+        self._next_poll = monotonic() + POLL_INTERVAL
 
     def _warn_of_many(self) -> None:
-        if len(self.queues) > MANY:
+        if len(self.queues) > QUEUE_WARNING_THRESHOLD:
             log.warning(
                 "this worker takes tasks from %s queues. Each claim asks which of them have work: "
                 "above %s, split them among workers, or use partitions of one queue",
-                *(f"{len(self.queues):,}", f"{MANY:,}"),
+                *(f"{len(self.queues):,}", f"{QUEUE_WARNING_THRESHOLD:,}"),
             )
 
 

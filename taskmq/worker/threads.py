@@ -11,7 +11,7 @@ from taskmq.worker.failure import trace
 log = logging.getLogger("taskmq.worker")
 
 
-class Services:
+class ThreadSupervisor:
     """A supervisor for daemon threads.
 
     An unexpected exception in a thread is logged with its traceback and reported through ``on_failure``, which is
@@ -44,4 +44,4 @@ class Services:
         log.critical("worker %s: its thread %r died; the worker stops\n%s", self._worker, name, trace(error))
 
 
-__all__ = ["Services"]
+__all__ = ["ThreadSupervisor"]

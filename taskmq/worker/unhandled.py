@@ -27,13 +27,13 @@ from taskmq.worker.jobs import FOREVER, Job
 
 log = logging.getLogger("taskmq.worker")
 
-REVIEW = 60.0
+REVIEW_INTERVAL = 60.0
 """Seconds between checks of whether the excluded tasks are still waiting."""
-MARKS = 9
+MAX_MARKS = 9
 """The number of signature marks that fit in a version name of 64 characters."""
 
 
-class _Met(NamedTuple):
+class _Exclusion(NamedTuple):
     """The most recent task that was left for one (handler, version) pair.
 
     * ``since``: The monotonic time at which the first task of the pair was left.
@@ -48,7 +48,7 @@ class _Met(NamedTuple):
     misfit: Misfit | None
 
 
-class Left:
+class UnhandledTasks:
     """The handlers and versions that one worker leaves to others.
 
     * ``pairs``: The (handler, version) pairs to exclude from claims.
@@ -60,7 +60,7 @@ class Left:
         self.misfits: dict[str, str] = {}
         self._worker = worker
         self._handlers = handlers
-        self._met: dict[tuple[str, str], _Met] = {}
+        self._exclusions: dict[tuple[str, str], _Exclusion] = {}
         self._review_at = 0.0
 
     def add(self, job: Job) -> None:
@@ -72,17 +72,17 @@ class Left:
             job.outcome = Yield()
         else:
             until = job.claimed + (misfit.until - job.at) / 1e6
-        given = self._met.get((delivery.handler, delivery.version))
+        given = self._exclusions.get((delivery.handler, delivery.version))
         if given is not None and job.claimed > given.since:  # claimed despite the exclusion, as with a damaged record
-            job.outcome = Defer(round(REVIEW * SECOND))
-        before = self._met.get(pair)
+            job.outcome = Defer(round(REVIEW_INTERVAL * SECOND))
+        before = self._exclusions.get(pair)
         if before is None:
-            self._tell(job, misfit)
+            self._log_first(job, misfit)
         since, until = (before.since, min(until, before.until)) if before else (monotonic(), until)
-        self._met[pair] = _Met(delivery.id, since, until, delivery.handler in self._handlers, misfit)
+        self._exclusions[pair] = _Exclusion(delivery.id, since, until, delivery.handler in self._handlers, misfit)
         self._changed()
 
-    def _tell(self, job: Job, misfit: Misfit | None) -> None:
+    def _log_first(self, job: Job, misfit: Misfit | None) -> None:
         """Log the first task of a pair. There may be thousands more."""
         delivery = job.delivery
         if misfit is None:
@@ -101,21 +101,21 @@ class Left:
             )
 
     def _changed(self) -> None:
-        self.pairs = tuple(self._met)
-        self.misfits = {pair[0]: met.misfit.error for pair, met in self._met.items() if met.misfit is not None}
-        self._review_at = min([monotonic() + REVIEW, *(met.until for met in self._met.values())])
+        self.pairs = tuple(self._exclusions)
+        self.misfits = {pair[0]: met.misfit.error for pair, met in self._exclusions.items() if met.misfit is not None}
+        self._review_at = min([monotonic() + REVIEW_INTERVAL, *(met.until for met in self._exclusions.values())])
 
     def review(self, look: Callable[[Sequence[str]], list[TaskInfo | None]]) -> None:
         """Drop the exclusions whose tasks are no longer waiting or whose wait has expired."""
         now = monotonic()
         if now < self._review_at:
             return
-        tasks = look([met.task_id for met in self._met.values()])
-        for (pair, met), task in zip(list(self._met.items()), tasks, strict=True):
+        tasks = look([met.task_id for met in self._exclusions.values()])
+        for (pair, met), task in zip(list(self._exclusions.items()), tasks, strict=True):
             waits = task is not None and not task.state.terminal and task.state is not TaskState.RUNNING
             learned = not met.known and pair[0] in self._handlers
             if not waits or learned or now >= met.until:
-                del self._met[pair]
+                del self._exclusions[pair]
         self._changed()
 
 
@@ -127,7 +127,7 @@ def version_for_others(version: str, mark: str) -> str | None:
     if version and not version.startswith("!"):
         return None
     marks = sorted({*version[1:].split(","), mark} - {""})
-    return "!" + ",".join(marks[:MARKS])
+    return "!" + ",".join(marks[:MAX_MARKS])
 
 
-__all__ = ["Left", "version_for_others"]
+__all__ = ["UnhandledTasks", "version_for_others"]

@@ -13,23 +13,23 @@ from collections.abc import Callable, Sequence
 from taskmq._utils.clock import monotonic
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.backoff import FAILURES, Outage, Trouble
+from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 
-LONGEST_WAIT = 1.0
-SOON = 0.002
+MAX_WAIT = 1.0
+FALSE_ALARM_TIME = 0.002
 """A wait that ends within this many seconds and is followed by an empty claim counts as a false alarm."""
 FALSE_ALARMS = 3
-FIRST_PAUSE = 0.001
-LONGEST_PAUSE = 0.25
-FIRST_BACKOFF = 0.05
-LONGEST_BACKOFF = 2.0
+MIN_PAUSE = 0.001
+MAX_PAUSE = 0.25
+MIN_BACKOFF = 0.05
+MAX_BACKOFF = 2.0
 
 
 class Waiter:
     """The thread that blocks in ``Transport.wait`` when armed, and then calls ``wake``."""
 
     def __init__(
-        self, store: Transport, queues: Callable[[], Sequence[str]], wake: Callable[[], None], trouble: Trouble
+        self, store: Transport, queues: Callable[[], Sequence[str]], wake: Callable[[], None], trouble: SharedFailures
     ) -> None:
         self._store = store
         self._queues = queues
@@ -40,7 +40,7 @@ class Waiter:
         self._heard = False
         self._stopped = False
         self._false_alarms = 0
-        self._outage = Outage("waiter: the store", FIRST_BACKOFF, LONGEST_BACKOFF, trouble)
+        self._outage = Outage("waiter: the store", MIN_BACKOFF, MAX_BACKOFF, trouble)
         self._backoff = 0.0
         self._soon = False
 
@@ -88,13 +88,13 @@ class Waiter:
         self._soon = False
         self._backoff = 0.0
         try:
-            work = self._store.wait(Wait(queues=self._queues(), timeout=LONGEST_WAIT, without=self._without))
+            work = self._store.wait(Wait(queues=self._queues(), timeout=MAX_WAIT, without=self._without))
         except FAILURES as error:
             if not self._stopped:  # otherwise closing the store caused the error
                 self._backoff = self._outage.failed(error)
             return
         self._outage.over()
-        self._soon = work and monotonic() - began < SOON
+        self._soon = work and monotonic() - began < FALSE_ALARM_TIME
 
     def _pause(self) -> None:
         """Back off after failures or false alarms."""
@@ -106,7 +106,7 @@ class Waiter:
 def pause_before(false_alarms: int) -> float:
     """Return the seconds to pause before the next wait, given the number of consecutive false alarms."""
     if false_alarms >= FALSE_ALARMS:
-        return min(LONGEST_PAUSE, FIRST_PAUSE * 2.0 ** min(false_alarms - FALSE_ALARMS, 10))
+        return min(MAX_PAUSE, MIN_PAUSE * 2.0 ** min(false_alarms - FALSE_ALARMS, 10))
     return 0.0
 
 

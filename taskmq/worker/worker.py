@@ -65,8 +65,8 @@ from taskmq.transport.reconnect import check_writable
 from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
 from taskmq.transport.scheduling import keeps_schedules, scheduling
 from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.backoff import FAILURES, Trouble
-from taskmq.worker.blocking_guard import Waits
+from taskmq.worker.backoff import FAILURES, SharedFailures
+from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.counters import Meter
 from taskmq.worker.executor import Executor
 from taskmq.worker.fetch import Fetch
@@ -78,17 +78,17 @@ from taskmq.worker.loop import LoopThread
 from taskmq.worker.maintenance import Maintenance
 from taskmq.worker.options import MAX_GRACE, check_options, unenforced_timeouts
 from taskmq.worker.os_signals import SignalWaiter
-from taskmq.worker.outcome_buffer import Settling
+from taskmq.worker.outcome_buffer import OutcomeBuffer
 from taskmq.worker.pools import Pool
-from taskmq.worker.pools.processes.app_loader import find_home, refuse_inside
-from taskmq.worker.progress import News
-from taskmq.worker.scheduler import Ticks
+from taskmq.worker.pools.processes.app_loader import locate_app, reject_in_child
+from taskmq.worker.progress import ProgressBuffer
+from taskmq.worker.scheduler import SchedulerThread
 from taskmq.worker.shutdown import Shutdown
 from taskmq.worker.startup import wait_for
 from taskmq.worker.stats import Stats
 from taskmq.worker.subscription import Subscription
-from taskmq.worker.threads import Services
-from taskmq.worker.unhandled import Left
+from taskmq.worker.threads import ThreadSupervisor
+from taskmq.worker.unhandled import UnhandledTasks
 from taskmq.worker.waiter import Waiter
 
 if TYPE_CHECKING:
@@ -97,9 +97,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("taskmq.worker")
 
-JOIN = 1.0
+JOIN_TIMEOUT = 1.0
 """Seconds to wait for the service threads at shutdown, so that a hung store cannot block the exit."""
-HANGING = 10.0
+HANG_TIMEOUT = 10.0
 """Seconds after the shutdown's deadline at which ``run`` returns even though a store call is hanging."""
 
 
@@ -172,17 +172,17 @@ class Worker:
         self._apply_config, self._import_as = complete(apply_config=apply_config, import_as=import_as).values()
         self.name = self.options.name
         self._stats = Stats()
-        self._trouble = Trouble()
+        self._trouble = SharedFailures()
         self._loop = LoopThread()
-        self._news = News()
-        waits = Waits(self.name, self.options.queues, self._loop)
+        self._news = ProgressBuffer()
+        waits = BlockingGuard(self.name, self.options.queues, self._loop)
         self._executor = Executor(app, self._loop, report=self._news.tell, host=waits)
         self._queue = LocalQueue(self.options.concurrency)
-        self._left = Left(self.name, app.handlers)
-        self._settling = Settling(self._queue, self._stats, self._left)
+        self._left = UnhandledTasks(self.name, app.handlers)
+        self._settling = OutcomeBuffer(self._queue, self._stats, self._left)
         self._pool = self._make_pool()
         self._shutdown = Shutdown(self._queue, self._settling, self._pool, self.options.grace)
-        self._services = Services(self.name, self._ask_after_failure)
+        self._services = ThreadSupervisor(self.name, self._ask_after_failure)
         self._threads: list[Thread] = []
         self._started_at = 0
         self._starting = Lock()
@@ -230,11 +230,11 @@ class Worker:
         with self._starting:
             if self._started_at or self._finished.is_set():
                 raise TaskMQError(f"worker {self.name} has been started or stopped before: create a new worker")
-            refuse_inside()
+            reject_in_child()
             if self.options.pool == "processes":
-                self._home = find_home(self.app, self._import_as)
+                self._home = locate_app(self.app, self._import_as)
             mark_records()
-            self._say_who()
+            self._log_startup()
             store = open_store()
             if store is None:
                 log.info("worker %s has stopped before there was a store", self.name)
@@ -357,8 +357,8 @@ class Worker:
         with self._signals as signals, switching(SWITCH_INTERVAL), Health(self._ask_store, self._labels()):
             self._start(lambda: wait_for(self._reach_store, signals, lambda: self._shutdown.asked))
             while not self._finished.is_set():
-                signals.wait(self._patience())
-                if monotonic() > self._shutdown.latest_end + HANGING:
+                signals.wait(self._poll_interval())
+                if monotonic() > self._shutdown.latest_end + HANG_TIMEOUT:
                     log.critical("worker %s: the store hangs; leaving without its answer", self.name)
                     return 1
         return 0 if self._services.failure is None else 1
@@ -372,10 +372,10 @@ class Worker:
         """Return the labels by which ``taskmq health`` selects this worker."""
         labels = [name_label(self.name)]
         with suppress(ConfigError):  # no module has this app
-            labels.append(app_label(self._import_as or ":".join(find_home(self.app, None).app)))
+            labels.append(app_label(self._import_as or ":".join(locate_app(self.app, None).app)))
         return labels
 
-    def _patience(self) -> float | None:
+    def _poll_interval(self) -> float | None:
         """Return how long to sleep before checking for a hung store. Sleep indefinitely until a shutdown begins."""
         return 0.5 if self._shutdown.asked else None
 
@@ -425,7 +425,7 @@ class Worker:
         self._maintenance = Maintenance(store, self.name, trouble)
         self._digests = {name: definition.digest() for name, definition in self._schedules.items()}
         self._digests |= self.app.created_on_import
-        self._ticks = Ticks(
+        self._ticks = SchedulerThread(
             store, self._schedules, self._row, options.lease, lambda: self._maintenance.right.mine, trouble
         )
         self._fetch = Fetch(
@@ -493,7 +493,7 @@ class Worker:
         self._heartbeat.stop()
         self._maintenance.stop()
         self._ticks.stop()
-        deadline = monotonic() + JOIN
+        deadline = monotonic() + JOIN_TIMEOUT
         for thread in self._threads:
             thread.join(max(0.0, deadline - monotonic()))
         self._pool.stop()
@@ -501,7 +501,7 @@ class Worker:
         with suppress(*FAILURES):
             self._store.forget(self.name)
         self.app.hooks.fire("worker_stop", self, run=self._loop.run)
-        self._loop.stop(JOIN)
+        self._loop.stop(JOIN_TIMEOUT)
         log.info("worker %s has stopped: %s", self.name, self._stats)
 
     def _hello(self) -> Hello:
@@ -538,7 +538,7 @@ class Worker:
             else:
                 log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, wanted)
 
-    def _say_who(self) -> None:
+    def _log_startup(self) -> None:
         """Log the worker's configuration and handlers."""
         options = self.options
         log.info(

@@ -27,7 +27,7 @@ from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
 from taskmq._utils.ids import new_workflow, step_id, workflow_of
 from taskmq._utils.text import counted
-from taskmq._workflows.builder import Plan, refuse_old_workers
+from taskmq._workflows.builder import Plan, reject_old_workers
 from taskmq._workflows.runtime import (
     DEADLOCK,
     PAGE,
@@ -56,7 +56,7 @@ log = logging.getLogger("taskmq.worker")
 
 MAX_ARGUMENTS = 64 * 1024 * 1024
 """The size limit of a step's arguments, in bytes, after the results have been filled in."""
-FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 2.0
 """The minimum and maximum seconds between attempts to store the steps that a handler returned."""
 MAX_GUARDS = 8
 """Deadlines of enclosing tasks that a step checks: the outermost and the innermost. Maintenance enforces the rest."""
@@ -124,7 +124,7 @@ async def keep_publishing(app: RunnableApp, delivery: Delivery, envelope: Envelo
     import asyncio
 
     workflow, until = new_workflow(), monotonic() + delivery.lease / SECOND
-    outage = Outage(f"storing the steps of task {delivery.id}", FIRST_PAUSE, LONGEST_PAUSE)
+    outage = Outage(f"storing the steps of task {delivery.id}", MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     while True:
         try:
             return await in_thread(publish, app, delivery, envelope, value, workflow)
@@ -141,8 +141,8 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
     This raises the same errors as ``app.start``, and is safe to repeat.
     """
     plan = Plan(value)
-    _refuse_own_partition(plan, delivery)
-    refuse_old_workers(store)
+    _reject_own_partition(plan, delivery)
+    reject_old_workers(store)
     guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
     try:
         for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards[:1] + guards[1:][1 - MAX_GUARDS :]):
@@ -155,7 +155,7 @@ def publish(store: Store, delivery: Delivery, envelope: Envelope, value: Any, wo
     return _await(delivery, envelope, plan.returned(workflow, _replays(store, delivery)))
 
 
-def _refuse_own_partition(plan: Plan, delivery: Delivery) -> None:
+def _reject_own_partition(plan: Plan, delivery: Delivery) -> None:
     for call in plan.calls:
         partition = call.fields.message.get("partition")
         same = partition is not None and partition.code == delivery.partition

@@ -192,7 +192,7 @@ def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
 
 def test_delay_can_exceed_longest_delay_queue(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is due after more than the broker can keep climbs down the ladder again, and is not claimed before."""
-    monkeypatch.setattr(delay_queues, "LONGEST", 200_000)
+    monkeypatch.setattr(delay_queues, "MAX_DELAY", 200_000)
     kit.publish("A", delay=0.7)
     begun = time.monotonic()
     assert kit.soon(1) == ["A"]

@@ -13,7 +13,7 @@ import pytest
 
 from taskmq import App, Limit, QueueConfig
 from taskmq.errors import ConfigError, InvalidArgument, OutcomeUnknown, TransportUnavailable
-from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.registry import open_store
@@ -169,7 +169,7 @@ def test_broker_alarm_blocks_publishes_but_not_claims(app: App, monkeypatch: pyt
     send.enqueue()
     store = app.store
     assert isinstance(store, AmqpTransport)
-    link: Link = store._sending
+    link: BrokerConnection = store._sending
     server = rabbitmq_server()
     assert "alarm" not in [finding.check for finding in store.checkup()]
     server.alarm(what, True)

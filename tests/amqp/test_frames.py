@@ -13,8 +13,8 @@ from pika.spec import Basic, BasicProperties
 
 from taskmq import App
 from taskmq.errors import TaskMQError
-from taskmq.transport.amqp.claims import Held
-from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.records import received
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
@@ -63,7 +63,7 @@ def test_deliveries_parse_at_any_chunk_boundary() -> None:
                 channel.connection._on_data_available(data[at : at + size])
         return len(data)
 
-    with closing(Link(Settings(rabbitmq_server().url("guest", heartbeat="600")), "test")) as link:
+    with closing(BrokerConnection(Settings(rabbitmq_server().url("guest", heartbeat="600")), "test")) as link:
         rounds = link.ask(work, 60)
     assert heard == rounds * [(n, str(n), headers, b"".join(parts)) for n, (headers, parts) in enumerate(MESSAGES)]
     assert by_the_driver[-5:] == [False, True, True, True, False]
@@ -72,7 +72,7 @@ def test_deliveries_parse_at_any_chunk_boundary() -> None:
 def test_requeue_count_is_read_from_headers_of_every_version() -> None:
     """RabbitMQ 4.3 has a header of its own for all returns; an epoch is made of their number."""
     for headers in ({"x-delivery-count": 3}, {"x-acquired-count": 3, "x-delivery-count": 1}):
-        assert Held(0, 1, BasicProperties(headers=headers), received(b"", "q"), "q").returns == 3
+        assert ReceivedMessage(0, 1, BasicProperties(headers=headers), received(b"", "q"), "q").returns == 3
 
 
 def test_tasks_go_over_tls() -> None:

@@ -16,8 +16,8 @@ from taskmq.state import TaskState
 from taskmq.transport.amqp.connection import message
 from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.rpc import Steps
-from taskmq.transport.amqp.stateful_transport import RememberingTransport
-from taskmq.transport.amqp.topology import Line, shard_of
+from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
+from taskmq.transport.amqp.topology import ReadyList, shard_of
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
 from tests.amqp.real_time import RealTime
@@ -73,9 +73,9 @@ def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, mon
 def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """It gives back what it would have handed over, and neither a twin that it has dropped nor what runs."""
     store = kit.store
-    assert isinstance(store, RememberingTransport)
+    assert isinstance(store, StatefulAmqpTransport)
     with monkeypatch.context() as patch:
-        patch.setattr(store._memory, "placed", lambda ids: None)  # so the next publish sends it again
+        patch.setattr(store._state_db, "placed", lambda ids: None)  # so the next publish sends it again
         kit.publish("A", key="k")
         kit.publish("A", key="k")
     kit.claim()
@@ -138,7 +138,7 @@ def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.
     kit.claim(2)
     store = kit.store
     assert isinstance(store, AmqpTransport)
-    wills, take = store._wills, store._wills._take
+    wills, take = store._crash_guards, store._crash_guards._take
     monkeypatch.setattr(wills, "_take", lambda *words: store._working.loop.call_later(0.1, partial(take, *words)))
     wills._arrived[kit.id("A")] = 999
     kit.start("A")
@@ -168,7 +168,7 @@ def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | Non
     store = kit.store
     assert isinstance(store, AmqpTransport)
     kit.publish("A", partition=partition)
-    name = store._names.shard("q", shard_of(partition)) if partition else store._names.line(Line("q", 0))
+    name = store._names.shard("q", shard_of(partition)) if partition else store._names.line(ReadyList("q", 0))
     store._sending.publish([message(name, b"hello", "1")])
     kit.publish("B", partition=partition)
     for task in "AB":
@@ -199,7 +199,7 @@ def _deaths(kit: RealTime) -> int:
 def test_worker_crashes_poison_ordered_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """It keeps its place while they are counted; then the next one goes, and a replay counts anew."""
     monkeypatch.setattr("taskmq.transport.amqp.transport.MAX_BLAMED", 2)
-    monkeypatch.setattr("taskmq.transport.amqp.transport.SUSPECT_IN_LANE", 0)
+    monkeypatch.setattr("taskmq.transport.amqp.transport.ORDERED_GUARD_THRESHOLD", 0)
     kit.publish("A", "B", partition="!a")
     for _ in range(2):
         assert kit.lose() == ["A"]

@@ -101,7 +101,7 @@ def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(und
 
 
 def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
-    monkeypatch.setattr(delay_queues, "CHECKED", 0)
+    monkeypatch.setattr(delay_queues, "MIN_CHECKED_DELAY", 0)
     kit = under("cut")
     due = time.monotonic() + 6.5
     kit.publish("A", delay=6.5)
@@ -111,7 +111,7 @@ def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
 
 @pytest.mark.parametrize(("policy", "key"), [("ttl", "message-ttl"), ("expires", "expires")])
 def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monkeypatch):
-    monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY", 0.5)
+    monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY_TIMEOUT", 0.5)
     url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"
 
     def names_the_policy():

@@ -14,7 +14,7 @@ from sqlalchemy import text, update
 from taskmq import App, Retry, TaskState
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
 from taskmq.testing.conformance.kit import Kit
-from taskmq.transport.amqp.stateful_transport import RememberingTransport
+from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.registry import open_store
 from tests.stores import remembering
@@ -70,7 +70,7 @@ def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: 
     ran: list[int] = []
     work = app.task(name="work", queue="q")(ran.append)
     store = app.store
-    assert isinstance(store, RememberingTransport)
+    assert isinstance(store, StatefulAmqpTransport)
 
     def unreachable(*_: object) -> None:
         raise OutcomeUnknown("it went away")
@@ -98,12 +98,12 @@ def test_a_second_message_of_a_task_is_dropped(app: App) -> None:
 
     task = app.task(name="work", queue="q")(work)
     store = app.store
-    assert isinstance(store, RememberingTransport)
-    sent = store._memory.placed
-    store._memory.placed = lambda ids: None  # type: ignore[method-assign]  # the publisher dies before it knows
+    assert isinstance(store, StatefulAmqpTransport)
+    sent = store._state_db.placed
+    store._state_db.placed = lambda ids: None  # type: ignore[method-assign]  # the publisher dies before it knows
     handle = task.using(key="k").enqueue(1)
     assert task.using(key="k").enqueue(1).id == handle.id
-    store._memory.placed = sent  # type: ignore[method-assign]
+    store._state_db.placed = sent  # type: ignore[method-assign]
     with app.worker(concurrency=2):
         assert going.wait(20)
         last = task.enqueue(2)
@@ -119,8 +119,8 @@ def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
     """A claim of one waits for the end of a claim of the other, and learns from it."""
     task_id = app.task(name="work", queue="q")(lambda: None).using(key="k").enqueue().id
     store = app.store
-    assert isinstance(store, RememberingTransport)
-    memory = store._memory
+    assert isinstance(store, StatefulAmqpTransport)
+    memory = store._state_db
     waiting = text("SELECT count(*) FROM pg_locks WHERE NOT granted")
     with ThreadPoolExecutor(1) as other:
         with memory._database.write() as first:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 
 from taskmq.testing.conformance.suite import FAMILIES, scenarios
-from taskmq.transport.amqp.limitations import ALONE, CLOCK, REMEMBERING
+from taskmq.transport.amqp.limitations import BROKER_ONLY, CLOCK, WITH_STATE_DB
 from tests.amqp import test_delays, test_expiry, test_keys, test_leases
 from tests.amqp.twins import NOT_ASKED
 
@@ -16,7 +16,7 @@ def _tests(*modules: ModuleType) -> set[str]:
 
 def test_clock_dependent_scenarios_have_real_time_variants() -> None:
     """Whatever is limited because of the clock has a test of its name or a reason, and no reason is left over."""
-    named = {name for table in (ALONE, REMEMBERING) for name, why in table.items() if why == CLOCK}
+    named = {name for table in (BROKER_ONLY, WITH_STATE_DB) for name, why in table.items() if why == CLOCK}
     limited = {name for name in named if name not in FAMILIES}
     limited |= set(scenarios([family for family in FAMILIES if family in named]))
     asked = _tests(test_delays, test_expiry, test_keys, test_leases)

@@ -14,7 +14,7 @@ from taskmq.cli.migrate import command
 from taskmq.errors import ConfigError, StoreFull
 from taskmq.state import TaskState
 from taskmq.transport.amqp import migrate
-from taskmq.transport.amqp.connection import Link, message
+from taskmq.transport.amqp.connection import BrokerConnection, message
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.base import Find
 from tests.amqp.real_time import RealTime
@@ -42,7 +42,7 @@ def old(tmp_path):
         yield partial(channel.queue_declare, f"{prefix}.roll.q", durable=True)
         yield partial(channel.exchange_declare, f"{prefix}.news", "fanout", durable=True)
 
-    with closing(Link(Settings(rabbitmq_server().url()), "test")) as link:
+    with closing(BrokerConnection(Settings(rabbitmq_server().url()), "test")) as link:
         link.ask(declare)
         contents = json.dumps({"revision": 3, "queues": {"q": entry}, "steps": 0}).encode()
         link.publish([message(f"{prefix}.directory", contents, "")])

@@ -57,7 +57,7 @@ def test_interrupted_bench_cleans_up(taskmq: Taskmq, shop: Path, monkeypatch: py
 
 def test_bench_reports_stalled_worker(taskmq: Taskmq, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where a published task is never started, bench says so instead of hanging."""
-    monkeypatch.setattr(bench_runner, "PATIENCE", 0.0)
+    monkeypatch.setattr(bench_runner, "START_TIMEOUT", 0.0)
     ran = taskmq("bench", "--url", "memory://", "--tasks", "1")
     assert (ran.code, ran.err) == (1, "taskmq: a task was not started within 0 s; see taskmq doctor\n")
 

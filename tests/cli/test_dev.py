@@ -86,7 +86,7 @@ def test_unresponsive_worker_is_killed(
     project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A worker that cannot be stopped does not hold up the next one."""
-    monkeypatch.setattr("taskmq.cli.reload.STUBBORN", 0.0)
+    monkeypatch.setattr("taskmq.cli.reload.KILL_DELAY", 0.0)
     reloader = Reloader([], 0.0)
     reloader._argv = [sys.executable, "-c", "import signal; signal.pause()"]
     pids = []

@@ -31,7 +31,7 @@ from taskmq.policy.schedule import Definition, Interval
 from taskmq.schedules import put
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import (
-    MOST_LOOKED_AT,
+    MAX_SCANNED,
     PUBLISH_BATCH,
     Finding,
     Publish,
@@ -587,7 +587,7 @@ def test_incomplete_workflow_start_is_found_past_first_page(place: Place) -> Non
     """Doctor finds a start that broke off behind more waiting steps than a page has; the quick look stops before."""
     step = App("memory://").ref("shop.send", queue="mail").step
     first = step()
-    Plan([step(first) for _ in range(MOST_LOOKED_AT)]).start(place.store(ago=2 * HOUR), {}, Hooks())
+    Plan([step(first) for _ in range(MAX_SCANNED)]).start(place.store(ago=2 * HOUR), {}, Hooks())
     broken_start(place)
     with App(URL) as app:
         found = [[one.check for one in examine(app, quick=quick)].count("workflows") for quick in (False, True)]

@@ -39,7 +39,7 @@ def test_probe_distinguishes_liveness_from_readiness(
     pids: set[int] = set()
     find = health.find_workers  # those of other tests, too
     monkeypatch.setattr(health, "find_workers", lambda *label: sorted(pids & {*find(*label)}))
-    monkeypatch.setattr(health, "PATIENCE", 2.0)
+    monkeypatch.setattr(health, "PROBE_TIMEOUT", 2.0)
 
     def told(*words: str) -> tuple[int, str]:
         ran = taskmq("health", *words)

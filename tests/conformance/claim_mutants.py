@@ -12,7 +12,7 @@ from taskmq.policy import claim, partition_fairness, transitions
 from taskmq.policy.transitions import End
 from taskmq.transport.base import Settlement
 from taskmq.transport.memory import MemoryTransport, records
-from taskmq.transport.memory.records import FlowRecord, QueueRecord, TaskRecord
+from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
 from tests.conformance.mutants import mutant, wrap
 
 # ── order ──
@@ -37,7 +37,7 @@ def aging_ignores_priority(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("order", "partitions")
 def retry_goes_to_the_tail(patch: pytest.MonkeyPatch) -> None:
-    def carry_out(original: Any, store: Any, task: TaskRecord, flow: FlowRecord, end: End, now: int) -> None:
+    def carry_out(original: Any, store: Any, task: TaskRecord, flow: PartitionRecord, end: End, now: int) -> None:
         if end.state is None:
             del task.queue.tasks[task.seq]
             task.seq = next(store._seq)
@@ -156,7 +156,7 @@ def partitions_catch_up_on_missed_turns(patch: pytest.MonkeyPatch) -> None:
 @mutant("partitions")
 def ordered_partition_not_exclusive(patch: pytest.MonkeyPatch) -> None:
     free = lambda flow: bool(flow.line) and flow.blocked_until is None and flow.held_by is None  # noqa: E731
-    patch.setattr(FlowRecord, "eligible", free)
+    patch.setattr(PartitionRecord, "eligible", free)
 
 
 @mutant("partitions")
@@ -176,7 +176,7 @@ def partition_retry_blocks_only_its_task(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("partitions")
 def empty_partitions_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(FlowRecord, "empty", lambda flow: False)
+    patch.setattr(PartitionRecord, "empty", lambda flow: False)
 
 
 @mutant("runs")

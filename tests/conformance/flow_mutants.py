@@ -193,7 +193,7 @@ def await_lets_the_partition_go_on(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def steps_of_dead_workers_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(workflow, "_is_nobodys", lambda root, name: False)
+    patch.setattr(workflow, "_is_orphaned", lambda root, name: False)
 
 
 # ── how it ends ──
@@ -217,7 +217,7 @@ def cancel_that_broke_off_stays_so(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def steps_are_deleted_before_their_workflow(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(builder, "KEEP", 24 * 3600 * 1_000_000)
+    patch.setattr(builder, "STEP_RETENTION", 24 * 3600 * 1_000_000)
 
 
 @mutant("steps")

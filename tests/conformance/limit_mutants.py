@@ -13,8 +13,8 @@ from taskmq.policy.limits import LimitedKey, ParkedLine, Parking
 from taskmq.policy.order import Key
 from taskmq.queue import Limit, Rate
 from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.memory.limits import Limits, Line, Waiting
-from taskmq.transport.memory.records import FlowRecord, QueueRecord, TaskRecord
+from taskmq.transport.memory.limits import Limits, ParkedList, ParkedTasks
+from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
 from tests.conformance.mutants import mutant, wrap
 
 
@@ -119,7 +119,7 @@ def limits_of_ended_keys_stay(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parked_return_at_the_end_of_the_line(patch: pytest.MonkeyPatch) -> None:
-    def stand(original: Any, queue: QueueRecord, task: TaskRecord, flow: FlowRecord) -> None:
+    def stand(original: Any, queue: QueueRecord, task: TaskRecord, flow: PartitionRecord) -> None:
         if was_parked.pop(task.id, False):
             del queue.tasks[task.seq]
             task.seq += 10**6
@@ -137,11 +137,11 @@ def parked_return_at_the_end_of_the_line(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parked_return_last_in_first_out(patch: pytest.MonkeyPatch) -> None:
-    def first(original: Any, waiting: Waiting) -> Key:
+    def first(original: Any, waiting: ParkedTasks) -> Key:
         *_, seq, _ = waiting._order[-1]
         return waiting._tags[seq][0]
 
-    wrap(patch, Waiting, "first", first)
+    wrap(patch, ParkedTasks, "first", first)
 
 
 @mutant("parking")
@@ -170,11 +170,11 @@ def parked_partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
 def parked_return_by_tag_within_a_partition(patch: pytest.MonkeyPatch) -> None:
     """The turn belongs to the task that was parked first, not to its partition's first task."""
 
-    def first(original: Any, waiting: Waiting) -> Key:
+    def first(original: Any, waiting: ParkedTasks) -> Key:
         *_, seq, _ = waiting._order[0]
         return waiting._tags[seq][0]
 
-    wrap(patch, Waiting, "first", first)
+    wrap(patch, ParkedTasks, "first", first)
 
 
 @mutant("parking")
@@ -405,7 +405,7 @@ def slot_of_an_overtaken_head_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
 def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
     """A task that returns to a partition which cannot give it counts as the return that was owed."""
 
-    def first_owed(original: Any, limits: Limits, line: Line) -> Key | None:
+    def first_owed(original: Any, limits: Limits, line: ParkedList) -> Key | None:
         key: Key | None = original(limits, line)
         if key is not None:
             limits._keys[line.key].returned(line.place, line.limit)
@@ -420,7 +420,7 @@ def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("partition_limits")
 def partition_max_running_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(FlowRecord, "room", lambda flow: None)
+    patch.setattr(PartitionRecord, "room", lambda flow: None)
 
 
 @mutant("partition_limits")

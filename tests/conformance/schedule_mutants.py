@@ -140,7 +140,7 @@ def interval_counts_from_the_last_restart(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("schedules")
 def skipped_time_fires_an_hour_later(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(cron, "_shown", lambda wall, place: True)
+    patch.setattr(cron, "_exists", lambda wall, place: True)
 
 
 # ── what the task is like ──
@@ -197,7 +197,7 @@ def schedule_fires_although_nobody_declares_it(patch: pytest.MonkeyPatch) -> Non
 
 @mutant("schedules")
 def schedule_is_never_forgotten(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(policy, "FORGET", 1000 * policy.DAY)
+    patch.setattr(policy, "UNDECLARED_RETENTION", 1000 * policy.DAY)
 
 
 @mutant("schedules")

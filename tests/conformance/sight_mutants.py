@@ -12,7 +12,7 @@ from taskmq.policy import claim
 from taskmq.transport.base import QueueStats
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.memory.eligibility import MemoryGate
-from taskmq.transport.memory.ready_lists import Lines, Spec
+from taskmq.transport.memory.ready_lists import ReadyLists, Spec
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
 from tests.conformance.mutants import mutant, wrap
 
@@ -44,15 +44,15 @@ def capability_for_keys_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("capabilities")
 def hidden_head_blocks_the_unpartitioned(patch: pytest.MonkeyPatch) -> None:
-    def walk(original: Any, line: Lines[Any], runs: Any = None) -> Any:
+    def walk(original: Any, line: ReadyLists[Any], runs: Any = None) -> Any:
         if runs is None:
             return original(line)
         return _until_hidden(original(line), line, runs)
 
-    wrap(patch, Lines, "walk", walk)
+    wrap(patch, ReadyLists, "walk", walk)
 
 
-def _until_hidden(entries: Iterable[Any], line: Lines[Any], runs: Any) -> Any:
+def _until_hidden(entries: Iterable[Any], line: ReadyLists[Any], runs: Any) -> Any:
     for entry in entries:
         if not any(entry in of_spec and runs(spec) for spec, of_spec in line._lines.items()):
             return

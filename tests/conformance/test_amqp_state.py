@@ -1,14 +1,14 @@
 """RabbitMQ with a database beside it also keeps the promises that need a memory."""
 
 from taskmq.testing.conformance import conformance, scenarios
-from taskmq.transport.amqp.limitations import ALONE, REMEMBERING
+from taskmq.transport.amqp.limitations import BROKER_ONLY, WITH_STATE_DB
 from tests.sizes import TEST_ALL
 from tests.stores import remembering
 from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP
 
-tests = conformance(remembering, limited=REMEMBERING)
+tests = conformance(remembering, limited=WITH_STATE_DB)
 # make test leaves out the scenarios that test_amqp.py runs without a database.
-repeated = {f"test_{name}" for name in scenarios()} & conformance(remembering, limited=ALONE).keys()
+repeated = {f"test_{name}" for name in scenarios()} & conformance(remembering, limited=BROKER_ONLY).keys()
 globals().update({name: test for name, test in tests.items() if TEST_ALL or name not in repeated})

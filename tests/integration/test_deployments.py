@@ -68,7 +68,7 @@ def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
 
 def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
     """It claims around it as long as it waits, and then whatever comes, as before."""
-    monkeypatch.setattr(unhandled, "REVIEW", 0.02)
+    monkeypatch.setattr(unhandled, "REVIEW_INTERVAL", 0.02)
     app, other = two
     known = app.task(name="known")(lambda: None)
     strange = other.task(name="strange")(lambda: None)

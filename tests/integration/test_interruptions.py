@@ -83,5 +83,5 @@ def test_exit_timer_uses_sleep_patched_after_import(monkeypatch: pytest.MonkeyPa
         patch.setattr("time.sleep", slept.append)
         patch.setattr(os, "_exit", codes.append)
         process_exit._leave(0.0, 3)
-    assert {0.0, process_exit.LAST_WORD} <= set(slept)
+    assert {0.0, process_exit.TERMINATE_DELAY} <= set(slept)
     assert codes == [3]

@@ -27,7 +27,7 @@ from taskmq.state import Progress
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
 from taskmq.worker.pools.processes import protocol
-from taskmq.worker.pools.processes.app_loader import Home
+from taskmq.worker.pools.processes.app_loader import AppLocation
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.worker import Worker
@@ -216,7 +216,7 @@ def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> 
     call = one.tasks.call.using(partition="api")
     one.app.enqueue_many([call.message(number, number == 0) for number in range(3)])
     claimed = one.app.store.reserve(Reserve(queues=("default",), limit=3, worker="w")).deliveries
-    home = Home(("tests.integration.crew", "app"), [])
+    home = AppLocation(("tests.integration.crew", "app"), [])
     child = Process(protocol.frame(protocol.Hello(sys.path, sys.argv, home, logging.WARNING, "w")))
     heard: list[Any] = []
 

@@ -119,8 +119,8 @@ def test_an_ordered_partition_keeps_its_order_over_retries(url: str) -> None:
 
 def test_an_idle_worker_is_woken_by_an_event(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that waits starts a new task although it would not look by itself for a long time."""
-    monkeypatch.setattr("taskmq.transport.redis.wakeup.LONGEST", 10 * PATIENCE)
-    monkeypatch.setattr("taskmq.worker.waiter.LONGEST_WAIT", 10 * PATIENCE)
+    monkeypatch.setattr("taskmq.transport.redis.wakeup.POLL_INTERVAL", 10 * PATIENCE)
+    monkeypatch.setattr("taskmq.worker.waiter.MAX_WAIT", 10 * PATIENCE)
     started = threading.Event()
     with App(url) as app:
 

@@ -121,7 +121,7 @@ def test_a_queue_waits_while_its_slot_moves(
     six: RedisCluster, tmp_path: Path, lua: str, share: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Half or all of its keys are at the other node already: nothing is done before the slot is there, too."""
-    monkeypatch.setattr("taskmq.transport.redis.client.cluster.PATIENCE", 1.0)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 1.0)
     store = open_store(six.url(f"{tmp_path.name}:", lua=lua))
     for _ in range(3):
         store.publish(Publish(messages=[_message()]))

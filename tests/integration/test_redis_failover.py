@@ -101,7 +101,7 @@ def test_workers_publishers_and_results_survive_a_failover(pair: Pair, lua: str)
 @both_modes
 def test_replicated_writes_survive_primary_failure(pair: Pair, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """With min_replicas=1, which never calls done what no replica has."""
-    monkeypatch.setattr("taskmq.transport.redis.transport.RESTART", 0.3)
+    monkeypatch.setattr("taskmq.transport.redis.transport.RESTART_TIMEOUT", 0.3)
     store = open_store(f"unix://{pair.front.path}?lua={lua}&min_replicas=1")
     sent = publish(store, 3)
     (held,) = store.reserve(CLAIM).deliveries

@@ -71,7 +71,7 @@ def test_too_many_matching_queues_logs_warning(
     app: App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A worker whose patterns cover more queues than one worker should take says so once."""
-    monkeypatch.setattr(subscription, "MANY", 2)
+    monkeypatch.setattr(subscription, "QUEUE_WARNING_THRESHOLD", 2)
     app.store.configure_queues({name: QueueConfig() for name in "abc"})
     with caplog.at_level(logging.WARNING), app.worker(queues="*") as worker:
         assert worker.drain(30)

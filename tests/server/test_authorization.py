@@ -381,7 +381,7 @@ def test_workflow_starts_while_protocol_workers_are_connected(world: World) -> N
 
 @pytest.fixture
 def short_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(auth, "REMEMBERED", 0.0)
+    monkeypatch.setattr(auth, "CACHE_SECONDS", 0.0)
 
 
 @pytest.mark.usefixtures("short_cache")
@@ -399,7 +399,7 @@ def test_long_polls_end_when_the_token_loses_the_queue(world: World, revoke: boo
     node, hub = world.server.application.node, world.server.application.hub
     with ThreadPoolExecutor(len(polls)) as pool:
         waiting = [pool.submit(world.send, token, *poll) for poll in polls]
-        until(lambda: task_id in node.changes._waiting and node.claims._hoping and hub.connections)
+        until(lambda: task_id in node.changes._waiting and node.claims._waiters and hub.connections)
         world.change(token, None if revoke else [Grant(scope, [world.own_id]) for scope in QUEUE_SCOPES])
         assert [poll.result().status_code for poll in waiting] == [401 if revoke else 403] * len(polls)
 

@@ -48,8 +48,8 @@ def test_environments_share_connections_and_nothing_else(kind: str, tmp_path: Pa
 
 def test_sweep_finds_due_work_among_many_environments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A delayed task and a schedule's tick run in environments whose turn never comes."""
-    monkeypatch.setattr(node, "IN_TURN", 0)
-    monkeypatch.setattr(driver, "MOST_LISTENERS", 0)
+    monkeypatch.setattr(node, "SWEEP_BATCH", 0)
+    monkeypatch.setattr(driver, "MAX_LISTENERS", 0)
     with running(tmp_path) as own:
         places = [own.tenant(f"e{number}") for number in range(3)]
         late = places[0].submit("a", delay_ms=50, expires_ms=100)

@@ -71,7 +71,7 @@ def test_work_of_one_node_wakes_the_workers_of_another(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also who has begun to wait while others did, for another queue. Nobody looks again by himself within a minute."""
-    monkeypatch.setattr(listener, "LONGEST_WAIT", 60.0)
+    monkeypatch.setattr(listener, "WAIT_TIMEOUT", 60.0)
     where: dict[str, Any] = {"database_url": database(kind, tmp_path), "claim_cycle_ms": 60_000}
     with running(tmp_path, node="n1", **where) as one, running(tmp_path, node="n2", **where) as two:
         one.http.post("/v1/queues", json={"name": "later"})

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from taskmq.server.bulk_throttle import BULK, Precedence
+from taskmq.server.bulk_throttle import BULK, BulkThrottle
 from tests.server.kit import Running, Socket, token
 
 
@@ -32,7 +32,7 @@ class HeldLoop(asyncio.SelectorEventLoop):
 
 def begins(*calls: Call) -> list[int | None]:
     """When each call begins."""
-    precedence, loop = Precedence(), HeldLoop()
+    precedence, loop = BulkThrottle(), HeldLoop()
     began: list[int | None] = [None] * len(calls)
 
     async def make(index: int, call: Call) -> None:
@@ -98,8 +98,8 @@ def test_tasks_with_timeout_are_not_throttled(alone: Running, monkeypatch: pytes
     with Socket(alone) as worker:
         worker.hello(capacity=2 * BULK)
         limited, others = ([token(task) for task in worker.claim(BULK)] for _ in range(2))
-        monkeypatch.setattr("taskmq.server.bulk_throttle.LONGEST", 60.0)
-        monkeypatch.setattr(Precedence, "_admit", lambda self: self._lines and waits.set())
+        monkeypatch.setattr("taskmq.server.bulk_throttle.MAX_WAIT", 60.0)
+        monkeypatch.setattr(BulkThrottle, "_admit", lambda self: self._lines and waits.set())
         assert worker.ask("start", items=limited)["type"] == "started"
         worker.ref += 1
         worker.say(type="start", ref=worker.ref, items=others)

@@ -23,7 +23,7 @@ from taskmq.errors import ConfigError
 from taskmq.server.database import migrations, tables
 from taskmq.server.push import connections as lines
 from taskmq.server.push import manager, pusher
-from taskmq.server.push.allowlist import SETTING, Hosts
+from taskmq.server.push.allowlist import SETTING, Allowlist
 from taskmq.server.push.responses import retry_after
 from tests.server.kit import Running, running
 from tests.server.places import database
@@ -40,8 +40,8 @@ ONCE = {"backoff": "fixed", "base_ms": 0, "jitter": False}
 def quick() -> Iterator[None]:
     """Servers look for new targets, and for other nodes' ends, often."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(manager, "LOOK", 0.02)
-        patch.setattr(manager, "RENEW", 0.1)
+        patch.setattr(manager, "POLL_INTERVAL", 0.02)
+        patch.setattr(manager, "RENEW_INTERVAL", 0.1)
         yield
 
 
@@ -233,8 +233,8 @@ def test_ordering_and_concurrency_limit_are_enforced(own: Running) -> None:
 
 def test_idle_connections_are_closed(own: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """The server closes them: a target may keep its side open for ever."""
-    monkeypatch.setattr(pusher, "AGAIN", 0.05)
-    monkeypatch.setattr(lines, "FRESH", 0.1)
+    monkeypatch.setattr(pusher, "RETRY_INTERVAL", 0.05)
+    monkeypatch.setattr(lines, "IDLE_TIMEOUT", 0.1)
     with receiving() as receiver:
         push(own, receiver.url)
         own.submit("a")
@@ -246,7 +246,7 @@ def test_a_connection_to_the_former_url_is_not_used_again() -> None:
     """One that was busy while the URL was changed takes no further task to the old place."""
 
     async def move(url: str) -> None:
-        connections = lines.Lines(Hosts(HOSTS), f"{url}/old")
+        connections = lines.TargetPool(Allowlist(HOSTS), f"{url}/old")
         for _ in range(2):
             line = await connections.take()
             connections.url = f"{url}/new"
@@ -289,7 +289,7 @@ def test_allowlist_permits_private_addresses_only_if_listed(
     listed: str, url: str, address: str, permitted: bool
 ) -> None:
     """A name alone only public addresses, however they are written; private ones where they are listed."""
-    hosts = Hosts([listed])
+    hosts = Allowlist([listed])
     assert hosts.permits(hosts.place(url), ip_address(address)) is permitted
 
 
@@ -297,7 +297,7 @@ def test_allowlist_permits_private_addresses_only_if_listed(
 def test_invalid_allowlist_entry_is_rejected(listed: str) -> None:
     """The server does not start with it, and the message names it and shows what entries look like."""
     with pytest.raises(ConfigError, match=re.escape(f"{SETTING}: '{listed}' is not a host like hooks.example.com")):
-        Hosts([listed])
+        Allowlist([listed])
 
 
 def test_no_host_is_listed_by_default(alone: Running) -> None:
@@ -340,7 +340,7 @@ def test_host_resolving_to_forbidden_address_is_rejected(own: Running, monkeypat
         own.submit("a")
         assert meant.hear().headers["host"] == f"hooks.test:{meant.port}"
         leads[0] = "127.0.0.2"
-        monkeypatch.setattr("taskmq.server.push.connections.FRESH", 0.0)
+        monkeypatch.setattr("taskmq.server.push.connections.IDLE_TIMEOUT", 0.0)
         task = own.submit("b")
         until(lambda: "trouble" in own.http.get(path_of(own)).json()["data"])
         told = own.http.get(path_of(own)).json()["data"]["trouble"]["error"]

@@ -124,7 +124,7 @@ def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
     with place.database.write() as connection:
         connections.leave(connection, inside[0])
     assert [come(new_id()), come(new_id())] == [None, (7, 7)]
-    later = now + connections.COUNTED
+    later = now + connections.STALE_AFTER
     with place.database.write() as connection:
         connections.seen(connection, inside[1:4], later)
         assert connections.count(connection, place.application_id, later) == 3

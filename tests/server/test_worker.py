@@ -44,8 +44,8 @@ def test_a_worker_goes_on_after_a_graceful_restart_of_its_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It connects to the new server at the same address and runs the next task."""
-    monkeypatch.setattr(links, "FIRST_PAUSE", 0.1)
-    monkeypatch.setattr(links, "LONGEST_PAUSE", 0.1)
+    monkeypatch.setattr(links, "INITIAL_BACKOFF", 0.1)
+    monkeypatch.setattr(links, "MAX_BACKOFF", 0.1)
     with running(tmp_path) as first, working(first, a=lambda _: 1, b=lambda _: 2) as (api, worker):
         assert ended(api, "a").state == "SUCCEEDED"
         first.drain(0.1)

@@ -387,7 +387,7 @@ def test_a_token_may_come_with_hello(server: Running) -> None:
 
 def test_drained_worker_is_disconnected(worker: Socket, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection is closed as if the worker had left."""
-    monkeypatch.setattr(hub, "DRAINED_LINGERS", 0.1)
+    monkeypatch.setattr(hub, "DRAINED_TIMEOUT", 0.1)
     assert worker.ask("drain")["type"] == "draining"
     assert worker.closed() == (1000, "DRAINED")
 

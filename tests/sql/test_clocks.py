@@ -131,7 +131,7 @@ def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
     connect = engine._readers._connect
     monkeypatch.setattr(engine._readers, "_connect", lambda: (time.sleep(1), connect())[1])
     engine._readers.clear()
-    late = ServerClock(engine._tell_time)
+    late = ServerClock(engine._read_server_clock)
     assert abs(late.now() - time.monotonic_ns() // 1000 - right) < SECOND // 4
 
 

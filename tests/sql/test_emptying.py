@@ -30,8 +30,8 @@ def _states(store: Store) -> dict[str, list[TaskState]]:
 @pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
 def test_purge_cancels_all_waiting_tasks(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In line, behind a running head, parked, delayed or to be tried again; what runs goes on, and so do others."""
-    monkeypatch.setattr(purge, "MOST", 2)
-    monkeypatch.setattr(purge, "LINES", 1)
+    monkeypatch.setattr(purge, "MAX_TASKS", 2)
+    monkeypatch.setattr(purge, "PARTITIONS_PER_QUERY", 1)
     clock = FakeClock()
     store = STORES[name](clock, tmp_path)
     publish_all(store, message())

@@ -67,7 +67,7 @@ def test_a_step_is_counted_though_its_stage_was_just_forgotten(
 
     def then_forget(path: FastPath, items: Sequence[Settlement], wanted: Reserve | None) -> bool:
         fit = fits(path, items, wanted)
-        workflows._seen.clear()
+        workflows._stage_cache.clear()
         return fit
 
     monkeypatch.setattr(FastPath, "fits", then_forget)

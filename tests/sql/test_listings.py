@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq.state import TaskState
-from taskmq.transport.base import MOST_COUNTED, MOST_LOOKED_AT, Find, Line, Store, Wait
+from taskmq.transport.base import MAX_COUNTED, MAX_SCANNED, Find, Line, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import DUE, FAILED, READY, SUCCEEDED
 from tests.sql.help import message, publish_all
@@ -23,7 +23,7 @@ from tests.support.sql_fill import Server, SqliteFile
 MANY, PARTITIONS = 20_000, 5_000
 LINES, LATER, OTHERS = 1_000_000, 2_000_000, 3_000_000
 """Where the numbers of what stands in line, of what is due and of what has a partition begin."""
-LOOK = 2 * MOST_LOOKED_AT
+LOOK = 2 * MAX_SCANNED
 """What a look of 5,000 records reads at most, for it reads in pieces."""
 FAR = 7_000_000_000_000_000
 
@@ -145,7 +145,7 @@ def _stats(store: Store) -> None:
         (lambda store: store.partitions("q", limit=50, after="!5"), 1000),
         (lambda store: store.partitions("q", limit=50, stopped=True), 1000),
         (_turns, 1000),
-        (_stats, MOST_COUNTED + 1000),
+        (_stats, MAX_COUNTED + 1000),
         (lambda store: store.find(Find(queue="q", handler="nobody", look=1000)), LOOK),
         (lambda store: store.find(Find(queue="q", states=[TaskState.FAILED], look=100)), 1000),
     ],

@@ -256,7 +256,7 @@ def test_servers_find_few_and_many_queues_with_work(name: str, tmp_path: Path) -
 
 def test_mariadb_housekeeping_rotates_through_queues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each round looks after the next queues, and after the last come the first again."""
-    monkeypatch.setattr(due, "ROUND", 2)
+    monkeypatch.setattr(due, "QUEUES_PER_ROUND", 2)
     clock = FakeClock()
     with closing(STORES["mariadb"](clock, tmp_path)) as store:
         publish_all(store, *map(message, "abc"))
@@ -269,7 +269,7 @@ def test_mariadb_housekeeping_rotates_through_queues(tmp_path: Path, monkeypatch
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_claims_scan_few_of_many_busy_queues(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Twenty claims read fewer tasks than eight looks at the head of each queue would."""
-    monkeypatch.setattr(queue_ranking, "LIFE", 3600)
+    monkeypatch.setattr(queue_ranking, "REFRESH_INTERVAL", 3600)
     server = shared(kind).server
     place = new_place(server)
     queues = fill_queues(server, place, "busy", QUEUES, 2)

@@ -15,7 +15,7 @@ from taskmq.state import TaskState
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql.migrate import MARIADB, MYSQL
-from taskmq.transport.sql.statements.queue_ranking import Crowd
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.places import KINDS, database, shape
 from tests.server.test_command_line import server
 from tests.sql.help import acknowledge, claim
@@ -57,10 +57,10 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return url
 
 
-@pytest.mark.parametrize("many", [1, Crowd.many])
+@pytest.mark.parametrize("many", [1, QueueRanker.many])
 def test_tasks_in_released_database_are_processed(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a migration: each task once, in its order, also by a claim from many queues; what had ended is known."""
-    monkeypatch.setattr(Crowd, "many", many)
+    monkeypatch.setattr(QueueRanker, "many", many)
     with closing(open_store(released)) as store:
         assert [info.state for info in store.get([DONE, DEAD]) if info] == [TaskState.SUCCEEDED, TaskState.FAILED]
         store.maintain(Maintain())

@@ -22,7 +22,7 @@ from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.networked import shortlist
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements import queue_ranking
-from taskmq.transport.sql.statements.queue_ranking import PAGE, Crowd
+from taskmq.transport.sql.statements.queue_ranking import PAGE, QueueRanker
 from tests.sizes import size
 from tests.sql.sides import shared
 
@@ -94,17 +94,17 @@ class Twins:
 
 @pytest.fixture(params=["postgresql", "mariadb"])
 def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Twins]:
-    look = Crowd.look
+    look = QueueRanker.look
 
     def counted(*args: Any, **more: Any) -> Any:
         made.full_looks += 1
         return look(*args, **more)
 
-    monkeypatch.setattr(Crowd, "look", counted)
-    monkeypatch.setattr(queue_ranking, "LIFE", 3600)
-    monkeypatch.setattr(shortlist, "FEWEST", 0)
-    monkeypatch.setattr(shortlist, "REST", 0)
-    monkeypatch.setattr(many_queues, "SPARE", 0)
+    monkeypatch.setattr(QueueRanker, "look", counted)
+    monkeypatch.setattr(queue_ranking, "REFRESH_INTERVAL", 3600)
+    monkeypatch.setattr(shortlist, "MIN_QUEUES", 0)
+    monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 0)
+    monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
     with closing(Twins(request.param, str(tmp_path))) as made:
         yield made
 
@@ -168,8 +168,8 @@ def test_a_parked_task_is_found_behind_new_limits(twins: Twins) -> None:
 
 def test_failing_shortlist_is_suspended(twins: Twins, monkeypatch: pytest.MonkeyPatch) -> None:
     """While too much is due in a stranger's queue, claims look at all queues; some claims after that they stop."""
-    monkeypatch.setattr(shortlist, "REST", 3)
-    monkeypatch.setattr(shortlist, "DUE_AT_ONCE", 1)
+    monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 3)
+    monkeypatch.setattr(shortlist, "MAX_DUE", 1)
     twins.publish(task("unserved", run_after=Moment(SECOND, relative=True)))
     twins.clock.advance(1)
     twins.begin()

@@ -159,7 +159,7 @@ def test_host_ignoring_new_connections_is_abandoned() -> None:
 
 def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is asked again and again whether it takes newcomers, and nobody goes elsewhere."""
-    monkeypatch.setattr(pipeline, "HUSH", 0.1)
+    monkeypatch.setattr(pipeline, "PROBE_INTERVAL", 0.1)
     side = shared("postgresql")
     with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
         url = _url(side, side.place(), first.port, second.port, read_timeout="60", listen="off")

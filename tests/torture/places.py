@@ -20,7 +20,7 @@ from typing import Any
 from redis.crc import key_slot
 
 from taskmq.client import Client
-from taskmq.transport.amqp.inspect import OLD
+from taskmq.transport.amqp.inspect import MIN_RECOMMENDED_VERSION
 from tests.support.guarded import GuardedProcess, freeze
 from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.support.rabbitmq_server import Alarm, RabbitServer
@@ -214,7 +214,7 @@ def rabbitmq_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
             stack.callback(nodes[-1].stop)
         url = nodes[-1].url(heartbeat="5", state=f"sqlite:///{folder}/state.db")
         version = tuple(map(int, nodes[0].control("version").split(".")[:2]))
-        yield Place(url, nodes=nodes, delays=version >= OLD)
+        yield Place(url, nodes=nodes, delays=version >= MIN_RECOMMENDED_VERSION)
 
 
 def _announced(node: Node) -> Proxy:

@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.worker.backoff import Outage, Trouble, pause
+from taskmq.worker.backoff import Outage, SharedFailures, pause
 
 
 def test_delay_doubles_up_to_maximum_with_jitter() -> None:
@@ -37,7 +37,7 @@ def test_permanent_error_logs_separate_warning(caplog: pytest.LogCaptureFixture)
 def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """Two parts meet one fault with words of their own, and it is said once; so is the next fault, and one end."""
     caplog.set_level(logging.INFO, "taskmq.worker")
-    trouble = Trouble()
+    trouble = SharedFailures()
     fetch, waiter = (Outage(what, 0.05, 2.0, trouble) for what in ("fetch", "waiter"))
     for reason in ("password", "right"):
         for _ in range(2):
@@ -82,5 +82,5 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
 )
 def test_errors_differing_in_server_detail_are_logged_once(words: str) -> None:
     """Errors that differ only in what they quote of the server are one piece of news."""
-    trouble = Trouble()
+    trouble = SharedFailures()
     assert [trouble.begins("fetch", ConfigError(words.format(name))) for name in ("queues", "locks")] == [True, False]

@@ -164,7 +164,7 @@ def test_integrity_check_is_time_limited(
     connection.execute(
         "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x+1 FROM n LIMIT 20000) INSERT INTO t SELECT x FROM n"
     )
-    monkeypatch.setattr(checkup, "PATIENCE", -1.0)
+    monkeypatch.setattr(checkup, "SCAN_TIMEOUT", -1.0)
     assert list(checkup.integrity(str(tmp_path / "q.db"), connection)) == []
     assert connection.execute("SELECT count(*) FROM t").fetchone() == (20000,)
 

@@ -15,7 +15,7 @@ import pytest
 from taskmq import App, Config, Context, Dead, Defer, Retry, RetryLater, Task, current, outcome
 from taskmq._utils.envelope import decode
 from taskmq.message import Delivery, Message
-from taskmq.worker.blocking_guard import Waits
+from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.executor import Executor
 
 NOW = 1_800_000_000_000_000
@@ -53,7 +53,7 @@ def app() -> Iterator[App]:
 @pytest.fixture
 def executor(app: App) -> Iterator[Executor]:
     loop = Loop()
-    yield Executor(app, loop, Random(1), host=Waits("w1", (), loop))
+    yield Executor(app, loop, Random(1), host=BlockingGuard("w1", (), loop))
     loop.close()
 
 

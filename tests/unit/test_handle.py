@@ -88,7 +88,7 @@ def test_result_without_timeout_waits_until_finished(clock: FakeTime) -> None:
     script = Script(*[TaskState.RUNNING] * 3, TaskState.SUCCEEDED, result=7)
     script.clock = clock
     assert Handle(script, ID, "q", duplicate=False).result() == 7  # type: ignore[arg-type]
-    assert script.watched == [handle.WATCH] * 3
+    assert script.watched == [handle.MAX_WATCH_SECONDS] * 3
 
 
 def test_finished_result_returns_immediately(clock: FakeTime) -> None:
@@ -102,7 +102,7 @@ def test_result_raises_after_timeout(clock: FakeTime) -> None:
     script.clock = clock
     with pytest.raises(ResultTimeout, match="within 7s"):
         Handle(script, ID, "q", duplicate=False).result(timeout="7s")  # type: ignore[arg-type]
-    assert script.watched == [handle.WATCH, 7 - handle.WATCH]
+    assert script.watched == [handle.MAX_WATCH_SECONDS, 7 - handle.MAX_WATCH_SECONDS]
 
 
 @pytest.mark.parametrize("scheme", ["memory", "sqlite"])
@@ -110,7 +110,7 @@ def test_store_wakes_result_waiter(scheme: str, tmp_path: Path) -> None:
     """A result that comes while it is waited for ends the wait, although one watch would be as long as the test."""
     url = "memory://" if scheme == "memory" else f"sqlite:///{tmp_path}/q.db"
     with App(url) as app, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(handle, "WATCH", 200.0)
+        patch.setattr(handle, "MAX_WATCH_SECONDS", 200.0)
         waited = app.ref("elsewhere").enqueue()
         watching, results = threading.Event(), []
         watch = app.store.watch
@@ -181,7 +181,7 @@ def test_prolonged_outage_raises_store_error(clock: FakeTime, error: Exception, 
     """An outage is raised after ten seconds, any other error of the store at once."""
     with pytest.raises(type(error)):
         scripted(error).result()
-    assert clock.now == pytest.approx(waited, abs=handle.LONGEST_PAUSE)
+    assert clock.now == pytest.approx(waited, abs=handle.MAX_POLL_INTERVAL)
 
 
 def test_outage_timeout_resets_after_recovery(clock: FakeTime) -> None:

@@ -13,13 +13,13 @@ from taskmq.worker.executor import Executor
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.pools.processes.pool import ProcessesPool
 from taskmq.worker.pools.processes.protocol import Hello
-from taskmq.worker.progress import News
+from taskmq.worker.progress import ProgressBuffer
 
 
 @pytest.fixture
 def pool() -> Iterator[ProcessesPool]:
     """A pool of processes before its thread starts: the test listens in its place."""
-    unused = cast(Executor, None), lambda: Hello([], [], "", 0, ""), cast(News, None)
+    unused = cast(Executor, None), lambda: Hello([], [], "", 0, ""), cast(ProgressBuffer, None)
     it = ProcessesPool(LocalQueue(1), *unused, max_tasks=None, max_memory=None)
     it._pipe = os.pipe()
     for end in it._pipe:

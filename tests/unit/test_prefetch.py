@@ -9,7 +9,7 @@ from taskmq.worker import prefetch
 
 def test_nothing_is_prefetched_before_a_run_time_is_known() -> None:
     """A worker that knows no run time yet holds no more than it can run."""
-    assert prefetch.most_in_hand(8, None, None, None) == 8
+    assert prefetch.max_in_flight(8, None, None, None) == 8
 
 
 @pytest.mark.parametrize(
@@ -18,23 +18,23 @@ def test_nothing_is_prefetched_before_a_run_time_is_known() -> None:
 )
 def test_prefetch_is_half_of_what_the_pool_may_hold(run_time: float, held: int) -> None:
     """Each of eight threads holds as many whole tasks as it starts in 10 ms; never more than 256 in all."""
-    assert prefetch.most_in_hand(8, None, run_time, None) == 8 + held
+    assert prefetch.max_in_flight(8, None, run_time, None) == 8 + held
 
 
 def test_long_running_tasks_stop_the_prefetch_although_recent_ones_were_short() -> None:
     """The forecast believes the tasks that run now more than the ones that ran before."""
-    assert prefetch.most_in_hand(8, None, 0.0001, 1.0) == 8
+    assert prefetch.max_in_flight(8, None, 0.0001, 1.0) == 8
 
 
 def test_prefetch_stops_after_release() -> None:
     """A forecast that has just been proved wrong is not used again."""
-    assert prefetch.most_in_hand(8, None, 0.0001, None, distrust=True) == 8
+    assert prefetch.max_in_flight(8, None, 0.0001, None, distrust=True) == 8
 
 
 @pytest.mark.parametrize("distrust", [False, True])
 def test_a_fixed_prefetch_is_that_number_whatever_happens(distrust: bool) -> None:
     """prefetch=N holds N beyond the running ones, for tasks of any length."""
-    assert prefetch.most_in_hand(4, 16, 60.0, 60.0, distrust) == 20
+    assert prefetch.max_in_flight(4, 16, 60.0, 60.0, distrust) == 20
 
 
 def test_claim_size_excludes_in_flight_tasks() -> None:

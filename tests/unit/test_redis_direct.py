@@ -62,7 +62,7 @@ def test_a_connection_is_used_for_a_minute_at_most(monkeypatch: pytest.MonkeyPat
     opened.put(connection)
     assert opened.take() is connection
     opened.put(connection)
-    monkeypatch.setattr("taskmq.transport.redis.client.connection.LIFE", 0.0)
+    monkeypatch.setattr("taskmq.transport.redis.client.connection.MAX_CONNECTION_AGE", 0.0)
     assert opened.take() is not connection
     opened.close()
 

@@ -72,7 +72,7 @@ def test_drained_queues_are_not_scanned(store: RedisTransport) -> None:
 
 def test_housekeeping_rotates_through_large_queue_set(store: RedisTransport, monkeypatch: pytest.MonkeyPatch) -> None:
     """A round looks after some of them, again where a batch was not all, and the next ones follow until all had it."""
-    monkeypatch.setattr(transport, "ROUND", 4)
+    monkeypatch.setattr(transport, "QUEUES_PER_ROUND", 4)
     late = [
         Message(id=new_id(), queue=f"q{i % 8}", handler="h", body=b"{}", expires=Moment(1, relative=True))
         for i in range(10)

@@ -17,7 +17,7 @@ from tests.support.servers import redis_server
 @pytest.mark.parametrize("choosy", [False, True])
 def test_only_filtering_worker_peeks_before_claim(monkeypatch: pytest.MonkeyPatch, choosy: bool) -> None:
     """A token ends the wait of a worker that has rested at once, unless the task may be one that it leaves."""
-    monkeypatch.setattr(wakeup, "RESTED", -1.0)
+    monkeypatch.setattr(wakeup, "IDLE_BEFORE_DIRECT_CLAIM", -1.0)
     store = open_url(redis_server().url(f"{secrets.token_hex(4)}:"))
     looks: list[None] = []
 

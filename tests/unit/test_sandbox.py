@@ -205,7 +205,7 @@ def test_context_variables_of_the_test_are_not_seen(app: App) -> None:
 
 def test_endless_task_chain_raises(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """A handler that always enqueues itself gives an error, and no test that never ends."""
-    monkeypatch.setattr(inline, "MOST", 20)
+    monkeypatch.setattr(inline, "MAX_TASKS_PER_INSTANT", 20)
 
     @app.task
     def again() -> None:

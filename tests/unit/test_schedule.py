@@ -13,9 +13,9 @@ from taskmq._utils import envelope
 from taskmq.message import Message
 from taskmq.policy.schedule import (
     DAY,
-    FORGET,
     HOUR,
     MINUTE,
+    UNDECLARED_RETENTION,
     Cron,
     Decided,
     Decision,
@@ -213,8 +213,8 @@ def test_undeclared_schedule_is_dormant() -> None:
     again = declare(kept(decided), "s", definition, at("01:30"), ())
     assert again is not None
     assert fired(look(again, at("01:30"), {definition.digest()})) == [at("01:00")]
-    assert look(kept(decided), at("01:00") + FORGET - 1).schedule is not None
-    assert look(kept(decided), at("01:00") + FORGET).schedule is None
+    assert look(kept(decided), at("01:00") + UNDECLARED_RETENTION - 1).schedule is not None
+    assert look(kept(decided), at("01:00") + UNDECLARED_RETENTION).schedule is None
 
 
 def test_dormant_schedule_is_polled_with_backoff() -> None:

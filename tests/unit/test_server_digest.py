@@ -12,7 +12,7 @@ import pytest
 from taskmq.server.errors import ApiError
 from taskmq.server.http import digest as digests
 from taskmq.server.http.digest import canonical, digest
-from taskmq.server.http.pagination import GOOD_FOR, Cursors
+from taskmq.server.http.pagination import CURSOR_LIFETIME, Cursors
 
 TASK = {"queue": "q", "handler": "h"}
 
@@ -77,9 +77,9 @@ def test_a_cursor_is_good_for_a_day() -> None:
     """It is refused later, in another environment, and with other filters."""
     cursors = Cursors(b"key")
     cursor = cursors.make("x", "env", {"a": 1}, 1000.0)
-    assert cursors.read(cursor, "env", {"a": 1}, 1000.0 + GOOD_FOR) == "x"
+    assert cursors.read(cursor, "env", {"a": 1}, 1000.0 + CURSOR_LIFETIME) == "x"
     for environment, filters, now in (
-        ("env", {"a": 1}, 1001.0 + GOOD_FOR),
+        ("env", {"a": 1}, 1001.0 + CURSOR_LIFETIME),
         ("other", {"a": 1}, 1000.0),
         ("env", {}, 1000.0),
     ):

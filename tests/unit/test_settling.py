@@ -14,9 +14,9 @@ from taskmq.worker.counters import DEAD, FAILED, SUCCEEDED, Meter
 from taskmq.worker.failure import STOPPED, after_shutdown
 from taskmq.worker.jobs import NEVER, Job, jobs_of
 from taskmq.worker.local_queue import LocalQueue
-from taskmq.worker.outcome_buffer import YIELD, Settling
+from taskmq.worker.outcome_buffer import YIELD, OutcomeBuffer
 from taskmq.worker.stats import Stats
-from taskmq.worker.unhandled import Left
+from taskmq.worker.unhandled import UnhandledTasks
 
 _ids = count()
 SENT, RECEIVED = 100.0, 100.5
@@ -55,7 +55,7 @@ class Bench:
     def __init__(self) -> None:
         self.stats = Stats()
         self.queue = LocalQueue(1)
-        self.settling = Settling(self.queue, self.stats, Left("w", {}))
+        self.settling = OutcomeBuffer(self.queue, self.stats, UnhandledTasks("w", {}))
 
     def job(self, name: str = "", *, partition: str | None = None) -> Job:
         job = jobs_of([delivery(name=name, partition=partition)], SENT, RECEIVED)[0]

@@ -94,7 +94,7 @@ def test_idle_file_is_rarely_polled(file: File, monkeypatch: pytest.MonkeyPatch)
         return sleep(self, timeout, deaf=deaf)
 
     monkeypatch.setattr(InotifySleeper, "sleep", recorded)
-    monkeypatch.setattr(wakeup, "UNTOLD", 5.0)
+    monkeypatch.setattr(wakeup, "QUIET_POLL", 5.0)
     assert while_waiting(file, Wakeup(), lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
     assert sleeps[0] == 5.0
     assert all(time <= wakeup.POLL for time in sleeps[1:])
@@ -105,11 +105,11 @@ def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pyte
     """A commit that shows up without a word makes this wait, and all later ones, look by themselves."""
 
     def silent(self: InotifySleeper, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        self._deaf.poll(timeout * 1000)
+        self._poll_event.poll(timeout * 1000)
         return False, False
 
     monkeypatch.setattr(InotifySleeper, "sleep", silent)
-    monkeypatch.setattr(wakeup, "UNTOLD", 0.01)
+    monkeypatch.setattr(wakeup, "QUIET_POLL", 0.01)
     bell = Wakeup()
     assert while_waiting(file, bell, lambda writer: writer.execute("INSERT INTO flag VALUES(1)"))
     assert not bell._trusted
@@ -121,7 +121,7 @@ def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pyte
 def test_slow_commit_keeps_notifications_enabled(file: File, monkeypatch: pytest.MonkeyPatch) -> None:
     """A disk that takes its time between the write and the commit does not cost the kernel its trust."""
     monkeypatch.setattr(wakeup, "QUIET", 0.0)
-    monkeypatch.setattr(wakeup, "UNTOLD", 0.01)
+    monkeypatch.setattr(wakeup, "QUIET_POLL", 0.01)
     bell = Wakeup()
 
     def slow(writer: sqlite3.Connection) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.base import Transport, Wait
-from taskmq.worker.backoff import Trouble
+from taskmq.worker.backoff import SharedFailures
 from taskmq.worker.waiter import Waiter, pause_before
 from tests.support.signals import Record
 
@@ -38,7 +38,7 @@ class Site:
     def __init__(self) -> None:
         self.store = Store()
         self.wakes: Record[int] = Record()
-        self.waiter = Waiter(cast(Transport, self.store), lambda: ["q"], lambda: self.wakes.add(1), Trouble())
+        self.waiter = Waiter(cast(Transport, self.store), lambda: ["q"], lambda: self.wakes.add(1), SharedFailures())
         self.thread = threading.Thread(target=self.waiter.run)
         self.thread.start()
 

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from taskmq import App
-from taskmq.transport.base import MOST_LOOKED_AT
+from taskmq.transport.base import MAX_SCANNED
 from taskmq.transport.sql.sqlite import diagnostics
 from tests.support.servers import RedisServer
 from tests.web.shop import opened, text
@@ -20,13 +20,13 @@ def test_more_tasks_cost_no_more_commands() -> None:
     with App(server.url()) as app, redis.Redis(unix_socket_path=server.socket) as client:
         send = app.ref("send")
         for _ in range(2):
-            app.enqueue_many([send.message() for _ in range(MOST_LOOKED_AT + 1)])
+            app.enqueue_many([send.message() for _ in range(MAX_SCANNED + 1)])
             client.config_resetstat()
             with opened(app) as visitor:
                 assert visitor.get("/").status == 200
             commands.append(client.info("stats")["total_commands_processed"])
     server.stop()
-    assert commands[1] < commands[0] + MOST_LOOKED_AT / 10
+    assert commands[1] < commands[0] + MAX_SCANNED / 10
 
 
 def test_only_doctor_reads_a_whole_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

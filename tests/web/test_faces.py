@@ -19,7 +19,7 @@ from starlette.testclient import TestClient
 
 from taskmq import ConfigError
 from taskmq.web import Access, Dashboard
-from taskmq.web.auth_middleware import Door
+from taskmq.web.auth_middleware import AuthMiddleware
 from taskmq.web.http import Request, Response
 from taskmq.web.signin import Key, Passwords, Proxy, add_user
 from tests.web.shop import OWN, Visitor, fill, make_app, text
@@ -108,7 +108,7 @@ def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
     """On this machine the printed address leads in, its cookie keeps the door open, and nothing else does."""
     key = Key()
     dashboard._access = key.access
-    visitor = Visitor(Door(dashboard, key).answer)
+    visitor = Visitor(AuthMiddleware(dashboard, key).answer)
     local = {"host": "127.0.0.1:8787"}
     assert visitor.get("/", **local).status == 403
     assert visitor.get("/?key=wrong", **local).status == 403
@@ -151,7 +151,7 @@ def test_metrics_require_local_client_or_token(
 ) -> None:
     """Metrics are for programs of this machine, and for those with the token; not for whom a proxy lets through."""
     request = Request(method="GET", path="/metrics", client=client, headers=headers)
-    response = Door(dashboard, Key(), "of-metrics-0123456").answer(request)
+    response = AuthMiddleware(dashboard, Key(), "of-metrics-0123456").answer(request)
     assert (response.status == 200, b"taskmq_queue_tasks" in response.body) == (given, given)
 
 
@@ -163,7 +163,7 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     assert "horse" not in file.read_text()
     assert file.stat().st_mode & 0o077 == 0
     door = Passwords(file)
-    visitor = Visitor(Door(dashboard, door).answer)
+    visitor = Visitor(AuthMiddleware(dashboard, door).answer)
     assert "Sign in" in text(visitor.get("/queues/mail"))
     assert visitor.get("/queues/mail").status == 401
     wrong = visitor.post("/sign-in", user="kim", password="battery staple")
@@ -193,7 +193,7 @@ def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
     assert door.access(Request(method="GET", path="/", headers=said, client="10.0.0.2")) == Access("kim", act=True)
     assert door.access(Request(method="GET", path="/", headers=said, client="10.0.0.9")) is None
     assert door.access(Request(method="GET", path="/", client="10.0.0.2")) is None
-    assert Visitor(Door(dashboard, door).answer).get("/", **said).status == 403
+    assert Visitor(AuthMiddleware(dashboard, door).answer).get("/", **said).status == 403
     with pytest.raises(ConfigError, match="--proxy"):
         Proxy("x", ("proxy.example",))
 

@@ -10,7 +10,7 @@ import pytest
 
 from taskmq import Limit
 from taskmq.web import Access, Dashboard
-from taskmq.web.timeouts import Patience
+from taskmq.web.timeouts import CallTimeouts
 from tests.web.shop import Visitor, fill, make_app, text
 
 
@@ -42,7 +42,7 @@ def test_a_page_does_not_wait_for_ever(
             return real(*args)
 
         with monkeypatch.context() as patch:
-            patch.setattr("taskmq.web.timeouts.LIMIT", 0.5)
+            patch.setattr("taskmq.web.timeouts.CALL_TIMEOUT", 0.5)
             patch.setattr(app.store, verb, frozen)
             dashboard._snapshots.forget()
             page, again = visitor.get(path), visitor.get(path)
@@ -59,4 +59,4 @@ def test_a_page_does_not_wait_for_ever(
 def test_a_limited_store_keeps_its_protocols() -> None:
     """The verbs of workflows are found the way isinstance() looks for them from Python 3.12 on."""
     with make_app() as app:
-        assert callable(inspect.getattr_static(Patience().store(app.store), "stages"))
+        assert callable(inspect.getattr_static(CallTimeouts().store(app.store), "stages"))

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from itertools import chain
 
 from taskmq._diagnostics.doctor.checks import CHECKS, handlers, partitions, without_workers
-from taskmq._diagnostics.doctor.facts import Patient, read, read_facts, read_queue_facts, unusable
+from taskmq._diagnostics.doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, QuickCheckup, Store
 from taskmq.transport.reconnect import check_writable
 
 
-def examine(app: Patient, write: bool = True, quick: bool = False) -> list[Finding]:
+def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[Finding]:
     """Return all findings, errors first. A store failure is reported as a finding and not raised.
 
     ``write=False`` skips the write test. ``quick`` is for callers that poll: it skips the integrity check of a whole

@@ -16,18 +16,18 @@ from taskmq.transport.base import Finding, PartitionInfo
 from taskmq.transport.queue_config import config_drift
 
 SECOND = 1_000_000
-SKEW = 5 * SECOND
+MAX_CLOCK_SKEW = 5 * SECOND
 """The largest difference between two clocks that is not reported."""
 LONG_BLOCK = 600 * SECOND
 LONG_WAIT = 600 * SECOND
-LAG = 10 * SECOND
+MAX_MAINTENANCE_LAG = 10 * SECOND
 """How long maintenance may be overdue before it is reported. A live worker runs it once a second."""
 DEAD_LETTERS = 100
-SHORTEST_LEASE = 5.0
+MIN_SAFE_LEASE = 5.0
 """The shortest lease, in seconds, that survives a brief pause of the process or the store (defaults.md)."""
-NAMED = 5
+MAX_NAMES = 5
 """The maximum number of names in one finding."""
-_OF_SERVER = re.compile("[0-9a-f]{32}")
+_SERVER_NAMESPACE = re.compile("[0-9a-f]{32}")
 """Matches the namespaces of a server's environments."""
 
 # ── checks of the store ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -45,21 +45,21 @@ def clock(facts: Facts) -> Iterator[Finding]:
     """Compare the clocks of this machine, the workers and a publisher with the store's, and detect a clock set back."""
     fix = "synchronize it with NTP: times computed on that machine, such as run_after, are off by the same amount"
     here = facts.clock - facts.now
-    if abs(here) > SKEW:
+    if abs(here) > MAX_CLOCK_SKEW:
         yield _warning("clock", f"the clock of this machine is {_off(here)} the store's", fix)
     for worker in facts.workers:
         off = worker.clock - worker.seen_at
-        if worker.clock and abs(off) > SKEW:
+        if worker.clock and abs(off) > MAX_CLOCK_SKEW:
             yield _warning("clock", f"the clock of worker {worker.id} on {worker.host} is {_off(off)} the store's", fix)
     task = facts.newest
-    if task is not None and _published_at(task) - task.created_at > SKEW:
+    if task is not None and _published_at(task) - task.created_at > MAX_CLOCK_SKEW:
         off = _published_at(task) - task.created_at
         yield _warning("clock", f"the clock of the publisher of task {task.id} was {_off(off)} the store's", fix)
     marks = {f"worker {worker.id} was seen": worker.seen_at for worker in facts.workers}
     if task is not None:
         marks[f"task {task.id} was enqueued"] = task.created_at
     for what, when in marks.items():
-        if when - facts.now > SKEW:
+        if when - facts.now > MAX_CLOCK_SKEW:
             yield _error(
                 "clock",
                 f"{what} {_seconds(when - facts.now)} in the future: the store's clock has been set back",
@@ -85,7 +85,7 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
         if facts.serving(queue.name):
             continue
         fix = f"start one: taskmq worker module:app --queues {queue.name}"
-        if _OF_SERVER.fullmatch(facts.config.namespace):
+        if _SERVER_NAMESPACE.fullmatch(facts.config.namespace):
             fix = "connect one to the server (docs/protocol.md): a worker on the database cannot run these tasks"
         if queue.ready or queue.retrying:
             what = f"{counted(queue.ready + queue.retrying, 'task waits', 'tasks wait')} in queue {queue.name}"
@@ -187,20 +187,28 @@ def rates(facts: Facts) -> Iterator[Finding]:
 
 def housekeeping(facts: Facts) -> Iterator[Finding]:
     """Report expired leases and partition blocks that maintenance has not cleared."""
-    late = [task for task in facts.running if task.lease_until is not None and task.lease_until < facts.now - LAG]
+    late = [
+        task
+        for task in facts.running
+        if task.lease_until is not None and task.lease_until < facts.now - MAX_MAINTENANCE_LAG
+    ]
     if late:
         oldest = facts.now - min(task.lease_until or 0 for task in late)
         what = f"{counted(len(late), 'task counts', 'tasks count')} as running, e.g. {late[0].id}, "
         what += f"{_seconds(oldest)} after the lease ended"
-        yield _error("housekeeping", what, _upkeep(facts, late[0].queue))
+        yield _error("housekeeping", what, _maintenance_fix(facts, late[0].queue))
     for queue, stopped in facts.stopped.items():
-        over = [one for one in stopped if one.blocked_until is not None and one.blocked_until < facts.now - LAG]
+        over = [
+            one
+            for one in stopped
+            if one.blocked_until is not None and one.blocked_until < facts.now - MAX_MAINTENANCE_LAG
+        ]
         if over and facts.serving(queue):
             what = f"{_named(over, queue)} still blocked although the delay has passed"
-            yield _error("housekeeping", what, _upkeep(facts, queue))
+            yield _error("housekeeping", what, _maintenance_fix(facts, queue))
 
 
-def _upkeep(facts: Facts, queue: str) -> str:
+def _maintenance_fix(facts: Facts, queue: str) -> str:
     if not facts.serving(queue):
         return f"start a worker: taskmq worker module:app --queues {queue}"
     return "check the workers' logs for maintenance errors, and restart the worker that runs maintenance"
@@ -255,11 +263,11 @@ def leases(facts: Facts) -> Iterator[Finding]:
     short = {f"of queue {queue.name}": queue.config.lease_us for queue in facts.queues}
     short["of the app"] = round(facts.config.lease_s * SECOND)
     for whose, lease in short.items():
-        if lease is not None and lease < SHORTEST_LEASE * SECOND:
+        if lease is not None and lease < MIN_SAFE_LEASE * SECOND:
             yield _warning(
                 "lease",
                 f"the lease {whose} is {lease / SECOND:g} s: a worker that pauses for that long loses its tasks",
-                f"use at least {SHORTEST_LEASE:g} s; the default is 30 s",
+                f"use at least {MIN_SAFE_LEASE:g} s; the default is 30 s",
             )
 
 
@@ -285,7 +293,7 @@ def waits(facts: Facts) -> Iterator[Finding]:
         workers = {worker.id: worker.concurrency for worker in facts.serving(queue.name)}
         stuck = [task for task in facts.running if task.worker in workers and task.handler in waiting]
         if queue.ready and workers and len(stuck) >= sum(workers.values()):
-            names = ", ".join(sorted({task.handler for task in stuck})[:NAMED])
+            names = ", ".join(sorted({task.handler for task in stuck})[:MAX_NAMES])
             yield _error(
                 "waits",
                 f"{counted(queue.ready, 'task waits', 'tasks wait')} in queue {queue.name}, and every slot of its "
@@ -367,8 +375,10 @@ def _named(partitions: list[PartitionInfo], queue: str) -> str:
     """Return ``partition !a of queue q is``, or ``7 partitions (!a, !b, …) of queue q are``."""
     if len(partitions) == 1:
         return f"partition {partitions[0].code} of queue {queue} is"
-    codes = ", ".join(one.code for one in partitions[:NAMED])
-    return f"{len(partitions):,} partitions ({codes}{', …' if len(partitions) > NAMED else ''}) of queue {queue} are"
+    codes = ", ".join(one.code for one in partitions[:MAX_NAMES])
+    return (
+        f"{len(partitions):,} partitions ({codes}{', …' if len(partitions) > MAX_NAMES else ''}) of queue {queue} are"
+    )
 
 
 def _waiting(partitions: list[PartitionInfo]) -> int:

@@ -16,8 +16,8 @@ from taskmq.queue import Limit
 from taskmq.schedules import ScheduleInfo, list_schedules
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import (
-    MOST_LOOKED_AT,
-    MOST_SHOWN,
+    MAX_PAGE_SIZE,
+    MAX_SCANNED,
     Find,
     Finding,
     LimitInfo,
@@ -41,7 +41,7 @@ class Handler(Protocol):
     awaits_tasks: bool
 
 
-class Patient(Protocol):
+class ExaminedApp(Protocol):
     """The part of App that the checks use. The app may have no handlers."""
 
     @property
@@ -90,7 +90,7 @@ class Facts:
         return [worker for worker in self.workers if covers(worker.queues, queue)]
 
 
-def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = False) -> Facts:
+def read_facts(app: ExaminedApp, store: Store, found: list[Finding], quick: bool = False) -> Facts:
     """Read the snapshot. A part that cannot be read is left empty, and a finding is added to ``found``."""
     queues = read(store.stats, found)
     before = _clock()
@@ -101,7 +101,7 @@ def read_facts(app: Patient, store: Store, found: list[Finding], quick: bool = F
     def find(wanted: Find) -> list[TaskInfo]:
         return read(lambda: store.find(wanted).tasks, found) if store.capabilities.records else []
 
-    waiting = find(Find(states=[TaskState.QUEUED], limit=SAMPLE, look=MOST_LOOKED_AT))
+    waiting = find(Find(states=[TaskState.QUEUED], limit=SAMPLE, look=MAX_SCANNED))
     rated = {task.limit.key: task.limit for task in waiting if task.parked and task.limit and task.limit.rate}
     newest = find(Find(limit=1, look=SAMPLE))
     stopped = {
@@ -140,7 +140,7 @@ def read_queue_facts(store: Store) -> Facts:
         handlers={},
         queues=queues,
         workers=store.workers(),
-        stopped={name: store.partitions(name, stopped=True, limit=MOST_SHOWN) for name in holding},
+        stopped={name: store.partitions(name, stopped=True, limit=MAX_PAGE_SIZE) for name in holding},
         newest=None,
         running=[],
         rated=[],
@@ -149,7 +149,7 @@ def read_queue_facts(store: Store) -> Facts:
     )
 
 
-def _schedules(app: Patient, store: Store) -> list[ScheduleInfo]:
+def _schedules(app: ExaminedApp, store: Store) -> list[ScheduleInfo]:
     """Return the store's schedules. A store without schedule support is an error only if the app declares any."""
     try:
         return list_schedules(store)

@@ -35,9 +35,9 @@ from taskmq.transport.server_store import End, HandBack, Refusal, ServingStore, 
 
 log = logging.getLogger("taskmq.server")
 
-MOST_STEPS = 500
+MAX_STEPS = 500
 """The maximum number of steps in one batch."""
-GATHERING = 4
+GATHER_ITERATIONS = 4
 """Event loop iterations to wait, so that a claim sent right after a finish is read and joins the same batch."""
 LOST = Refusal("lost")
 
@@ -48,7 +48,7 @@ Found = tuple[Reserved, bool]
 
 
 @dataclass(slots=True, eq=False)
-class _Wish:
+class _BatchRequest:
     """A request for one session's steps, or for claims. ``done`` receives the result or the exception."""
 
     done: Callable[[Any], None]
@@ -74,8 +74,8 @@ class Exchange:
         self._application = application_id
         self._environment = environment_id
         self._steps_ended = steps_ended
-        self._waiting: deque[_Wish] = deque()
-        self._brought = 0
+        self._waiting: deque[_BatchRequest] = deque()
+        self._last_claim_size = 0
         """The number of tasks that the last claims returned, used as the estimate for the next ones."""
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -85,15 +85,15 @@ class Exchange:
         self, session_id: str, steps: Sequence[Step], done: Callable[[list[Result] | Exception], None], *, urgent: bool
     ) -> None:
         """Submit a session's steps. ``done`` receives the results, the store's exception, or TimeoutError."""
-        self._ask(_Wish(done, session_id, steps, urgent=urgent))
+        self._ask(_BatchRequest(done, session_id, steps, urgent=urgent))
         if urgent:
             self._resources.precedence.hurry(self._application, "steps")
 
     def claim(self, claims: Callable[[], Sequence[Reserve]], done: Callable[[list[Found] | Exception], None]) -> None:
         """Submit claims. ``claims`` is called to build them when the batch starts."""
-        self._ask(_Wish(done, claims=claims))
+        self._ask(_BatchRequest(done, claims=claims))
 
-    def _ask(self, request: _Wish) -> None:
+    def _ask(self, request: _BatchRequest) -> None:
         self._waiting.append(request)
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())
@@ -105,10 +105,10 @@ class Exchange:
         self._timer, waiting = None, self._waiting
         self._waiting = deque()
         for request in waiting:
-            _tell(request, TimeoutError())
+            _deliver(request, TimeoutError())
 
     async def _run(self) -> None:
-        for _ in range(GATHERING):
+        for _ in range(GATHER_ITERATIONS):
             await asyncio.sleep(0)
         while self._waiting:
             if self._timer is not None:
@@ -116,16 +116,16 @@ class Exchange:
                 self._timer = None
             requests = [self._waiting.popleft()]
             count = len(requests[0].steps)
-            while self._waiting and count + len(self._waiting[0].steps) <= MOST_STEPS:
+            while self._waiting and count + len(self._waiting[0].steps) <= MAX_STEPS:
                 requests.append(self._waiting.popleft())
                 count += len(requests[-1].steps)
             await self._together(requests)
 
-    async def _together(self, requests: Sequence[_Wish]) -> None:
+    async def _together(self, requests: Sequence[_BatchRequest]) -> None:
         store = self._resources.stores.of(self._environment)
         calls = [(request.session, request.steps) for request in requests if request.claims is None]
         claims = [(request, request.claims()) for request in requests if request.claims is not None]
-        tasks = sum(len(steps) for _, steps in calls) + (self._brought if claims else 0)
+        tasks = sum(len(steps) for _, steps in calls) + (self._last_claim_size if claims else 0)
         urgent = any(request.urgent for request in (*requests, *self._waiting))
         work = (store, calls, claims)
         try:
@@ -134,24 +134,24 @@ class Exchange:
         except (TransportError, TimeoutError, RuntimeError) as error:
             for request in requests:
                 request.given_up = True
-                _tell(request, error)
+                _deliver(request, error)
         except Exception as error:
             if len(requests) == 1:
-                _tell(requests[0], error)
+                _deliver(requests[0], error)
                 return
             for request in requests:  # retry separately, so that only the faulty request fails
                 await self._together([request])
         else:
             if claims:
-                self._brought = sum(len(got.deliveries) for answers in found for got, _ in answers)
+                self._last_claim_size = sum(len(got.deliveries) for answers in found for got, _ in answers)
             if any(isinstance(step, End) and is_step(step.task_id) for _, steps in calls for step in steps):
                 self._steps_ended(self._environment)
             answers = iter(done), iter(found)
             for request in requests:
-                _tell(request, next(answers[request.claims is not None]))
+                _deliver(request, next(answers[request.claims is not None]))
 
 
-def _tell(request: _Wish, answer: object) -> None:
+def _deliver(request: _BatchRequest, answer: object) -> None:
     try:
         request.done(answer)
     except Exception:
@@ -162,7 +162,9 @@ def _tell(request: _Wish, answer: object) -> None:
 
 
 def _exchange(
-    store: ServingStore, calls: Sequence[tuple[str, Sequence[Step]]], claims: Sequence[tuple[_Wish, Sequence[Reserve]]]
+    store: ServingStore,
+    calls: Sequence[tuple[str, Sequence[Step]]],
+    claims: Sequence[tuple[_BatchRequest, Sequence[Reserve]]],
 ) -> tuple[list[list[Result]], list[list[Found]]]:
     results, reserved = store.exchange(calls, [claim for _, wanted in claims for claim in wanted])
     pairs = [list(zip(steps, answers, strict=True)) for (_, steps), answers in zip(calls, results, strict=True)]
@@ -173,7 +175,7 @@ def _exchange(
     return done, [[_found(store, request, claim, next(got)) for claim in wanted] for request, wanted in claims]
 
 
-def _found(store: ServingStore, request: _Wish, claim: Reserve, got: Reserved) -> Found:
+def _found(store: ServingStore, request: _BatchRequest, claim: Reserve, got: Reserved) -> Found:
     """Prepare a claim's deliveries for the worker, or hand them back if the request was abandoned."""
     deliveries = got.deliveries
     emptied = len(deliveries) < claim.limit and not got.more

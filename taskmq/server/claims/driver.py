@@ -22,7 +22,17 @@ from dataclasses import dataclass, field
 from taskmq.message import Delivery
 from taskmq.server.claims.batcher import Exchange, Found, hand_back
 from taskmq.server.claims.listener import Listener
-from taskmq.server.claims.scheduler import Accepted, Answer, Cancelled, ClaimPool, Empty, Error, Lane, Release, Start
+from taskmq.server.claims.scheduler import (
+    Accepted,
+    Answer,
+    Cancelled,
+    ClaimPool,
+    Empty,
+    Error,
+    QueueSet,
+    Release,
+    Start,
+)
 from taskmq.server.resources import Resources
 from taskmq.server.settings import Settings
 from taskmq.server.task_waiters import until
@@ -30,11 +40,11 @@ from taskmq.transport.base import Reserve, Reserved
 
 log = logging.getLogger("taskmq.server")
 
-STALE = 0.02
+NOTIFICATION_LAG = 0.02
 """The number of seconds by which a listener's notification may be out of date."""
-MOST_LISTENERS = 64
+MAX_LISTENERS = 64
 """Above this number of listener threads, those of environments without waiting claims are stopped."""
-MOST_LANES = 1000
+MAX_QUEUE_SETS = 1000
 
 
 class ClaimRefused(Exception):
@@ -117,9 +127,9 @@ class Claims:
         self._timer: asyncio.TimerHandle | None = None
         self._due: dict[tuple[str, tuple[str, ...]], asyncio.TimerHandle] = {}
         self._listeners: dict[str, Listener] = {}
-        self._hoping: dict[Lane, set[asyncio.Event]] = {}
+        self._waiters: dict[QueueSet, set[asyncio.Event]] = {}
         """The events of callers that wait for notifications without a claim."""
-        self._looked: dict[Lane, float] = {}
+        self._last_query_at: dict[QueueSet, float] = {}
         """When the last query for each queue set ended."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -159,11 +169,11 @@ class Claims:
         for queue in queues:
             self.pool.wake(time.monotonic(), environment, queue, sure=sure)
         if sure:
-            self._tell(environment, queues)
+            self._notify_waiters(environment, queues)
         self._poll()
 
-    def _tell(self, environment: str, queues: Collection[str]) -> None:
-        for (own, watched), events in self._hoping.items():
+    def _notify_waiters(self, environment: str, queues: Collection[str]) -> None:
+        for (own, watched), events in self._waiters.items():
             if own == environment and not set(watched).isdisjoint(queues):
                 for event in events:
                     event.set()
@@ -172,14 +182,14 @@ class Claims:
     def hoping(self, environment: str, queues: Iterable[str]) -> Iterator[asyncio.Event]:
         """Yield an event that is set whenever tasks may be claimable in these queues."""
         event, lane = asyncio.Event(), (environment, tuple(sorted(queues)))
-        self._hoping.setdefault(lane, set()).add(event)
+        self._waiters.setdefault(lane, set()).add(event)
         self._listen()
         try:
             yield event
         finally:
-            self._hoping[lane].discard(event)
-            if not self._hoping[lane]:
-                del self._hoping[lane]
+            self._waiters[lane].discard(event)
+            if not self._waiters[lane]:
+                del self._waiters[lane]
 
     def arrived(self, environment: str, queue: str, handlers: Collection[tuple[str, str]] = ()) -> None:
         """Report new tasks for these handlers (empty: any) in a queue. Safe to call from any thread."""
@@ -189,7 +199,7 @@ class Claims:
 
     def _arrived(self, environment: str, queue: str, handlers: Collection[tuple[str, str]]) -> None:
         self.pool.wake(time.monotonic(), environment, queue, handlers)
-        self._tell(environment, (queue,))
+        self._notify_waiters(environment, (queue,))
         self._poll()
 
     def wake_all(self, environment: str, *, sure: bool = True) -> None:
@@ -274,7 +284,7 @@ class Claims:
 
         def wishes() -> list[Reserve]:
             together.extend(self.pool.company(request))
-            return [self._wish(self._claims[each]) for each in together]
+            return [self._reserve_params(self._claims[each]) for each in together]
 
         first = self._claims[request]
         exchange = self.exchange(first.application, first.environment)
@@ -292,9 +302,9 @@ class Claims:
             for request, (found, emptied) in zip(together, answer, strict=True):
                 self._answered(now, request, found, emptied)
             self._expect(lane, answer[-1][0])
-        if len(self._looked) > MOST_LANES:
-            self._looked.clear()
-        self._looked[lane] = now
+        if len(self._last_query_at) > MAX_QUEUE_SETS:
+            self._last_query_at.clear()
+        self._last_query_at[lane] = now
         self._poll()
 
     def _failed(self, now: float, request: int, error: Exception) -> None:
@@ -313,7 +323,7 @@ class Claims:
         if not self.pool.knows(request):
             self._claims.pop(request, None)
 
-    def _wish(self, claim: Claim) -> Reserve:
+    def _reserve_params(self, claim: Claim) -> Reserve:
         takes_all, pairs = isinstance(claim.capabilities, AllBut), tuple(sorted(claim.capabilities))
         return Reserve(
             queues=claim.queues,
@@ -327,7 +337,7 @@ class Claims:
             reservation=claim.lease is None,
         )
 
-    def _expect(self, lane: Lane, found: Reserved) -> None:
+    def _expect(self, lane: QueueSet, found: Reserved) -> None:
         """Schedule a wake-up for the next due time that the store reported."""
         if found.next_due is None:
             return
@@ -370,17 +380,17 @@ class Claims:
     def _listen(self) -> None:
         """Make the listener threads watch exactly the queues that have parked claims or waiters."""
         wanted: dict[str, set[str]] = {}
-        for environment, queues in {*self.pool.hopeful(), *self._hoping}:
+        for environment, queues in {*self.pool.hopeful(), *self._waiters}:
             wanted.setdefault(environment, set()).update(queues)
-        if len(self._listeners) > MOST_LISTENERS:
+        if len(self._listeners) > MAX_LISTENERS:
             for environment in self._listeners.keys() - wanted.keys():
                 self._listeners.pop(environment).stop()
         for environment in wanted.keys() - self._listeners.keys():
-            self._hear(environment)
+            self._start_listener(environment)
         for environment, listener in self._listeners.items():
             listener.listen(wanted.get(environment, ()))
 
-    def _hear(self, environment: str) -> None:
+    def _start_listener(self, environment: str) -> None:
         assert self._loop is not None
         loop = self._loop
 
@@ -392,6 +402,6 @@ class Claims:
 
     def _heard(self, environment: str, looked: float) -> None:
         """Handle a listener's notification that tasks may be available."""
-        for lane in {*self.pool.hopeful(), *self._hoping}:
-            if lane[0] == environment and self._looked.get(lane, 0.0) < looked - STALE:
+        for lane in {*self.pool.hopeful(), *self._waiters}:
+            if lane[0] == environment and self._last_query_at.get(lane, 0.0) < looked - NOTIFICATION_LAG:
                 self.wake(environment, *lane[1])

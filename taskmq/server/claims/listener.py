@@ -17,11 +17,11 @@ from taskmq.transport.server_store import ServingStore
 
 log = logging.getLogger("taskmq.server")
 
-LONGEST_WAIT = 1.0
+WAIT_TIMEOUT = 1.0
 """The timeout of one wait, in seconds."""
-FIRST_PAUSE, QUIETEST = 0.01, 1.0
+MIN_BACKOFF, MAX_BACKOFF = 0.01, 1.0
 """The minimum and maximum delay between notifications that have no effect, in seconds."""
-QUICK = 0.05
+IMMEDIATE_RETURN = 0.05
 """A wait that returns within this many seconds found a task that was already there."""
 
 
@@ -61,17 +61,17 @@ class Listener:
             queues, began = self._queues, time.monotonic()
             self._waited_for = frozenset(queues)
             if not queues:
-                pause = FIRST_PAUSE
+                pause = MIN_BACKOFF
                 continue
             try:
-                found = self._store().wait(Wait(queues=queues, timeout=LONGEST_WAIT))
+                found = self._store().wait(Wait(queues=queues, timeout=WAIT_TIMEOUT))
             except (TaskMQError, RuntimeError) as error:  # the store is unreachable, or closed during shutdown
                 log.debug("listening: %s", error)
-                pause = QUIETEST
+                pause = MAX_BACKOFF
                 continue
             now = time.monotonic()
             if found:
                 self._heard(now)
-                pause = min(QUIETEST, max(FIRST_PAUSE, pause * 2)) if now - began < QUICK else FIRST_PAUSE
+                pause = min(MAX_BACKOFF, max(MIN_BACKOFF, pause * 2)) if now - began < IMMEDIATE_RETURN else MIN_BACKOFF
             else:
                 pause = 0.0

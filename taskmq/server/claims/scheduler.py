@@ -48,9 +48,9 @@ EPSILON = 1e-9
 """The rounding tolerance at a cycle boundary, in seconds."""
 
 
-Lane = tuple[str, tuple[str, ...]]
+QueueSet = tuple[str, tuple[str, ...]]
 """A queue set: the namespace and the sorted queues that a claim names."""
-Key = tuple[Lane, frozenset[Hashable], bool]
+Key = tuple[QueueSet, frozenset[Hashable], bool]
 """The cache key of an empty result: queue set, exact capabilities, and support for resource keys."""
 
 READY: Final = "ready"
@@ -73,7 +73,7 @@ class _Request:
     orphan: bool = False
 
     @property
-    def lane(self) -> Lane:
+    def lane(self) -> QueueSet:
         return self.key[0]
 
 
@@ -106,7 +106,7 @@ class ClaimPool:
     closing: bool = False
     _requests: dict[int, _Request] = field(default_factory=dict)
     """All requests by id, in order of arrival. Each is also in the index for its state."""
-    _line: dict[str, dict[Lane, list[_Request]]] = field(default_factory=dict)
+    _line: dict[str, dict[QueueSet, list[_Request]]] = field(default_factory=dict)
     """READY requests by application and queue set, in order of arrival."""
     _parked: dict[int, _Request] = field(default_factory=dict)
     _flying: dict[int, _Request] = field(default_factory=dict)
@@ -118,7 +118,7 @@ class ClaimPool:
     """The current request of each connection, excluding orphans."""
     _empties: OrderedDict[Key, float] = field(default_factory=OrderedDict)
     """The expiry time of each cached empty result."""
-    _rings: OrderedDict[str, OrderedDict[Lane, None]] = field(default_factory=OrderedDict)
+    _rings: OrderedDict[str, OrderedDict[QueueSet, None]] = field(default_factory=OrderedDict)
     """Applications in round-robin order, each with its queue sets in round-robin order."""
     _used: dict[Hashable, int] = field(default_factory=dict)
     """The number of queries that each connection was charged for in this cycle."""
@@ -214,7 +214,7 @@ class ClaimPool:
             self._remember_empty(request.key, now)
         if count:
             if id in self._flying:
-                self._give_back(request.conn)
+                self._refund(request.conn)
             self._drop(request)
             return [Answer(id, count)]
         if self.closing:
@@ -304,7 +304,7 @@ class ClaimPool:
         lanes = {request.lane for request in self._requests.values()} | {key[0] for key in self._empties}
         return {queue for own, queues in lanes if own == ns for queue in queues}
 
-    def hopeful(self) -> set[Lane]:
+    def hopeful(self) -> set[QueueSet]:
         """Return the queue sets that have parked requests and no running query."""
         return {request.lane for request in self._parked.values()} - {r.lane for r in self._flying.values()}
 
@@ -415,7 +415,7 @@ class ClaimPool:
         waiting = [(app, ready) for app, ready in self._line.items() if app not in busy]
         return any(next(self._eligible(app, ready), None) is not None for app, ready in waiting)
 
-    def _eligible(self, app: str, ready: dict[Lane, list[_Request]]) -> Iterator[_Request]:
+    def _eligible(self, app: str, ready: dict[QueueSet, list[_Request]]) -> Iterator[_Request]:
         """Yield the application's requests that may start, in rotation order of queue sets, then by arrival."""
         ring = self._rings[app]
         for lane in list(ring):
@@ -431,7 +431,7 @@ class ClaimPool:
         ns, queues = request.lane
         return not self.every and any(self._news.get((ns, queue), 0) > followed for queue in queues)
 
-    def _give_back(self, conn: Hashable) -> None:
+    def _refund(self, conn: Hashable) -> None:
         """Refund the connection's last query, because it returned tasks and more may be available."""
         used = self._used.get(conn, 0)
         if self.every or not used:

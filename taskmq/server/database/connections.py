@@ -13,9 +13,9 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 
 from taskmq.server.database.tables import connections, quotas
 
-COUNTED = 20_000_000
+STALE_AFTER = 20_000_000
 """Microseconds after its last update for which a connection counts."""
-KEPT = 3_600_000_000
+ROW_RETENTION = 3_600_000_000
 """Microseconds after which a stale row is deleted. Until then, an update makes it count again."""
 
 
@@ -34,7 +34,7 @@ def take(connection: Connection, application_id: str, connection_id: str, now: i
         current = count(connection, application_id, now)
         if current >= most:
             return Full(most, current)
-    old = (connections.c.application_id == application_id, connections.c.seen_at < now - KEPT)
+    old = (connections.c.application_id == application_id, connections.c.seen_at < now - ROW_RETENTION)
     connection.execute(delete(connections).where(*old))
     row = {"connection_id": connection_id, "application_id": application_id, "seen_at": now}
     connection.execute(insert(connections).values(row))
@@ -53,5 +53,5 @@ def seen(connection: Connection, connection_ids: Collection[str], now: int) -> N
 
 def count(connection: Connection, application_id: str, now: int) -> int:
     """Return the number of an application's open connections."""
-    where = (connections.c.application_id == application_id, connections.c.seen_at > now - COUNTED)
+    where = (connections.c.application_id == application_id, connections.c.seen_at > now - STALE_AFTER)
     return int(connection.execute(select(func.count()).select_from(connections).where(*where)).scalar_one())

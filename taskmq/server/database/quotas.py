@@ -61,7 +61,7 @@ def usage(database: Database, store: ServingStore, application_id: str) -> Usage
     )
 
 
-def are_kept(connection: Connection) -> bool:
+def has_tables(connection: Connection) -> bool:
     """Return whether the database has the quota tables."""
     found = inspect(connection)
     return found.has_table(quotas.name) and found.has_table(connections.name)
@@ -72,7 +72,7 @@ def read(connection: Connection, application_id: str, *, lock: bool = False) -> 
 
     ``lock`` locks the rows until the transaction ends. Raises ConfigError if the database has no quota tables.
     """
-    if not are_kept(connection):
+    if not has_tables(connection):
         raise ConfigError("the database has no tables for quotas yet: run taskmq migrate up")
     query = select(quotas).where(quotas.c.application_id == application_id).order_by(quotas.c.name)
     rows = connection.execute(query.with_for_update() if lock else query).all()

@@ -28,15 +28,15 @@ DEFAULTS: Mapping[str, Any] = {
 RETRY_DEFAULTS: Mapping[str, Any] = {"backoff": "exponential", "base_ms": 1000, "cap_ms": 300_000, "jitter": True}
 _TIMES = frozenset({"available_at", "expires_at", "deadline"})
 
-_slowly = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode
-_quickly = msgspec.json.Encoder(order="sorted").encode
+_encode_with_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode
+_encode_with_msgspec = msgspec.json.Encoder(order="sorted").encode
 _MAY_BE_A_FLOAT = re.compile(rb"[0-9][.eE]")
 
 
 def _encode(value: Any) -> bytes:
     """Encode JSON with sorted keys and Python's float format. The faster msgspec is used if there are no floats."""
-    data = _quickly(value)
-    return _slowly(value).encode() if _MAY_BE_A_FLOAT.search(data) else data
+    data = _encode_with_msgspec(value)
+    return _encode_with_json(value).encode() if _MAY_BE_A_FLOAT.search(data) else data
 
 
 def canonical(fields: Mapping[str, Any]) -> bytes:

@@ -41,9 +41,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 log = logging.getLogger("taskmq.server")
 
-DROPPING, MOST_DROPPED = 2.0, 4 * MAX_BATCH_BODY
+DISCARD_SECONDS, MAX_DISCARDED_BYTES = 2.0, 4 * MAX_BATCH_BODY
 """Maximum seconds and bytes for discarding the rest of an oversized body after the response."""
-SLOWEST_BODY = 500
+MIN_BODY_RATE = 500
 """Minimum upload rate of a body in bytes per second, after an initial allowance of ``body_idle``."""
 SLOW_REQUEST = 0.5
 """Seconds of waiting after which a request's token is checked again."""
@@ -301,7 +301,7 @@ class Endpoint:
             raise too_large("body", most)
         chunks, size, began = [], 0, time.monotonic()
         while True:
-            left = began + settings.body_idle + size / SLOWEST_BODY - time.monotonic()
+            left = began + settings.body_idle + size / MIN_BODY_RATE - time.monotonic()
             try:
                 message = await asyncio.wait_for(receive(), min(settings.body_idle, max(0.01, left)))
             except TimeoutError:
@@ -410,12 +410,12 @@ async def respond(
     await send({"type": "http.response.body", "body": b"" if head else body[start:], "more_body": rest is not None})
     if rest is not None:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(_drop(rest), DROPPING)
+            await asyncio.wait_for(_drop(rest), DISCARD_SECONDS)
         await send({"type": "http.response.body", "body": b""})
 
 
 async def _drop(receive: Receive) -> None:
-    left = MOST_DROPPED
+    left = MAX_DISCARDED_BYTES
     while left > 0 and (message := await receive()).get("more_body"):
         left -= len(message.get("body", b""))
 

@@ -17,7 +17,7 @@ import msgspec
 
 from taskmq.server.errors import invalid
 
-GOOD_FOR = 24 * 3600
+CURSOR_LIFETIME = 24 * 3600
 """Lifetime of a cursor in seconds."""
 DEFAULT_LIMIT, MAX_LIMIT = 100, 1000
 _SIGNATURE = 16
@@ -55,7 +55,7 @@ class Cursors:
             raise invalid("the cursor was not issued by this server", "query.cursor") from None
         if decoded.bound != _bound(environment, filters):
             raise invalid("the cursor belongs to a list with other filters", "query.cursor")
-        if now - decoded.issued > GOOD_FOR:
+        if now - decoded.issued > CURSOR_LIFETIME:
             raise invalid("the cursor is older than a day", "query.cursor")
         return decoded.after
 

@@ -23,7 +23,7 @@ HEADER_SECONDS = 10.0
 """Timeout for receiving the head of a request."""
 STALL_SECONDS = 30.0
 """How long a peer may read nothing of a response."""
-GOODBYE_SECONDS = 0.5
+TLS_SHUTDOWN_SECONDS = 0.5
 """How long the peer of an idle connection has to complete the TLS shutdown when the server stops."""
 PINGS_A_SECOND = 10
 
@@ -48,15 +48,15 @@ class HttpProtocol(HttpToolsProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the connection's timers."""
-        self._head_is_there()
-        self._flows()
+        self._cancel_head_timeout()
+        self._cancel_stall()
         super().connection_lost(exc)
 
     def shutdown(self) -> None:
         """Close the connection. A client's pooled connection is not read, so it never completes the TLS shutdown."""
         super().shutdown()
         if self.scheme == "https" and self.transport.is_closing() and self._stall is None:
-            self._stall = self.loop.call_later(GOODBYE_SECONDS, self.transport.abort)
+            self._stall = self.loop.call_later(TLS_SHUTDOWN_SECONDS, self.transport.abort)
 
     def data_received(self, data: bytes) -> None:
         """Parse data, and reject a head that is too large."""
@@ -82,7 +82,7 @@ class HttpProtocol(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         """Cancel the head timeout. The body has its own timeout."""
         self._head = -1
-        self._head_is_there()
+        self._cancel_head_timeout()
         super().on_headers_complete()
 
     def on_message_complete(self) -> None:
@@ -93,12 +93,12 @@ class HttpProtocol(HttpToolsProtocol):
     def pause_writing(self) -> None:
         """Start the stall timeout, because the peer is not reading fast enough."""
         super().pause_writing()
-        self._flows()
+        self._cancel_stall()
         self._stall = self.loop.call_later(STALL_SECONDS, self.transport.abort)
 
     def resume_writing(self) -> None:
         """Cancel the stall timeout."""
-        self._flows()
+        self._cancel_stall()
         super().resume_writing()
 
     def send_400_response(self, msg: str) -> None:
@@ -106,7 +106,7 @@ class HttpProtocol(HttpToolsProtocol):
         if not self.transport.is_closing():
             super().send_400_response(msg)
 
-    def _flows(self) -> None:
+    def _cancel_stall(self) -> None:
         if self._stall is not None:
             self._stall.cancel()
             self._stall = None
@@ -114,7 +114,7 @@ class HttpProtocol(HttpToolsProtocol):
     def _await_head(self) -> None:
         self._deadline = self.loop.call_later(HEADER_SECONDS, self._too_slow)
 
-    def _head_is_there(self) -> None:
+    def _cancel_head_timeout(self) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None

@@ -28,7 +28,7 @@ EXTRAS = "http"
 """The envelope header that holds, as JSON, the API fields for which the store has no column."""
 UNBOUNDED = 1_000_000
 """The concurrency limit for a resource key without one: the largest allowed value."""
-_TWINS = (("available_at", "delay_ms"), ("expires_at", "expires_ms"), ("deadline", "deadline_ms"))
+_TIME_FIELDS = (("available_at", "delay_ms"), ("expires_at", "expires_ms"), ("deadline", "deadline_ms"))
 
 
 @dataclass(slots=True)
@@ -47,7 +47,7 @@ def prepare(
     body: Submit, fields: Mapping[str, Any], queue: QueueRecord, key: str, now: int, max_payload: int
 ) -> Prepared:
     """Convert a submission to a message, or raise ApiError. ``now`` is the store's time."""
-    available_at, expires, deadline = (_moment(body, time, duration, now) for time, duration in _TWINS)
+    available_at, expires, deadline = (_moment(body, time, duration, now) for time, duration in _TIME_FIELDS)
     if available_at is not None and available_at - now > TEN_YEARS_MS * 1000:
         raise invalid("more than ten years from now", "available_at")
     headers = extra_headers(body, expires_at=_text(expires), deadline=_text(deadline))
@@ -116,9 +116,9 @@ def accepted(prepared: Prepared, created_at: int, aging_us: int) -> TaskInfo:
     )
 
 
-def check_twins(body: Submit) -> None:
+def check_submission(body: Submit) -> None:
     """Reject a time that is given in both absolute and relative form, then apply ``check_fields``."""
-    for time, duration in _TWINS:
+    for time, duration in _TIME_FIELDS:
         if getattr(body, time) is not UNSET and getattr(body, duration) is not UNSET:
             raise invalid(f"{time} and {duration} are mutually exclusive: give one of them", duration)
     check_fields(body)

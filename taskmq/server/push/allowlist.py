@@ -23,7 +23,7 @@ from taskmq.errors import ConfigError
 
 PORTS = {"https": 443, "http": 80}
 SETTING = "TASKMQ_PUSH_HOSTS"
-RESOLVING = 5.0
+RESOLVE_TIMEOUT = 5.0
 _URL = re.compile(r"https?://[!-~]+\Z")
 _HOST = re.compile(
     r"(?:(https?)://)?(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9*._-]+)(?::([0-9]{1,5}|\*))?(?:=([0-9A-Fa-f:./]+))?\Z"
@@ -35,7 +35,7 @@ _NAT64 = IPv6Network("64:ff9b::/96")
 Address = IPv4Address | IPv6Address
 
 
-class Refused(Exception):
+class PushRejected(Exception):
     """The server does not push to this URL."""
 
 
@@ -48,7 +48,7 @@ class Host(NamedTuple):
     within: IPv4Network | IPv6Network | None
 
 
-class Place(NamedTuple):
+class PushUrl(NamedTuple):
     """A parsed URL. ``path`` is the request target, including the query."""
 
     scheme: str
@@ -83,13 +83,13 @@ def read_host(text: str) -> Host:
         raise ConfigError(f"{SETTING}: {short(text)} is not a host like {hint}") from None
 
 
-def _place(parts: SplitResult) -> Place:
+def _place(parts: SplitResult) -> PushUrl:
     """Convert a split URL. Raises ValueError if it is not a valid push URL."""
     if parts.scheme not in PORTS or not parts.hostname or "@" in parts.netloc or parts.fragment:
         raise ValueError
     port = PORTS[parts.scheme] if parts.port is None else parts.port
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    return Place(parts.scheme, parts.hostname.removesuffix("."), port, path)
+    return PushUrl(parts.scheme, parts.hostname.removesuffix("."), port, path)
 
 
 def _literal(name: str) -> IPv4Network | IPv6Network | None:
@@ -99,7 +99,7 @@ def _literal(name: str) -> IPv4Network | IPv6Network | None:
         return None
 
 
-def meant(address: Address) -> Address:
+def effective_address(address: Address) -> Address:
     """Return the IPv4 address that a mapped or NAT64 address wraps, or else the address itself."""
     if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64):
         return IPv4Address(int(address) & 0xFFFFFFFF)
@@ -115,13 +115,13 @@ def is_public(address: Address) -> bool:
     return address.is_global and not address.is_multicast
 
 
-class Hosts:
+class Allowlist:
     """The operator's allowlist."""
 
     def __init__(self, listed: Iterable[str]) -> None:
         self._hosts = [read_host(text) for text in listed]
 
-    def place(self, url: str) -> Place:
+    def place(self, url: str) -> PushUrl:
         """Parse a URL. Raises PushRejected if it is invalid or its host is not listed."""
         try:
             if not _URL.match(url):
@@ -129,33 +129,33 @@ class Hosts:
             place = _place(urlsplit(url))
         except ValueError:
             hint = "https://hooks.example.com/path, in ASCII, without a user or a fragment"
-            raise Refused(f"{short(origin_of(url))} is not a URL like {hint}") from None
+            raise PushRejected(f"{short(origin_of(url))} is not a URL like {hint}") from None
         if not self._listed(place):
-            raise Refused(f"{place} is not listed: ask the server's operator to add it to {SETTING}")
+            raise PushRejected(f"{place} is not listed: ask the server's operator to add it to {SETTING}")
         return place
 
-    def _listed(self, place: Place) -> list[Host]:
+    def _listed(self, place: PushUrl) -> list[Host]:
         same = [host for host in self._hosts if host.scheme == place.scheme and host.port in (None, place.port)]
         return [host for host in same if covers([host.name], place.name)]
 
-    def permits(self, place: Place, address: Address) -> bool:
+    def permits(self, place: PushUrl, address: Address) -> bool:
         """Return whether a connection for this URL may use this address."""
-        address = meant(address)
+        address = effective_address(address)
         return any(
             is_public(address) if host.within is None else address in host.within for host in self._listed(place)
         )
 
-    async def addresses(self, place: Place) -> list[str]:
+    async def addresses(self, place: PushUrl) -> list[str]:
         """Resolve a URL's host and return the permitted addresses. Raises PushRejected if there are none."""
         try:
-            async with asyncio.timeout(RESOLVING):
+            async with asyncio.timeout(RESOLVE_TIMEOUT):
                 found = await asyncio.get_running_loop().getaddrinfo(place.name, place.port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError, TimeoutError) as error:
             hint = getattr(error, "strerror", None) or type(error).__name__
-            raise Refused(f"cannot resolve {place.name}: {hint}") from None
+            raise PushRejected(f"cannot resolve {place.name}: {hint}") from None
         texts = [str(address[0]) for *_, address in found]
         permitted = [text for text in texts if self.permits(place, ip_address(text))]
         if not permitted:
             hint = f"list it as {place.scheme}://{place.host}={texts[0]} in {SETTING} to allow it"
-            raise Refused(f"{place.name} resolves to {texts[0]}, which is not public: {hint}")
+            raise PushRejected(f"{place.name} resolves to {texts[0]}, which is not public: {hint}")
         return permitted

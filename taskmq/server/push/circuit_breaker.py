@@ -12,17 +12,17 @@ from __future__ import annotations
 
 import time
 
-IN_A_ROW = 5
+FAILURE_THRESHOLD = 5
 """The number of consecutive attempts without a response from the target itself that starts a pause."""
-LONGEST = 60.0
+MAX_BACKOFF = 60.0
 
 
-class Rest:
+class CircuitBreaker:
     """The backoff state of one target, on the monotonic clock."""
 
     def __init__(self) -> None:
-        self._suspicions = 0
-        self._rests = 0
+        self._failures = 0
+        self._pauses = 0
         self._until = 0.0
 
     def left(self) -> float:
@@ -32,23 +32,23 @@ class Rest:
     @property
     def trying(self) -> bool:
         """Whether the target has not responded since it was last considered down."""
-        return self._rests > 0
+        return self._pauses > 0
 
     def well(self) -> None:
         """Record a response from the target, which resets the backoff."""
-        self._suspicions = self._rests = 0
+        self._failures = self._pauses = 0
 
     def suspect(self) -> bool:
         """Record an attempt without a response from the target, and return whether that started a pause."""
-        self._suspicions += 1
-        return (self._suspicions >= IN_A_ROW or self.trying) and self.down()
+        self._failures += 1
+        return (self._failures >= FAILURE_THRESHOLD or self.trying) and self.down()
 
     def down(self) -> bool:
         """Start a delay twice as long as the previous one. Return False if a delay is already running."""
         if self.left():
             return False
-        self._rests += 1
-        self.asked(min(LONGEST, 2.0 ** (self._rests - 1)))
+        self._pauses += 1
+        self.asked(min(MAX_BACKOFF, 2.0 ** (self._pauses - 1)))
         return True
 
     def asked(self, seconds: float) -> None:

@@ -15,11 +15,11 @@ from typing import NamedTuple
 import h11
 
 from taskmq import __version__
-from taskmq.server.push.allowlist import Hosts, Place
+from taskmq.server.push.allowlist import Allowlist, PushUrl
 
-CONNECTING = 5.0
+CONNECT_TIMEOUT = 5.0
 """Seconds for connecting, including TLS. A reservation lasts twice as long."""
-FRESH = 4.0
+IDLE_TIMEOUT = 4.0
 """Seconds for which an idle connection is reused. Many servers close idle connections after five."""
 
 
@@ -35,10 +35,10 @@ class NoAnswer(Exception):
     """The connection closed before a response, or the response was not valid HTTP."""
 
 
-class Line:
+class TargetConnection:
     """One HTTP connection to a target."""
 
-    def __init__(self, place: Place, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, place: PushUrl, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.place = place
         self._reader = reader
         self._writer = writer
@@ -55,11 +55,11 @@ class Line:
         with suppress(OSError):  # a target that rejects the body may respond before reading all of it
             await self._writer.drain()
         try:
-            return await self._hear(most)
+            return await self._read_response(most)
         except (OSError, h11.RemoteProtocolError) as error:
             raise NoAnswer(f"the connection ended without an answer: {str(error) or type(error).__name__}") from None
 
-    async def _hear(self, most: int) -> Answer:
+    async def _read_response(self, most: int) -> Answer:
         status, headers, body = 0, dict[str, str](), bytearray()
         while True:
             event = self._http.next_event()
@@ -87,7 +87,7 @@ class Line:
 
     def fresh(self) -> bool:
         """Return whether the target has probably kept the connection open."""
-        return time.monotonic() - self.idle_since < FRESH and not self._reader.at_eof()
+        return time.monotonic() - self.idle_since < IDLE_TIMEOUT and not self._reader.at_eof()
 
     def close(self) -> None:
         """Close the connection immediately."""
@@ -100,15 +100,15 @@ def trust() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
-class Lines:
+class TargetPool:
     """The connection pool of one target."""
 
-    def __init__(self, hosts: Hosts, url: str) -> None:
+    def __init__(self, hosts: Allowlist, url: str) -> None:
         self._hosts = hosts
         self.url = url
-        self._idle: list[Line] = []
+        self._idle: list[TargetConnection] = []
 
-    async def take(self, *, new: bool = False) -> Line:
+    async def take(self, *, new: bool = False) -> TargetConnection:
         """Return an open connection. Raises PushRejected, OSError or TimeoutError."""
         place = self._hosts.place(self.url)
         while self._idle and not new:
@@ -117,18 +117,18 @@ class Lines:
                 return line
             line.close()
         addresses = await self._hosts.addresses(place)
-        async with asyncio.timeout(CONNECTING):
+        async with asyncio.timeout(CONNECT_TIMEOUT):
             return await self._connect(place, addresses)
 
-    async def _connect(self, place: Place, addresses: list[str]) -> Line:
+    async def _connect(self, place: PushUrl, addresses: list[str]) -> TargetConnection:
         tls = {"ssl": trust(), "server_hostname": place.name} if place.scheme == "https" else {}
         for address in addresses[:-1]:
             with suppress(OSError, TimeoutError):
-                async with asyncio.timeout(CONNECTING / len(addresses)):
-                    return Line(place, *await asyncio.open_connection(address, place.port, **tls))  # type: ignore[arg-type]
-        return Line(place, *await asyncio.open_connection(addresses[-1], place.port, **tls))  # type: ignore[arg-type]
+                async with asyncio.timeout(CONNECT_TIMEOUT / len(addresses)):
+                    return TargetConnection(place, *await asyncio.open_connection(address, place.port, **tls))  # type: ignore[arg-type]
+        return TargetConnection(place, *await asyncio.open_connection(addresses[-1], place.port, **tls))  # type: ignore[arg-type]
 
-    def give_back(self, line: Line) -> None:
+    def give_back(self, line: TargetConnection) -> None:
         """Return a connection to the pool after its response, or close it if it cannot be reused."""
         if line.again():
             self._idle.append(line)

@@ -17,20 +17,20 @@ from taskmq.errors import TaskMQError
 from taskmq.server.claims.listener import Listener
 from taskmq.server.database import push_targets
 from taskmq.server.database.push_targets import Owned, Target
-from taskmq.server.push.allowlist import Hosts
-from taskmq.server.push.connections import Lines
+from taskmq.server.push.allowlist import Allowlist
+from taskmq.server.push.connections import TargetPool
 from taskmq.server.push.pusher import Pusher, Share
 from taskmq.server.workers.hub import Hub
 
 log = logging.getLogger("taskmq.server")
 
-LOOK = 1.0
+POLL_INTERVAL = 1.0
 """Seconds between reads of the list of targets."""
 LOCK = "push"
 LEASE = 6_000_000
 """Microseconds for which a node holds an environment's targets without renewing."""
-RENEW = 2.0
-FORGOTTEN = 60_000_000
+RENEW_INTERVAL = 2.0
+DELETION_DELAY = 60_000_000
 """Microseconds after a queue's deletion before its target is deleted, because the deletion may be rolled back."""
 
 Targets = dict[str, tuple[Target, Share]]
@@ -43,8 +43,8 @@ class Pushes:
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
         self._node = hub.node
-        self._hosts = Hosts(hub.node.settings.push_hosts)
-        self._places: dict[str, _Place] = {}
+        self._hosts = Allowlist(hub.node.settings.push_hosts)
+        self._places: dict[str, _EnvironmentTargets] = {}
         self._shares: dict[str, Share] = {}
         self._looking: asyncio.Task[None] | None = None
 
@@ -68,7 +68,7 @@ class Pushes:
                     share = self._shares.setdefault(application_id, Share(application_id))
                     found.setdefault(target.environment_id, {})[target.queue_id] = target, share
                 for environment_id in found.keys() - self._places.keys():
-                    self._places[environment_id] = _Place(self._hub, self._hosts, environment_id)
+                    self._places[environment_id] = _EnvironmentTargets(self._hub, self._hosts, environment_id)
                 for environment_id, place in self._places.items():
                     place.targets = found.get(environment_id, {})
                 warned = False
@@ -76,22 +76,22 @@ class Pushes:
                 if self._node.settings.push_hosts and not warned:
                     log.warning("cannot read push targets; run taskmq migrate up to create their table: %s", error)
                 warned = True
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL_INTERVAL)
 
     def _read(self) -> list[Owned]:
         with self._node.database.read() as connection:
             found = push_targets.everywhere(connection)
         for target, _, deleted_at in found:
-            if deleted_at is not None and deleted_at < time.time_ns() // 1000 - FORGOTTEN:
+            if deleted_at is not None and deleted_at < time.time_ns() // 1000 - DELETION_DELAY:
                 with self._node.database.write() as connection:
                     push_targets.remove(connection, target.queue_id)
         return [owned for owned in found if owned.deleted_at is None]
 
 
-class _Place:
+class _EnvironmentTargets:
     """The targets of one environment. This node delivers to them while it holds the environment's lease."""
 
-    def __init__(self, hub: Hub, hosts: Hosts, environment_id: str) -> None:
+    def __init__(self, hub: Hub, hosts: Allowlist, environment_id: str) -> None:
         self.targets: Targets = {}
         self._hub = hub
         self._node = hub.node
@@ -100,7 +100,7 @@ class _Place:
         self._pushers: dict[str, Pusher] = {}
         self._stopping: set[asyncio.Task[None]] = set()
         self._asked = float("-inf")
-        self._mine = False
+        self._holds_lease = False
         self._listener: Listener | None = None
         self._running = asyncio.create_task(self._run())
 
@@ -110,24 +110,24 @@ class _Place:
         if self._listener is not None:
             self._listener.stop()
         await asyncio.gather(*(pusher.stop(grace) for pusher in self._pushers.values()), *self._stopping)
-        if self._mine:
+        if self._holds_lease:
             with contextlib.suppress(TaskMQError, TimeoutError, RuntimeError):
                 await self._node.on_behalf(self._environment_id, "vital", self._unlock)
 
     async def _run(self) -> None:
         while True:
             try:
-                await self._ask()
+                await self._update_lease()
             except (TaskMQError, TimeoutError, RuntimeError) as error:
                 log.warning("push targets of %s: %s", self._environment_id, error)
-            self._agree()
-            await asyncio.sleep(LOOK)
+            self._reconcile()
+            await asyncio.sleep(POLL_INTERVAL)
 
-    async def _ask(self) -> None:
+    async def _update_lease(self) -> None:
         """Acquire or renew the lease while the environment has targets, and release it otherwise."""
-        if (self.targets or self._mine) and time.monotonic() - self._asked > RENEW:
+        if (self.targets or self._holds_lease) and time.monotonic() - self._asked > RENEW_INTERVAL:
             call = self._lock if self.targets else self._unlock
-            self._mine = await self._node.on_behalf(self._environment_id, "vital", call)
+            self._holds_lease = await self._node.on_behalf(self._environment_id, "vital", call)
             self._asked = time.monotonic()
 
     def _lock(self) -> bool:
@@ -141,9 +141,11 @@ class _Place:
     def _owner(self) -> str:
         return f"server {self._node.settings.node}"
 
-    def _agree(self) -> None:
+    def _reconcile(self) -> None:
         """Run one pusher for each target that is not paused, and stop all others."""
-        wanted = {queue_id: entry for queue_id, entry in self.targets.items() if self._mine and not entry[0].paused}
+        wanted = {
+            queue_id: entry for queue_id, entry in self.targets.items() if self._holds_lease and not entry[0].paused
+        }
         for queue_id in self._pushers.keys() - wanted.keys():
             stopping = asyncio.create_task(self._pushers.pop(queue_id).stop(self._node.settings.grace))
             self._stopping.add(stopping)
@@ -151,7 +153,7 @@ class _Place:
         for queue_id, (target, share) in wanted.items():
             known = self._pushers.get(queue_id)
             if known is None:
-                lines = Lines(self._hosts, target.settings.url)
+                lines = TargetPool(self._hosts, target.settings.url)
                 self._pushers[queue_id] = Pusher(self._hub, lines, target, share, self._listen)
             elif (known.target.settings, known.target.secrets) != (target.settings, target.secrets):
                 known.change(target)

@@ -36,29 +36,29 @@ from taskmq.server.database.push_targets import Target, Trouble
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.permissions import Identity
-from taskmq.server.push.allowlist import Refused
-from taskmq.server.push.circuit_breaker import Rest
-from taskmq.server.push.connections import Answer, Line, Lines, NoAnswer
+from taskmq.server.push.allowlist import PushRejected
+from taskmq.server.push.circuit_breaker import CircuitBreaker
+from taskmq.server.push.connections import Answer, NoAnswer, TargetConnection, TargetPool
 from taskmq.server.push.responses import Verdict, judge, no_answer
 from taskmq.server.task_waiters import wait_for
 from taskmq.server.workers import messages
 from taskmq.server.workers.claims import dispatched
 from taskmq.server.workers.hub import Hub
-from taskmq.server.workers.polling import Question
+from taskmq.server.workers.polling import RequestConnection
 from taskmq.server.workers.session import HeldTask, Session
 
 log = logging.getLogger("taskmq.server")
 
-AGAIN = 1.0
+RETRY_INTERVAL = 1.0
 """Seconds before a failed claim is retried."""
-REPEAT = 0.5
+FINISH_RETRY_INTERVAL = 0.5
 """Seconds before a failed finish is retried."""
-ENDING = 1.0
+CANCEL_TIMEOUT = 1.0
 PAUSE_DELAY = 5.0
 """Seconds without requests after a 410. By then ``Pushes`` has read the stored pause and stopped the pusher."""
 PAUSED = "the target answered 410 Gone and is paused: set it again to resume"
 _read = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_OF_WORKERS = ("payload", "handler", "epoch", "reserve_ms")
+_OMITTED_FIELDS = ("payload", "handler", "epoch", "reserve_ms")
 
 
 def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], bytes]:
@@ -66,7 +66,7 @@ def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], byt
     task = _read(dispatched(delivery, queue, 0, None))
     accepted = format_time(int(delivery.id[:12], 16) * 1000)  # a task id begins with its creation time
     event = {"type": task["handler"], "timestamp": accepted, "data": task["payload"]}
-    rest = {name: value for name, value in task.items() if name not in _OF_WORKERS}
+    rest = {name: value for name, value in task.items() if name not in _OMITTED_FIELDS}
     headers = {"content-type": "application/json", "accept": "application/json"}
     if "traceparent" in task:
         headers["traceparent"] = msgspec.json.decode(task["traceparent"])
@@ -85,7 +85,7 @@ class Share:
 class Pusher:
     """Delivers the tasks of one queue. ``idled`` is called when it starts or stops waiting for a notification."""
 
-    def __init__(self, hub: Hub, lines: Lines, target: Target, share: Share, idled: Callable[[], None]) -> None:
+    def __init__(self, hub: Hub, lines: TargetPool, target: Target, share: Share, idled: Callable[[], None]) -> None:
         self.target = target
         self.idle = False
         self.news = asyncio.Event()
@@ -94,7 +94,7 @@ class Pusher:
         self._idled = idled
         self._share = share
         self._lines = lines
-        self._rest = Rest()
+        self._breaker = CircuitBreaker()
         self._troubled = target.trouble is not None
         self._requests: set[asyncio.Task[None]] = set()
         identity = Identity("", "", share.application_id, "", "", target.environment_id, ())
@@ -113,7 +113,7 @@ class Pusher:
     def change(self, target: Target) -> None:
         """Apply a target's new settings. Running requests continue."""
         if target.settings.url != self.target.settings.url:
-            self._lines.url, self._rest = target.settings.url, Rest()
+            self._lines.url, self._breaker = target.settings.url, CircuitBreaker()
             self._lines.close()
         self.target, self._session.capacity = target, target.settings.concurrency
         self._session.freed.set()
@@ -129,19 +129,19 @@ class Pusher:
         for _ in range(2):  # a cancelled request first tries to report its outcome
             for task in ending:
                 task.cancel()
-            await asyncio.wait(ending, timeout=ENDING)
+            await asyncio.wait(ending, timeout=CANCEL_TIMEOUT)
         self._lines.close()
 
     # ── claiming ──
 
     async def _work(self) -> None:
-        await self._patiently(self._hub.employ, self._session)
+        await self._retry(self._hub.employ, self._session)
         while True:
-            while left := self._rest.left():
+            while left := self._breaker.left():
                 await wait_for(self.news, left)
-            while self._places() <= 0:
-                await wait_for(self._session.freed, AGAIN)
-            if not await self._patiently(self._claim) and not self._rest.left():
+            while self._free_slots() <= 0:
+                await wait_for(self._session.freed, RETRY_INTERVAL)
+            if not await self._retry(self._claim) and not self._breaker.left():
                 self.idle = True
                 self._idled()
                 await self.news.wait()
@@ -149,7 +149,7 @@ class Pusher:
                 self._idled()
             self.news.clear()
 
-    async def _patiently(self, ask: Callable[..., Any], *arguments: Any) -> Any:
+    async def _retry(self, ask: Callable[..., Any], *arguments: Any) -> Any:
         """Retry a call until it succeeds, and return its result."""
         while True:
             try:
@@ -158,14 +158,14 @@ class Pusher:
                 await asyncio.Event().wait()  # wait to be cancelled
             except (ApiError, ClaimRefused, TaskMQError, TimeoutError, RuntimeError) as error:
                 log.debug("push to %s: %s", self._name, error)
-            await asyncio.sleep(AGAIN)
+            await asyncio.sleep(RETRY_INTERVAL)
 
-    def _places(self) -> int:
+    def _free_slots(self) -> int:
         """Return how many more requests may start. Only one may run while the target is being probed."""
-        if self._rest.left():
+        if self._breaker.left():
             return 0
         room = min(self._session.room(), self._node.settings.push_requests - self._share.requests)
-        return min(room, 1 - len(self._session.held)) if self._rest.trying else room
+        return min(room, 1 - len(self._session.held)) if self._breaker.trying else room
 
     async def _claim(self) -> bool:
         """Claim tasks and start delivering them. Return whether there were any."""
@@ -173,7 +173,7 @@ class Pusher:
         queue = await self._node.queue(session.environment_id, queue_id=queue_id)
         claim = Claim(
             session=session.session_id, application=self._share.application_id, environment=session.environment_id,
-            queues=(queue_id,), capabilities=frozenset(), keys=True, room=self._places, waits=False, runs=False,
+            queues=(queue_id,), capabilities=frozenset(), keys=True, room=self._free_slots, waits=False, runs=False,
         )  # fmt: skip
         async with self._share.turn:
             deliveries = await self._node.claims.claim(claim)
@@ -194,12 +194,15 @@ class Pusher:
         """Periodically renew the leases of held tasks and close stale connections."""
         session, renewed = self._session, time.monotonic()
         while True:
-            await asyncio.sleep(AGAIN)
+            await asyncio.sleep(RETRY_INTERVAL)
             self._lines.tidy()
             session.seen = time.monotonic()
             items = [messages.Item(*token) for token in session.held]
             shortest = min((held.lease / 1e6 for held in session.held.values()), default=0.0)
-            if items and session.seen - renewed > min(self._node.settings.heartbeat_ms / 1000, shortest / 3) - AGAIN:
+            if (
+                items
+                and session.seen - renewed > min(self._node.settings.heartbeat_ms / 1000, shortest / 3) - RETRY_INTERVAL
+            ):
                 renewed = session.seen
                 try:
                     await self._hub.renew(session, items, {})
@@ -227,23 +230,23 @@ class Pusher:
                 await self._finish(item, no_answer(NoAnswer("the server stopped before there was an answer")).finish)
                 raise
             if url == self.target.settings.url:  # a response from the previous URL says nothing about the new one
-                await self._heed(verdict)
+                await self._apply_verdict(verdict)
             await self._finish(item, verdict.finish)
         except ApiError as error:  # the lease expires on its own, if it has not already
             log.info("push of %s: %s", delivery.id, error)
         finally:
             self._session.drop((delivery.id, delivery.epoch))
 
-    async def _connect(self) -> Line | None:
+    async def _connect(self) -> TargetConnection | None:
         """Return an open connection, or None after recording the failure."""
         try:
             return await self._lines.take()
-        except (Refused, OSError, TimeoutError) as error:
-            if self._rest.down():
-                await self._note(str(error) or "no connection in time")
+        except (PushRejected, OSError, TimeoutError) as error:
+            if self._breaker.down():
+                await self._record_status(str(error) or "no connection in time")
             return None
 
-    async def _send(self, line: Line, delivery: Delivery, queue: QueueRecord, held: HeldTask) -> Verdict:
+    async def _send(self, line: TargetConnection, delivery: Delivery, queue: QueueRecord, held: HeldTask) -> Verdict:
         """Send a started task, and wait for the response until the attempt or the target's timeout expires."""
         headers, body = message(delivery, queue)
         now = time.time_ns() // 1000
@@ -251,10 +254,10 @@ class Pusher:
         try:
             async with asyncio.timeout(min(self.target.settings.timeout_ms / 1000, held.over_at - time.monotonic())):
                 return judge(await self._post(line, headers, body))
-        except (NoAnswer, Refused, OSError, TimeoutError) as error:
+        except (NoAnswer, PushRejected, OSError, TimeoutError) as error:
             return no_answer(error)
 
-    async def _post(self, line: Line, headers: dict[str, str], body: bytes) -> Answer:
+    async def _post(self, line: TargetConnection, headers: dict[str, str], body: bytes) -> Answer:
         most = self._node.settings.max_payload
         try:
             try:
@@ -271,24 +274,24 @@ class Pusher:
         self._lines.give_back(line)
         return answer
 
-    async def _heed(self, verdict: Verdict) -> None:
+    async def _apply_verdict(self, verdict: Verdict) -> None:
         """Pause, slow down or resume requests to the target, as its response asks."""
         if verdict.gone:
-            self._rest.asked(PAUSE_DELAY)
-            await self._note(PAUSED, paused=True)
+            self._breaker.asked(PAUSE_DELAY)
+            await self._record_status(PAUSED, paused=True)
         elif verdict.throttled:
-            if self._rest.down():
-                await self._note("the target answered 429 Too Many Requests")
+            if self._breaker.down():
+                await self._record_status("the target answered 429 Too Many Requests")
         elif verdict.rest is not None:
-            self._rest.well()
-            self._rest.asked(verdict.rest)
-            await self._note("it has asked for a rest")
+            self._breaker.well()
+            self._breaker.asked(verdict.rest)
+            await self._record_status("it has asked for a rest")
         elif not verdict.down:
-            self._rest.well()
-            if self._troubled and not self._rest.left():
-                await self._note(None)
-        elif self._rest.suspect():
-            await self._note(verdict.finish["error"]["message"])
+            self._breaker.well()
+            if self._troubled and not self._breaker.left():
+                await self._record_status(None)
+        elif self._breaker.suspect():
+            await self._record_status(verdict.finish["error"]["message"])
 
     async def _finish(self, item: dict[str, Any], fields: dict[str, Any]) -> None:
         """Report the outcome, retrying until it is stored or the lease is lost."""
@@ -298,7 +301,7 @@ class Pusher:
                 return
             except ApiError as error:
                 if error.retryable:
-                    await asyncio.sleep(REPEAT)
+                    await asyncio.sleep(FINISH_RETRY_INTERVAL)
                 elif fields.get("result") is None:
                     raise
                 else:  # the result was rejected, but the task still succeeded
@@ -306,12 +309,12 @@ class Pusher:
 
     async def _say(self, kind: str, **fields: Any) -> None:
         """Send a worker protocol message. Raises ApiError."""
-        question = Question(self._hub, "", self._share.application_id, self._session)
+        question = RequestConnection(self._hub, "", self._share.application_id, self._session)
         await question.ask(messages.read({"type": kind, "ref": 1, **fields}))
 
-    async def _note(self, error: str | None, *, paused: bool = False) -> None:
+    async def _record_status(self, error: str | None, *, paused: bool = False) -> None:
         """Log and store why nothing is sent. None means that requests have resumed."""
-        left, url = self._rest.left(), self.target.settings.url
+        left, url = self._breaker.left(), self.target.settings.url
         self._troubled = error is not None
         if error is None:
             log.info("push to %s has resumed", self._name)

@@ -11,12 +11,12 @@ from taskmq.server.push.connections import Answer
 
 GONE = 410
 TOO_MANY_REQUESTS = 429
-LATER = (TOO_MANY_REQUESTS, 503)
+DEFER_STATUSES = (TOO_MANY_REQUESTS, 503)
 """With ``Retry-After``, these statuses defer the task instead of failing the attempt."""
-DOWN = (502, 503, 504)
+PROXY_ERROR_STATUSES = (502, 503, 504)
 """The statuses that a proxy returns when the target behind it is down."""
-LONGEST_REST = 3600.0
-MOST_TOLD = 500
+MAX_RETRY_AFTER = 3600.0
+MAX_ERROR_BODY = 500
 """The maximum number of characters of a response body in an error message."""
 
 
@@ -40,16 +40,19 @@ def judge(answer: Answer) -> Verdict:
     """Return the verdict for a response."""
     if 200 <= answer.status < 300:
         return Verdict({"outcome": "success", "result": _result(answer)})
-    error = {"type": f"HTTP {answer.status}", "message": (answer.body or b"").decode("utf-8", "replace")[:MOST_TOLD]}
+    error = {
+        "type": f"HTTP {answer.status}",
+        "message": (answer.body or b"").decode("utf-8", "replace")[:MAX_ERROR_BODY],
+    }
     if answer.status == GONE:
         return Verdict({"outcome": "dead", "error": error, "reason": "gone"}, gone=True)
     after = retry_after(answer.headers.get("retry-after"))
-    if after is not None and answer.status in LATER:
+    if after is not None and answer.status in DEFER_STATUSES:
         return Verdict({"outcome": "defer", "delay_ms": round(after * 1000)}, rest=after)
     if answer.status == TOO_MANY_REQUESTS:
         return Verdict({"outcome": "defer", "delay_ms": 1000}, throttled=True)
     later = {} if after is None else {"delay_ms": round(after * 1000)}
-    return Verdict({"outcome": "retry", "error": error, **later}, down=answer.status in DOWN)
+    return Verdict({"outcome": "retry", "error": error, **later}, down=answer.status in PROXY_ERROR_STATUSES)
 
 
 def no_answer(error: BaseException) -> Verdict:
@@ -73,7 +76,7 @@ def retry_after(text: str | None) -> float | None:
             seconds = email.utils.parsedate_to_datetime(text).timestamp() - time.time()
         except (ValueError, OverflowError):
             return None
-    return min(LONGEST_REST, max(1.0, seconds))
+    return min(MAX_RETRY_AFTER, max(1.0, seconds))
 
 
 def _result(answer: Answer) -> Any:

@@ -20,7 +20,7 @@ from taskmq.server.http.endpoint import Call, Reply, Route
 from taskmq.server.http.requests import DAY_MS, Id
 from taskmq.server.http.responses import Time
 from taskmq.server.http.routes.queues import MANAGE, find
-from taskmq.server.push.allowlist import Hosts, Refused
+from taskmq.server.push.allowlist import Allowlist, PushRejected
 
 
 class PushTrouble(msgspec.Struct, kw_only=True):
@@ -70,17 +70,17 @@ async def put(call: Call) -> Reply:
     """Deliver the queue's tasks to this URL from now on, and resume a paused target."""
     queue, settings = await find(call, MANAGE), call.body
     call.access.check_queue(READ, queue.queue_id)  # the target receives the queue's payloads
-    hosts = Hosts(call.node.settings.push_hosts)
+    hosts = Allowlist(call.node.settings.push_hosts)
     try:
         await hosts.addresses(hosts.place(settings.url))
-    except Refused as error:
+    except PushRejected as error:
         raise invalid(str(error), "url") from None
 
     def work() -> Reply:
         with call.node.database.write() as connection:
             secret = push_targets.put(connection, queue, settings)
             call.note(connection, "push.set", queue.queue_id, {"name": queue.name, "url": origin_of(settings.url)})
-            return _shown(push_targets.find(connection, queue.queue_id), secret)
+            return _reply(push_targets.find(connection, queue.queue_id), secret)
 
     return await _done(call, work)
 
@@ -91,7 +91,7 @@ async def get(call: Call) -> Reply:
 
     def work() -> Reply:
         with call.node.database.read() as connection:
-            return _shown(push_targets.find(connection, queue.queue_id))
+            return _reply(push_targets.find(connection, queue.queue_id))
 
     return await _done(call, work)
 
@@ -104,10 +104,10 @@ async def rotate(call: Call) -> Reply:
         with call.node.database.write() as connection:
             target = push_targets.find(connection, queue.queue_id)
             if target is None:
-                raise _none()
+                raise _no_target()
             secret = push_targets.rotate(connection, target, overlap)
             call.note(connection, "push.rotate", queue.queue_id, {"name": queue.name})
-            return _shown(push_targets.find(connection, queue.queue_id), secret)
+            return _reply(push_targets.find(connection, queue.queue_id), secret)
 
     return await _done(call, work)
 
@@ -135,13 +135,13 @@ async def _done(call: Call, work: Callable[[], Reply]) -> Reply:
         raise ApiError("FAILED_PRECONDITION", message, details={"state": "not_migrated"}) from None
 
 
-def _none() -> Exception:
+def _no_target() -> Exception:
     return not_found("the queue has no push target")
 
 
-def _shown(target: Target | None, secret: str | None = None) -> Reply:
+def _reply(target: Target | None, secret: str | None = None) -> Reply:
     if target is None:
-        raise _none()
+        raise _no_target()
     now = time.time_ns() // 1000
     shown: dict[str, Any] = {"queue_id": target.queue_id, **msgspec.structs.asdict(target.settings)}
     shown["created_at"] = format_time(target.created_at)

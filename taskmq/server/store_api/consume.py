@@ -32,13 +32,13 @@ from taskmq.server.task_waiters import wait_for
 from taskmq.server.workers.messages import MAX_CLAIM
 from taskmq.transport.base import Extend, Renewal, Renewed, Reserve, Reserved, Settle, Settlement, Wait
 
-LONGEST_WAIT = 20.0
+MAX_WAIT = 20.0
 MAX_ERROR_BYTES = 16_384
 """The maximum size of an error or a traceback. Library workers send less than this."""
 MAX_REASON_BYTES = 256
 ENCODE_ON_LOOP = 1_048_576
 """Bytes of claimed tasks up to which the response is encoded on the event loop."""
-LOOK = 1.0
+POLL_INTERVAL = 1.0
 """Seconds between polls in ``wait``, to detect changes that send no notification, such as a new queue."""
 
 _lines: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -194,7 +194,7 @@ async def wait(call: Call) -> Reply:
     """Wait until tasks may be available or the timeout expires."""
     body: store_api.Wait = call.body
     store, clock = call.node.store_of(call.identity), asyncio.get_running_loop().time
-    end = clock() + min(max(0.0, body.timeout), LONGEST_WAIT)
+    end = clock() + min(max(0.0, body.timeout), MAX_WAIT)
     while True:
         await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
@@ -204,7 +204,7 @@ async def wait(call: Call) -> Reply:
             left = end - clock()
             if found or left <= 0 or call.node.closing:
                 return answer(found)
-            await wait_for(news, min(left, LOOK))
+            await wait_for(news, min(left, POLL_INTERVAL))
 
 
 async def heartbeat(call: Call) -> Reply:

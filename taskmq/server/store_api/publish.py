@@ -46,7 +46,7 @@ def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRec
     except IdempotencyConflict as conflict:
         details = {"holders": dict(conflict.holders), "differs": list(conflict.differs)}
         raise _named(as_api_error(conflict), conflict, names, details) from None
-    _tell(call, stored, receipts)
+    _notify_claims(call, stored, receipts)
     return answer(receipts)
 
 
@@ -81,7 +81,7 @@ def _derived_id(call: Call, message: Message) -> str:
     return message.id[:17] + hmac.new(call.node.cursor_key, name.encode(), "sha256").hexdigest()[:15]
 
 
-def _tell(call: Call, stored: Sequence[Message], receipts: Iterable[Receipt]) -> None:
+def _notify_claims(call: Call, stored: Sequence[Message], receipts: Iterable[Receipt]) -> None:
     fresh = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
     for queue_id in {message.queue for message in fresh}:
         handlers = handlers_of(message for message in fresh if message.queue == queue_id)

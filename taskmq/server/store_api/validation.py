@@ -140,7 +140,7 @@ def _cursor(value: str) -> None:
 def _position(value: str, kind: type[msgspec.Struct], tie: type[Any] = int) -> None:
     """Check the cursor of a listing, whose values become SQL parameters. ``tie`` is the type of ``Moment.tie``."""
     _cursor(value)
-    left: list[Any] = [listing.place_of(value, kind)]
+    left: list[Any] = [listing.decode_cursor(value, kind)]
     while left:
         part = left.pop()
         if isinstance(part, listing.Moment) and not isinstance(part.tie, tie):
@@ -164,7 +164,7 @@ def _lookup_id(value: str) -> None:
 
 
 def _publish(body: store_api.Publish, max_payload: int) -> None:
-    _count("messages", body.messages, 1, store_api.MOST)
+    _count("messages", body.messages, 1, store_api.MAX_TASKS)
     _items("messages", _message, body.messages, max_payload)
 
 
@@ -223,7 +223,7 @@ def _envelope(body: bytes, max_payload: int, field: str) -> codec.Envelope:
 
 
 def _exchange(body: store_api.Exchange, max_payload: int) -> None:
-    _count("ended", body.ended, 0, store_api.MOST)
+    _count("ended", body.ended, 0, store_api.MAX_TASKS)
     _items("ended", _ended, body.ended, max_payload)
     if body.claim is not None:
         _claim(body.claim)
@@ -270,7 +270,7 @@ def _claim(claim: Reserve) -> None:
 
 
 def _extend(body: store_api.Extend, _: int) -> None:
-    _count("items", body.items, 1, store_api.MOST)
+    _count("items", body.items, 1, store_api.MAX_TASKS)
     for index, item in enumerate(body.items):
         if item.progress is not None:
             _at(f"items[{index}].progress", _progress, item.progress)
@@ -312,13 +312,13 @@ def _heartbeat(body: store_api.Heartbeat, _: int) -> None:
 
 
 def _tasks(body: store_api.Tasks, _: int) -> None:
-    _each("ids", _lookup_id, body.ids, store_api.MOST)
+    _each("ids", _lookup_id, body.ids, store_api.MAX_TASKS)
     _optional("queue", _name, body.queue)
 
 
 def _find(body: store_api.Search, _: int) -> None:
     wanted = body.find
-    _integer("find.limit", wanted.limit, 1, store_api.MOST)
+    _integer("find.limit", wanted.limit, 1, store_api.MAX_TASKS)
     _integer("find.look", wanted.look, 1, MAX_LOOK)
     _count("find.states", wanted.states, 0, 2 * len(TaskState))
     _optional("find.queue", _name, wanted.queue)
@@ -363,7 +363,7 @@ VALIDATORS: Mapping[str, Callable[[Any, int], None]] = {
     "extend": _extend,
     "wait": _wait,
     "heartbeat": _heartbeat,
-    "forget": _names(_worker_name, store_api.MOST),
+    "forget": _names(_worker_name, store_api.MAX_TASKS),
     "get": _tasks,
     "find": _find,
     "line": _line,

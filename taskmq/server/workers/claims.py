@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 NO_QUEUE_MS = 1000
 """Milliseconds that a worker waits before it claims again, if its patterns match no queue yet."""
-ROOM_WAIT = 1.0
+CAPACITY_WAIT = 1.0
 """Seconds that a claim waits for the worker to have free capacity; the same as for a parked claim."""
 PATTERN_COMPILE_COST = 100
 """Compiling a pattern takes about as long as matching this many names."""
@@ -51,7 +51,7 @@ async def claim_tasks(connection: Connection, session: Session, message: message
             connection.answer("empty", ref, {"reason": "no_task", "retry_after_ms": NO_QUEUE_MS})
             return
         await connection.outbound.room.wait()
-        if not await _has_room(session):
+        if not await _wait_for_capacity(session):
             connection.answer("empty", ref, {"reason": "no_capacity", "retry_after_ms": 0})
             return
         claim = Claim(
@@ -122,9 +122,9 @@ async def _queue(connection: Connection, session: Session, name: str) -> QueueRe
     return queue
 
 
-async def _has_room(session: Session) -> bool:
-    """Wait up to ``ROOM_WAIT`` seconds for the worker to have free capacity, and return whether it has."""
-    end = asyncio.get_running_loop().time() + ROOM_WAIT
+async def _wait_for_capacity(session: Session) -> bool:
+    """Wait up to ``CAPACITY_WAIT`` seconds for the worker to have free capacity, and return whether it has."""
+    end = asyncio.get_running_loop().time() + CAPACITY_WAIT
     while session.room() <= 0:
         session.freed.clear()
         left = end - asyncio.get_running_loop().time()

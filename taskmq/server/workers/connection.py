@@ -50,9 +50,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("taskmq.server")
 
 MAX_UNANSWERED = 64
-MAX_ERRORS, ERRORS_WITHIN = 10, 60.0
+MAX_ERRORS, ERROR_WINDOW = 10, 60.0
 """A connection is closed after this many invalid messages within this many seconds."""
-DRAINED_LINGERS = 30.0
+DRAINED_TIMEOUT = 30.0
 
 Reply = dict[str, Any]
 Work = Step | Reply
@@ -196,17 +196,17 @@ class Connection:
             message = await self.node.by_size(environment_id, len(data), messages.read, value)
         except (ApiError, strict_json.NotStrict) as error:
             if self.session is None and not (isinstance(value, dict) and value.get("type") == "hello"):
-                raise self._too_early(value) from None
-            self._refuse(self._ref_of(value), error)
+                raise self._hello_expected(value) from None
+            self._reject(self._ref_of(value), error)
             return
         if isinstance(message, messages.Hello):
             self.greeted = True
             await self._hello(message)
             return
         if self.session is None:
-            raise self._too_early(value)
+            raise self._hello_expected(value)
         if message.ref <= self._last_ref:
-            self._refuse(message.ref, invalid("ref must be greater than the previous ref", "ref"))
+            self._reject(message.ref, invalid("ref must be greater than the previous ref", "ref"))
             return
         self._last_ref = message.ref
         self.unanswered += 1
@@ -216,9 +216,9 @@ class Connection:
         except (ApiError, TaskMQError, TimeoutError) as error:
             self.fail(message.ref, error, message)
 
-    def _too_early(self, value: Any) -> Closed:
+    def _hello_expected(self, value: Any) -> Closed:
         """Report a message that arrived before hello, and return the exception that closes the connection."""
-        self._say_refusal(self._ref_of(value), invalid("the first message must be hello, as JSON", "type"))
+        self._send_error(self._ref_of(value), invalid("the first message must be hello, as JSON", "type"))
         return Closed(1008, "HELLO_EXPECTED")
 
     @staticmethod
@@ -226,19 +226,19 @@ class Connection:
         ref = value.get("ref") if isinstance(value, dict) else None
         return ref if type(ref) is int and 1 <= ref < 2**53 else None
 
-    def _refuse(self, ref: int | None, error: BaseException) -> None:
+    def _reject(self, ref: int | None, error: BaseException) -> None:
         """Reject an invalid message, and close the connection if there have been too many."""
         now = time.monotonic()
         self._errors.append(now)
-        while self._errors[0] < now - ERRORS_WITHIN:
+        while self._errors[0] < now - ERROR_WINDOW:
             self._errors.popleft()
-        self._say_refusal(ref, error)
+        self._send_error(ref, error)
         if len(self._errors) >= MAX_ERRORS:
             raise Closed(1008, "TOO_MANY_ERRORS")
         if ref is not None:
             self._last_ref = max(self._last_ref, ref)
 
-    def _say_refusal(self, ref: int | None, error: BaseException) -> None:
+    def _send_error(self, ref: int | None, error: BaseException) -> None:
         self.say({"type": "error", **({} if ref is None else {"ref": ref}), **as_api_error(error).body()})
 
     async def _hello(self, message: messages.Hello) -> None:
@@ -335,11 +335,11 @@ class Connection:
             self._reply(message, [step for step in work if isinstance(step, dict)])
             return
         session.leave(wanted)
-        done = partial(self._did, session, message, work, wanted)
+        done = partial(self._on_steps_done, session, message, work, wanted)
         exchange = self.node.claims.exchange(session.identity.application_id, session.environment_id)
         exchange.steps(session.session_id, wanted, done, urgent=lifecycle.are_urgent(session, wanted))
 
-    def _did(
+    def _on_steps_done(
         self,
         session: Session,
         message: messages.Message,

@@ -23,17 +23,17 @@ from taskmq.server.errors import ApiError
 from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 
-GREED = 7
+SHARE_FACTOR = 7
 """An application gets another slot while it holds fewer than this multiple of the free slots."""
 
 
-def no_place(most: int, current: int) -> ApiError:
+def connection_limit_error(most: int, current: int) -> ApiError:
     """Return the 429 error for an application that has reached its connection limit."""
     details = {"limit": "application.connections", "max": most, "current": current}
     return ApiError("QUOTA_EXCEEDED", "the application has reached its connection limit", details=details)
 
 
-class Places:
+class ConnectionSlots:
     """The connection slots in use on this node. Used only on the event loop's thread.
 
     A connection waits for the database, which may be slow or unreachable, only if its application has a quota.
@@ -49,7 +49,7 @@ class Places:
         settings = self._node.settings
         if settings.connections_per_application is not None:
             return settings.connections_per_application
-        return GREED * free if self._node.shared else settings.max_connections
+        return SHARE_FACTOR * free if self._node.shared else settings.max_connections
 
     async def take(self, identity: Identity) -> str:
         """Acquire a slot and return its id. Raises QUOTA_EXCEEDED."""
@@ -58,7 +58,7 @@ class Places:
         if self._node.quotas.bounds(identity.application_id, "connections"):
             full = await entry
             if full is not None:
-                raise no_place(*full)
+                raise connection_limit_error(*full)
         self._taken[place] = identity.environment_id, entry
         return place
 

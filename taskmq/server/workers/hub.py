@@ -31,8 +31,8 @@ from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.server.task_waiters import until
 from taskmq.server.workers import leases, lifecycle, limits, messages
-from taskmq.server.workers.connection import DRAINED_LINGERS, Connection
-from taskmq.server.workers.connection_limits import Places, no_place
+from taskmq.server.workers.connection import DRAINED_TIMEOUT, Connection
+from taskmq.server.workers.connection_limits import ConnectionSlots, connection_limit_error
 from taskmq.server.workers.session import HeldTask, Session, held_of, until_of
 from taskmq.state import Progress
 from taskmq.transport.base import WorkerInfo
@@ -41,15 +41,15 @@ from taskmq.transport.server_store import Forfeit, HandBack, Held, Step
 log = logging.getLogger("taskmq.server")
 
 TICK = 0.25
-SEEN_EVERY = 5.0
+LIVENESS_INTERVAL = 5.0
 """Seconds between database updates that mark sessions as alive and detect those that moved to another node."""
-SHOWN_EVERY, SHOWN_FOR = 10.0, 30_000_000
+WORKER_LIST_INTERVAL, WORKER_LIST_TTL = 10.0, 30_000_000
 """Seconds between heartbeats to a store's worker list, and microseconds for which a heartbeat is valid."""
-TOKENS_EVERY = 1.5
+TOKEN_CHECK_INTERVAL = 1.5
 """Seconds between checks that tokens are still valid."""
 POLLED_WITHIN = 15.0
 """Seconds after its last request for which an HTTP polling worker counts as connected."""
-AWAY = 120.0
+DISCONNECTED_SESSION_TTL = 120.0
 """Seconds for which a disconnected session stays in memory. The database keeps it for days."""
 CONNECT = "workers:connect"
 
@@ -62,7 +62,7 @@ class Hub:
         self.connections: set[Connection] = set()
         self.sessions: dict[str, Session] = {}
         self.anonymous: Counter[str] = Counter()
-        self.places = Places(node)
+        self.places = ConnectionSlots(node)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ticking: asyncio.Task[None] | None = None
         self.shown: dict[str, float] = {}
@@ -95,10 +95,10 @@ class Hub:
         """Raise QUOTA_EXCEEDED if an application has used up its share of the node's connections."""
         limit = self.places.most(self.node.settings.max_connections - others)
         current = sum(connection.application_id == application_id for connection in self.connections)
-        if current >= limit and not self._is_awaited(application_id):
-            raise no_place(limit, current)
+        if current >= limit and not self._expects_reconnect(application_id):
+            raise connection_limit_error(limit, current)
 
-    def _is_awaited(self, application_id: str) -> bool:
+    def _expects_reconnect(self, application_id: str) -> bool:
         """Return whether a worker of this application lost its connection while running a task."""
         return self.node.settings.connections_per_application is None and any(
             session.identity.application_id == application_id and session.connection is None and session.is_running()
@@ -262,7 +262,7 @@ class Hub:
         environment = session.environment_id
         kept, remembered = await self.node.on_behalf(environment, "steps", work)
         session.held.update({(h.task_id, h.epoch): remembered[h.task_id] for h in kept})
-        keeps = lifecycle.wishes(session, [messages.Item(h.task_id, h.epoch) for h in kept], {})
+        keeps = lifecycle.renewal_requests(session, [messages.Item(h.task_id, h.epoch) for h in kept], {})
         keeping = (store, session.session_id, keeps, self.node.settings.reserve_ms * 1000)
         results, now = await self.node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
         resumed = []
@@ -380,35 +380,37 @@ class Hub:
             await asyncio.sleep(TICK)
             now = time.monotonic()
             for connection in list(self.connections):
-                self._look_at(connection, now)
+                self._check_connection(connection, now)
             for session in self.sessions.values():
                 items = leases.overdue(session, now)
                 if items:
                     self.spawn(self._end(session, items))
-            for session in [s for s in self.sessions.values() if s.connection is None and now - s.seen > AWAY]:
+            for session in [
+                s for s in self.sessions.values() if s.connection is None and now - s.seen > DISCONNECTED_SESSION_TTL
+            ]:
                 del self.sessions[session.session_id]
             for environment_id in {session.environment_id for session in self._working()}:
-                if now - self.shown.get(environment_id, float("-inf")) > SHOWN_EVERY:
+                if now - self.shown.get(environment_id, float("-inf")) > WORKER_LIST_INTERVAL:
                     self.shown[environment_id] = now
                     self.spawn(self._show(environment_id))
             try:
-                if now - tokens_at > TOKENS_EVERY:
+                if now - tokens_at > TOKEN_CHECK_INTERVAL:
                     tokens_at = now
                     await self._check_tokens()
-                if now - seen_at > SEEN_EVERY:
+                if now - seen_at > LIVENESS_INTERVAL:
                     seen_at = now
                     await self._note_seen()
                     await self.places.keep()
             except (TaskMQError, TimeoutError) as error:
                 log.warning("the periodic session check failed: %s", error)
 
-    def _look_at(self, connection: Connection, now: float) -> None:
+    def _check_connection(self, connection: Connection, now: float) -> None:
         settings, session = self.node.settings, connection.session
         if session is None:
             if not connection.greeted and now - connection.opened > settings.hello_timeout:
                 connection.close(1008, "HELLO_TIMEOUT")
         elif connection.drained_at is not None:
-            if now - connection.drained_at > DRAINED_LINGERS:
+            if now - connection.drained_at > DRAINED_TIMEOUT:
                 connection.close(1000, "DRAINED")
         elif now - connection.heard > settings.heartbeat_timeout:
             connection.close(1008, "HEARTBEAT_TIMEOUT")
@@ -464,7 +466,7 @@ class Hub:
             here = [session for session in working if takes_all is not bool(session.capabilities)]
             if here:
                 shown = self._shown(name, here)
-                await self.node.on_behalf(environment_id, "http", store.heartbeat, shown, SHOWN_FOR)
+                await self.node.on_behalf(environment_id, "http", store.heartbeat, shown, WORKER_LIST_TTL)
 
     def _shown(self, name: str, here: list[Session]) -> WorkerInfo:
         handlers = {handler for session in here for handler, _ in session.capabilities}

@@ -18,7 +18,7 @@ from taskmq.server.workers.messages import Item
 from taskmq.server.workers.session import Session
 from taskmq.state import Progress
 
-AGAIN = 1.0
+RECHECK_INTERVAL = 1.0
 """Seconds before an overdue attempt is checked again, in case the store is unreachable or its clock is behind."""
 
 
@@ -27,7 +27,7 @@ async def renew(
 ) -> dict[str, Any]:
     """Renew leases, end overdue attempts, and return the fields of ``renewed``."""
     environment, store = session.environment_id, node.stores.of(session.environment_id)
-    wanted = lifecycle.wishes(session, items, progress)
+    wanted = lifecycle.renewal_requests(session, items, progress)
     reserve = node.settings.reserve_ms * 1000
     keeping = (store, session.session_id, wanted, reserve)
     kept, now = await node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
@@ -42,5 +42,5 @@ def overdue(session: Session, now: float) -> list[Item]:
     """Return the deliveries that are overdue by this node's clock, and postpone their next check."""
     items = [Item(*token) for token, held in session.held.items() if held.over_at <= now]
     for item in items:
-        session.held[item.task_id, item.epoch].over_at = now + AGAIN
+        session.held[item.task_id, item.epoch].over_at = now + RECHECK_INTERVAL
     return items

@@ -52,7 +52,7 @@ from taskmq.transport.server_store import (
 
 DEFAULT_LEASE = 30_000_000
 SUCCEEDED, FAILED = TaskState.SUCCEEDED, TaskState.FAILED
-LONGEST_RESERVATION = 60_000_000
+MAX_RESERVATION = 60_000_000
 BARE_SUCCESS = settle_digest("success", {})
 """The digest of the most common finish."""
 Reply = dict[str, Any]
@@ -225,17 +225,17 @@ def repeated_finish(info: TaskInfo, session_id: str, step: End) -> Reply | None:
     for attempt in info.attempts:
         if attempt.epoch == step.epoch and attempt.worker == session_id and attempt.digest is not None:
             if attempt.digest != step.digest:
-                return {"error": _other(attempt.outcome)}
+                return {"error": _already_settled(attempt.outcome)}
             return {"state": _state_then(info, step.epoch, attempt.outcome), "repeated": True}
     if info.epoch == step.epoch and info.worker == session_id and info.state is TaskState.SUCCEEDED:
         stored = settle_digest("success", {"result": info.result})
         if stored != step.digest:
-            return {"error": _other("success")}
+            return {"error": _already_settled("success")}
         return {"state": info.state.value, "repeated": True}
     return None
 
 
-def _other(outcome: str) -> ApiError:
+def _already_settled(outcome: str) -> ApiError:
     return ApiError("ALREADY_SETTLED", "this epoch was finished with another outcome", details={"outcome": outcome})
 
 
@@ -248,7 +248,7 @@ def _state_then(info: TaskInfo, epoch: int, outcome: str) -> str:
 # ── renewing ──
 
 
-def wishes(session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]) -> list[Keep]:
+def renewal_requests(session: Session, items: Sequence[Item], progress: dict[tuple[str, int], Progress]) -> list[Keep]:
     """Return the store's renewal requests for these deliveries."""
     wanted = []
     for item in items:
@@ -262,7 +262,7 @@ def wishes(session: Session, items: Sequence[Item], progress: dict[tuple[str, in
 def keep(store: ServingStore, session_id: str, wanted: Sequence[Keep], reserve: int) -> tuple[list[Kept], int]:
     """Renew leases, and return the results and the store's time. Blocks."""
     now = store.now()
-    return store.keep(session_id, wanted, reserve=reserve, longest=LONGEST_RESERVATION), now
+    return store.keep(session_id, wanted, reserve=reserve, longest=MAX_RESERVATION), now
 
 
 def renewed(session: Session, wanted: Sequence[Keep], kept: Sequence[Kept], now: int) -> tuple[Reply, list[Step]]:

@@ -10,7 +10,7 @@ from msgspec import Meta
 from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.server.settings import Settings
 from taskmq.server.workers import lifecycle, messages
-from taskmq.server.workers.connection import DRAINED_LINGERS, ERRORS_WITHIN, MAX_ERRORS, MAX_UNANSWERED
+from taskmq.server.workers.connection import DRAINED_TIMEOUT, ERROR_WINDOW, MAX_ERRORS, MAX_UNANSWERED
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,11 +85,11 @@ def deadlines(settings: Settings) -> Deadlines:
         heartbeat_ms=settings.heartbeat_ms,
         silence_ms=round(settings.heartbeat_timeout * 1000),
         reservation_ms=settings.reserve_ms,
-        longest_reservation_ms=lifecycle.LONGEST_RESERVATION // 1000,
+        longest_reservation_ms=lifecycle.MAX_RESERVATION // 1000,
         lease_ms=lifecycle.DEFAULT_LEASE // 1000,
         answer_ms=round(settings.store_timeout * 1000),
         unread_ms=round(settings.write_stall * 1000),
-        drained_ms=round(DRAINED_LINGERS * 1000),
+        drained_ms=round(DRAINED_TIMEOUT * 1000),
         shutdown_ms=round(settings.grace * 1000),
-        errors_ms=round(ERRORS_WITHIN * 1000),
+        errors_ms=round(ERROR_WINDOW * 1000),
     )

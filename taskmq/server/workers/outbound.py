@@ -22,7 +22,7 @@ class Outbound:
         self.room = asyncio.Event()
         self.room.set()
         self._send = send
-        self._line: deque[bytes] = deque()
+        self._buffer: deque[bytes] = deque()
         self._bytes = 0
         self._filled = asyncio.Event()
         self._sending = False
@@ -30,9 +30,9 @@ class Outbound:
 
     def put(self, data: bytes) -> None:
         """Append an encoded message to the buffer."""
-        self._line.append(data)
+        self._buffer.append(data)
         self._bytes += len(data)
-        if len(self._line) > MAX_MESSAGES or self._bytes > MAX_BYTES:
+        if len(self._buffer) > MAX_MESSAGES or self._bytes > MAX_BYTES:
             self.room.clear()
         self._filled.set()
 
@@ -43,19 +43,19 @@ class Outbound:
     async def run(self) -> None:
         """Write messages until cancelled. Socket errors propagate."""
         while True:
-            while not self._line:
+            while not self._buffer:
                 self._filled.clear()
                 await self._filled.wait()
-            data = self._line.popleft()
+            data = self._buffer.popleft()
             self._bytes -= len(data)
             self._sending, self._since = True, time.monotonic()
             await self._send({"type": "websocket.send", "text": data.decode()})
             self._sending = False
             if len(data) > LARGE:
                 await asyncio.sleep(0)  # sending does not yield while the socket accepts data
-            if not self.room.is_set() and len(self._line) <= MAX_MESSAGES // 2 and self._bytes <= MAX_BYTES // 2:
+            if not self.room.is_set() and len(self._buffer) <= MAX_MESSAGES // 2 and self._bytes <= MAX_BYTES // 2:
                 self.room.set()
 
     async def flushed(self, writer: asyncio.Task[None]) -> None:
         """Wait up to one second for the buffer to be written."""
-        await until(lambda: writer.done() or not (self._line or self._sending), 1.0, 0.005)
+        await until(lambda: writer.done() or not (self._buffer or self._sending), 1.0, 0.005)

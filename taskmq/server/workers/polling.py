@@ -93,7 +93,7 @@ class WorkerTasks(msgspec.Struct, kw_only=True):
 # ── single-request connections ──
 
 
-class _Kept(Outbound):
+class _CapturedOutbound(Outbound):
     """An outbound buffer that captures messages instead of sending them."""
 
     def __init__(self, send: Any) -> None:
@@ -105,14 +105,14 @@ class _Kept(Outbound):
         self.said.put_nowait(data)
 
 
-class Question(Connection):
+class RequestConnection(Connection):
     """A connection without a socket, for one HTTP request or for the server's own work as a worker."""
 
     def __init__(
         self, hub: Hub, token: str, application_id: str, session: Session | None = None, caller: Identity | None = None
     ) -> None:
-        super().__init__(hub, _nobody, _nowhere, token, "", application_id)
-        self.outbound: _Kept = _Kept(_nowhere)
+        super().__init__(hub, _wait_forever, _discard, token, "", application_id)
+        self.outbound: _CapturedOutbound = _CapturedOutbound(_discard)
         self.session = session
         self._caller = caller
 
@@ -158,17 +158,19 @@ class Question(Connection):
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-async def _nowhere(_: Any) -> None:
+async def _discard(_: Any) -> None:
     """Discard an ASGI event."""
 
 
-async def _nobody() -> Any:
+async def _wait_forever() -> Any:
     """Wait forever, because no further message will arrive."""
     await asyncio.Event().wait()
 
 
-def _question(call: Call, session: Session | None = None) -> Question:
-    return Question(cast("Hub", call.workers), call.token, call.identity.application_id, session, call.identity)
+def _question(call: Call, session: Session | None = None) -> RequestConnection:
+    return RequestConnection(
+        cast("Hub", call.workers), call.token, call.identity.application_id, session, call.identity
+    )
 
 
 def _error(message: dict[str, Any]) -> ApiError:
@@ -178,7 +180,7 @@ def _error(message: dict[str, Any]) -> ApiError:
     return ApiError(message["code"], message["message"], field=field, details=details, retry_after=after)
 
 
-async def _gone(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
 
@@ -186,7 +188,7 @@ async def _gone(receive: Receive) -> None:
 # ── sessions ──
 
 
-async def _open(call: Call, question: Question) -> Session:
+async def _open(call: Call, question: RequestConnection) -> Session:
     """Find or create the session for this token and worker id, and attach ``question`` as its connection."""
     body, hub = call.body, question.hub
     wanted = (call.identity.token_id, body.worker_id)
@@ -250,7 +252,7 @@ async def claim(call: Call) -> Reply:
     before = set(session.held)
     wanted = messages.Claim(type="claim", ref=1, queues=call.body.queues, n=call.body.n)
     waiting = asyncio.create_task(question.wait(wanted, call.body.wait_ms / 1000))
-    gone = asyncio.create_task(_gone(call.receive))
+    gone = asyncio.create_task(_wait_for_disconnect(call.receive))
     try:
         await asyncio.wait((waiting, gone), return_when=asyncio.FIRST_COMPLETED)
         if gone.done():
@@ -271,25 +273,25 @@ async def claim(call: Call) -> Reply:
 
 async def start(call: Call) -> Reply:
     """Start claimed tasks."""
-    return await _say(call, "start")
+    return await _handle(call, "start")
 
 
 async def renew(call: Call) -> Reply:
     """Renew the leases of claimed tasks."""
-    return await _say(call, "renew")
+    return await _handle(call, "renew")
 
 
 async def finish(call: Call) -> Reply:
     """Report the outcomes of started tasks."""
-    return await _say(call, "finish")
+    return await _handle(call, "finish")
 
 
 async def release(call: Call) -> Reply:
     """Hand back tasks that were not started."""
-    return await _say(call, "release")
+    return await _handle(call, "release")
 
 
-async def _say(call: Call, kind: str) -> Reply:
+async def _handle(call: Call, kind: str) -> Reply:
     fields = {name: value for name, value in call.fields.items() if name != "session_id"}
     message = await call.by_size(messages.read, {**fields, "type": kind, "ref": 1})
     answer = await _question(call, await _find(call)).ask(message, call.size)

@@ -21,7 +21,7 @@ from taskmq.errors import QueueFull
 from taskmq.message import Delivery
 from taskmq.outcome import Ack
 from taskmq.policy import schedule as policy
-from taskmq.policy.schedule import FORGET, Cron, Definition, Interval, Once
+from taskmq.policy.schedule import UNDECLARED_RETENTION, Cron, Definition, Interval, Once
 from taskmq.queue import Partition
 from taskmq.schedules import put
 from taskmq.state import TaskState
@@ -400,7 +400,7 @@ def schedule_rests_while_nobody_declares_it(kit: Kit) -> None:
     assert _ticks(kit) == [0]
     kit.store.forget("w")
     for _ in range(2):
-        kit.advance(FORGET / SECOND)
+        kit.advance(UNDECLARED_RETENTION / SECOND)
         _look(kit.store)
     assert read_all(kit.store) == []
 

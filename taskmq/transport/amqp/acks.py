@@ -14,7 +14,7 @@ from typing import Any
 from pika.channel import Channel
 
 
-class Hands:
+class AckTracker:
     """The unacknowledged delivery tags of a channel. Used only on the I/O thread."""
 
     def __init__(self, channel: Channel) -> None:
@@ -62,4 +62,4 @@ class Hands:
         self._channel.basic_reject(tag, requeue=False)
 
 
-__all__ = ["Hands"]
+__all__ = ["AckTracker"]

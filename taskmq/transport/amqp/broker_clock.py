@@ -15,7 +15,7 @@ from typing import Any
 import pika
 from pika.channel import Channel
 
-from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.topology import Names
 
@@ -26,7 +26,7 @@ MAX_AGE = 300.0
 class BrokerClock:
     """The broker's time in seconds since the epoch. It is never ahead of the broker, and about a second behind."""
 
-    def __init__(self, link: Link, names: Names) -> None:
+    def __init__(self, link: BrokerConnection, names: Names) -> None:
         self._link, self._names = link, names
         self._reading: tuple[int, float] | None = None
 

@@ -17,35 +17,35 @@ from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.state import TaskState
 from taskmq.transport.amqp.broker_clock import last_death
-from taskmq.transport.amqp.connection import Link, Parcel, has_alarm
+from taskmq.transport.amqp.connection import BrokerConnection, OutgoingMessage, has_alarm
 from taskmq.transport.amqp.records import EVICTED, StoredTask, decode
 from taskmq.transport.amqp.rpc import Steps, getting, publishing
 from taskmq.transport.amqp.topology import MAX_RETURNS
 
-MOST = 10_000
+MAX_MESSAGES = 10_000
 """The maximum number of messages that one scan fetches and requeues."""
-PATIENCE = 60.0
+SCAN_TIMEOUT = 60.0
 _COUNTS = ("x-delivery-count", "x-acquired-count")
 _POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
 
-Judge = Callable[[bytes, pika.BasicProperties], bool | Parcel]
+MessageFilter = Callable[[bytes, pika.BasicProperties], bool | OutgoingMessage]
 """Returns False to keep a message, True to delete it, or the message that replaces it."""
 
 
-def sift(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> int:
+def scan(link: BrokerConnection, queue: str, judge: MessageFilter, enough: Callable[[], bool] = lambda: False) -> int:
     """Pass a queue's messages to ``judge``, oldest first. Return the highest delivery count among those kept."""
 
     def work(channel: Channel) -> Steps[int]:
         get, publish = getting(channel), publishing(channel)
         yield publish()
         kept: dict[int, int] = {}
-        while not enough() and len(kept) < MOST and (found := (yield get(queue))) is not None:
+        while not enough() and len(kept) < MAX_MESSAGES and (found := (yield get(queue))) is not None:
             method, properties, body = found
             verdict = judge(body, properties)
             if verdict is False:
                 kept[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
                 continue
-            if isinstance(verdict, Parcel):
+            if isinstance(verdict, OutgoingMessage):
                 yield publish((verdict.exchange, verdict.key, verdict.body, verdict.properties, True))  # mandatory
             channel.basic_ack(method.delivery_tag)
         for tag in kept:
@@ -54,17 +54,19 @@ def sift(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lamb
         return max(kept.values(), default=0)
 
     try:
-        return link.ask(work, PATIENCE)
+        return link.ask(work, SCAN_TIMEOUT)
     except ChannelClosedByBroker as error:
         if error.reply_code != 404:  # 404 means that the queue was never created
             raise
         return 0
 
 
-def _sift_and_renew(link: Link, queue: str, judge: Judge, enough: Callable[[], bool] = lambda: False) -> None:
+def _scan_and_renew(
+    link: BrokerConnection, queue: str, judge: MessageFilter, enough: Callable[[], bool] = lambda: False
+) -> None:
     """Scan a queue, then replace its messages by copies if reading them has raised their delivery counts too far."""
-    if sift(link, queue, judge, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
-        link.ask(partial(_renew, queue), PATIENCE)
+    if scan(link, queue, judge, enough) >= MAX_RETURNS and not has_alarm(link.settings, f"{queue}@nowhere"):
+        link.ask(partial(_renew, queue), SCAN_TIMEOUT)
 
 
 def _renew(queue: str, channel: Channel) -> Steps[None]:
@@ -100,7 +102,7 @@ def _dead_letter(body: bytes, properties: pika.BasicProperties) -> StoredTask:
     return task
 
 
-def browse(link: Link, queue: str, now: int) -> list[StoredTask]:
+def browse(link: BrokerConnection, queue: str, now: int) -> list[StoredTask]:
     """Return the dead letters in a broker queue, and delete those whose retention has expired."""
     found: list[StoredTask] = []
 
@@ -111,28 +113,30 @@ def browse(link: Link, queue: str, now: int) -> list[StoredTask]:
             found.append(task)
         return expired
 
-    _sift_and_renew(link, queue, see)
+    _scan_and_renew(link, queue, see)
     return found
 
 
-def deaths(link: Link, queue: str, now: int) -> Counter[tuple[str, int]]:
+def count_crashes(link: BrokerConnection, queue: str, now: int) -> Counter[tuple[str, int]]:
     """Count the crash notices in a broker queue, by task id and replay number."""
     return Counter((task.id, task.replays) for task in browse(link, queue, now))
 
 
-def replay(link: Link, queue: str, wanted: Collection[str], again: Callable[[StoredTask], Parcel] | None) -> set[str]:
+def replay(
+    link: BrokerConnection, queue: str, wanted: Collection[str], again: Callable[[StoredTask], OutgoingMessage] | None
+) -> set[str]:
     """Remove these dead letters, publishing them again unless ``again`` is None. Return the ids that were found."""
     done: set[str] = set()
 
-    def see(body: bytes, _properties: object) -> bool | Parcel:
+    def see(body: bytes, _properties: object) -> bool | OutgoingMessage:
         task = decode(body)
         if task.id not in wanted or task.id in done:
             return False
         done.add(task.id)
         return True if again is None else again(task)
 
-    _sift_and_renew(link, queue, see, lambda: len(done) == len(wanted))
+    _scan_and_renew(link, queue, see, lambda: len(done) == len(wanted))
     return done
 
 
-__all__ = ["browse", "copy_of", "deaths", "replay", "sift"]
+__all__ = ["browse", "copy_of", "count_crashes", "replay", "scan"]

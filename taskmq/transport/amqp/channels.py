@@ -12,8 +12,8 @@ from typing import Any
 from pika.channel import Channel
 from pika.connection import Connection
 
-from taskmq.transport.amqp.acks import Hands
-from taskmq.transport.amqp.rpc import Question, getting
+from taskmq.transport.amqp.acks import AckTracker
+from taskmq.transport.amqp.rpc import BrokerRequest, getting
 
 QUEUES_PER_CHANNEL = 8
 """Below the limit of 10, because a queue briefly has two consumers while one replaces the other."""
@@ -22,7 +22,7 @@ QUEUES_PER_CHANNEL = 8
 class ConsumerChannel:
     """A channel on which up to ``QUEUES_PER_CHANNEL`` broker queues are consumed."""
 
-    get: Callable[[str], Question]
+    get: Callable[[str], BrokerRequest]
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class ConsumerChannel:
         self._waiting: list[Callable[[], object]] = []
         self.channel = connection.channel(on_open_callback=self._opened)
         self.channel.add_on_close_callback(lambda _, error: on_close(error))
-        self.hands = Hands(self.channel)
+        self.hands = AckTracker(self.channel)
 
     def _opened(self, channel: Channel) -> None:
         self.get = getting(channel, self.hands.take)

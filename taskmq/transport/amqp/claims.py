@@ -39,37 +39,37 @@ from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.policy.claim import CATCH_UP
 from taskmq.queue import QueueConfig
-from taskmq.transport.amqp.acks import Hands
+from taskmq.transport.amqp.acks import AckTracker
 from taskmq.transport.amqp.broker_clock import last_death
 from taskmq.transport.amqp.channels import ConsumerChannel
-from taskmq.transport.amqp.connection import PATIENCE, Link
-from taskmq.transport.amqp.queue_registry import Contents, Directory, decode
+from taskmq.transport.amqp.connection import REPLY_TIMEOUT, BrokerConnection
+from taskmq.transport.amqp.queue_registry import QueueRegistry, RegistryContents, decode
 from taskmq.transport.amqp.records import StoredTask, received
 from taskmq.transport.amqp.rpc import Steps
-from taskmq.transport.amqp.topology import Line, Names, Pair
+from taskmq.transport.amqp.topology import HandlerVersion, Names, ReadyList
 from taskmq.transport.amqp.unsupported import missing
 
 log = logging.getLogger("taskmq.amqp")
 
-HOLD = 0.050
+BUFFER_TIMEOUT = 0.050
 """Seconds without a claim after which buffered tasks are requeued."""
-QUICK = 0.010
+FAST_TASK_DURATION = 0.010
 """A claim is fast if it follows the previous claim within this many seconds per task."""
-BRISK = 30
+FAST_CLAIMS = 30
 """The number of consecutive fast claims after which prefetching starts."""
-MANY = 32
+LARGE_CLAIM = 32
 """A claim for more than this many tasks starts prefetching immediately."""
-SOON = 0.020
+PREFETCH_WAIT = 0.020
 """Seconds that a prefetching claim waits for deliveries before it polls."""
-MOST = 1000
+MAX_PREFETCH = 1000
 """The maximum number of unacknowledged messages per consumer."""
-SILENT = 60.0
+UNRESPONSIVE_BACKOFF = 60.0
 """Seconds for which an unresponsive broker queue is skipped."""
-LOOK = 0.5
+REGISTRY_RETRY_INTERVAL = 0.5
 """Seconds between attempts to read a missing queue registry."""
 
 
-class Held:
+class ReceivedMessage:
     """A message that was delivered from the broker queue ``source``.
 
     Attributes:
@@ -99,7 +99,7 @@ class Held:
         "will",
         "worker",
     )
-    hands: Hands
+    hands: AckTracker
 
     def __init__(
         self, generation: int, tag: int, properties: pika.BasicProperties, task: StoredTask, source: str
@@ -113,7 +113,7 @@ class Held:
         self.returns = int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
         self.arrived_at = death[1] if headers and (death := last_death(properties)) else None
         self.open = True
-        self.pushed: tuple[Pushed, str] | None = None
+        self.pushed: tuple[ReadyListBuffer, str] | None = None
         self.worker = ""
         self.epoch = 0
         self.will: int | None = None
@@ -121,15 +121,15 @@ class Held:
         self.shown = False
 
 
-def by_channel(messages: Iterable[Held]) -> Iterable[tuple[Hands, list[int]]]:
+def by_channel(messages: Iterable[ReceivedMessage]) -> Iterable[tuple[AckTracker, list[int]]]:
     """Group the delivery tags of unpartitioned tasks by the channel on which they arrived."""
-    tags: dict[Hands, list[int]] = defaultdict(list)
+    tags: dict[AckTracker, list[int]] = defaultdict(list)
     for held in messages:
         tags[held.hands].append(held.tag)
     return tags.items()
 
 
-class Pushed:
+class ReadyListBuffer:
     """A ready list with its consumer and its buffered messages.
 
     Attributes:
@@ -142,13 +142,13 @@ class Pushed:
 
     __slots__ = ("credit", "empty", "line", "name", "out", "ready", "tag")
 
-    def __init__(self, line: Line, name: str) -> None:
+    def __init__(self, line: ReadyList, name: str) -> None:
         self.line = line
         self.name = name
         self.tag: str | None = None
         self.credit = self.out = 0
         self.empty = False
-        self.ready: deque[Held] = deque()
+        self.ready: deque[ReceivedMessage] = deque()
 
     @property
     def hears(self) -> bool:
@@ -166,14 +166,14 @@ class Pushed:
         return self.empty and self.hears
 
 
-class Turns:
+class QueueSelector:
     """Weighted fair selection among queues at one priority, as in docs/model.md but counted per process."""
 
     def __init__(self) -> None:
         self.weights: dict[str, int] = {}
         self._served: dict[str, float] = {}
 
-    def next(self, lines: Sequence[Pushed]) -> Pushed:
+    def next(self, lines: Sequence[ReadyListBuffer]) -> ReadyListBuffer:
         """Return the ready list whose turn it is."""
         if len(lines) == 1:
             return lines[0]
@@ -194,52 +194,52 @@ class Claims:
     """Claims unpartitioned tasks for this process over its consumer connection."""
 
     def __init__(
-        self, names: Names, directory: Directory, on_contents: Callable[[Contents, Collection[str]], None]
+        self, names: Names, directory: QueueRegistry, on_contents: Callable[[RegistryContents, Collection[str]], None]
     ) -> None:
-        self.link: Link
+        self.link: BrokerConnection
         self._names = names
         self._directory = directory
         self._on_contents = on_contents
-        self._contents = Contents()
+        self._contents = RegistryContents()
         self._queues: frozenset[str] = frozenset()
         self._configs: dict[str, QueueConfig] = {}
-        self._turns = Turns()
+        self._turns = QueueSelector()
         renew_in_forks(self, Claims._begin)
 
     def _begin(self) -> None:
         self.lock = threading.Lock()
         self.news = threading.Condition(self.lock)
-        self._walking = threading.Lock()
-        self._lines: list[Pushed] = []
-        self._reads: Callable[[Line], bool] = lambda line: line.pair is None
+        self._scan_lock = threading.Lock()
+        self._lines: list[ReadyListBuffer] = []
+        self._reads: Callable[[ReadyList], bool] = lambda line: line.pair is None
         self._idle = False
         """Whether the last claim found fewer tasks than it requested."""
         self._numbers = itertools.count()
-        self._brisk = 0
+        self._fast_claims = 0
         self._asked = 0.0
         self._taken = 0
         """The number of tasks that the last claim returned."""
         self._ticking = False
         self._unanswered: dict[str, None] = {}
         """Broker queues with an outstanding request, oldest first."""
-        self._silent: dict[str, float] = {}
+        self._unresponsive: dict[str, float] = {}
         """Unresponsive broker queues, with the monotonic time until which each is skipped."""
         self._missing: str | None = None
         """The broker queue whose absence closed the last channel, if any."""
-        self._oriented = threading.Event()
+        self._registry_loaded = threading.Event()
         """Set when the queue registry has been read on the current connection."""
 
     # ── the connection, on the I/O thread ──
 
     def opened(self) -> None:
         """Load the queue registry on a new connection."""
-        self._orient()
+        self._load_registry()
 
-    def _orient(self) -> None:
+    def _load_registry(self) -> None:
         """Subscribe to changes of the queue registry, then read its current contents."""
         notifications = f"{self._names.prefix}.ear.{secrets.token_hex(8)}"
 
-        def work(channel: Channel) -> Steps[Contents]:
+        def work(channel: Channel) -> Steps[RegistryContents]:
             yield partial(channel.queue_declare, notifications, exclusive=True)
             yield partial(channel.queue_bind, notifications, self._names.news)
             contents = yield from self._directory.reading(channel)
@@ -250,36 +250,36 @@ class Claims:
             self._missing = None
             return contents
 
-        def then(contents: Contents | None, error: BaseException | None) -> None:
+        def then(contents: RegistryContents | None, error: BaseException | None) -> None:
             link = self.link
             if contents is not None and link.channel is not None:
                 link.channel.basic_consume(notifications, self._heard, auto_ack=True)
-                self._contents = Contents(-1)
+                self._contents = RegistryContents(-1)
                 self.take_in(contents)
-                self._oriented.set()
+                self._registry_loaded.set()
             elif link.channel is not None:  # the namespace was deleted from the broker
                 log.debug("cannot read the queue registry yet: %s", error)
-                link.loop.call_later(LOOK, self._orient)
+                link.loop.call_later(REGISTRY_RETRY_INTERVAL, self._load_registry)
 
         self.link.start(work, then)
 
     def lost(self) -> None:
         """Discard all buffers and consumers after the connection was lost."""
-        self._oriented.clear()
+        self._registry_loaded.clear()
         self._unanswered.clear()
         self._missing = missing(self.link.why)
         with self.lock:
             for line in self._lines:
                 line.ready.clear()
                 line.tag, line.credit = None, 0
-            self._brisk = 0
+            self._fast_claims = 0
             self.news.notify_all()
 
     def _heard(self, _channel: Channel, method: Any, _properties: object, body: bytes) -> None:
         self.link.hands.forget(method.delivery_tag)
         self.take_in(decode(body))
 
-    def take_in(self, contents: Contents) -> None:
+    def take_in(self, contents: RegistryContents) -> None:
         """Apply a revision of the queue registry unless it is outdated. Runs on the I/O thread."""
         if contents.revision < self._contents.revision:
             return
@@ -290,7 +290,7 @@ class Claims:
         """Sort the ready lists of the subscribed queues by priority, and drop those of paused or deleted queues."""
         self._on_contents(self._contents, self._queues)
         old = {one.line: one for one in self._lines}
-        lines: list[Pushed] = []
+        lines: list[ReadyListBuffer] = []
         configs: dict[str, QueueConfig] = {}
         for queue in sorted(self._queues):
             entry = self._contents.queues.get(queue)
@@ -300,7 +300,8 @@ class Claims:
             self._turns.weights[queue] = config.weight
             if not config.paused:
                 lines += [
-                    old.pop(one) if one in old else Pushed(one, self._names.line(one)) for one in entry.lines(queue)
+                    old.pop(one) if one in old else ReadyListBuffer(one, self._names.line(one))
+                    for one in entry.lines(queue)
                 ]
         self._configs = configs
         for gone in old.values():
@@ -313,9 +314,9 @@ class Claims:
 
     # ── consumers, on the I/O thread ──
 
-    def _consume(self, lines: Collection[Pushed], credit: int) -> None:
+    def _consume(self, lines: Collection[ReadyListBuffer], credit: int) -> None:
         """Consume these ready lists, each with a prefetch limit of at least ``credit``."""
-        credit = min(max(credit, 1), MOST)
+        credit = min(max(credit, 1), MAX_PREFETCH)
         if self.link.channel is None:
             return
         opening: set[ConsumerChannel] = set()
@@ -351,12 +352,14 @@ class Claims:
             lines = [line.line for line in ended]
             self.link.start(lambda channel: self._directory.restoring(channel, lines), lambda *_: self.arrange())
 
-    def _receiver(self, line: Pushed, consumer: str, hands: Hands) -> Callable[..., None]:
+    def _receiver(self, line: ReadyListBuffer, consumer: str, hands: AckTracker) -> Callable[..., None]:
         generation = self.link.generation
 
         def receive(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
             hands.take(method.delivery_tag)
-            held = Held(generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
+            held = ReceivedMessage(
+                generation, method.delivery_tag, properties, received(body, line.line.queue), line.name
+            )
             held.hands, held.pushed = hands, (line, consumer)
             if line.tag == consumer:
                 line.out += 1
@@ -369,7 +372,7 @@ class Claims:
 
         return receive
 
-    def answered(self, held: Held) -> None:
+    def answered(self, held: ReceivedMessage) -> None:
         """Record that a message was acknowledged or requeued, which frees one prefetch slot of its consumer."""
         if held.pushed is not None and held.pushed[0].tag == held.pushed[1]:
             held.pushed[0].out -= 1
@@ -377,20 +380,20 @@ class Claims:
     def _tick_later(self) -> None:
         if not self._ticking:
             self._ticking = True
-            self.link.loop.call_later(HOLD, self._tick)
+            self.link.loop.call_later(BUFFER_TIMEOUT, self._tick)
 
     def _tick(self) -> None:
         """Requeue the buffered messages if no claim has been made recently."""
         self._ticking = False
         if not any(line.ready for line in self._lines):
             return
-        if time.monotonic() - self._asked > HOLD and not self._walking.locked():
-            self._brisk = 0
+        if time.monotonic() - self._asked > BUFFER_TIMEOUT and not self._scan_lock.locked():
+            self._fast_claims = 0
             self._stop(self._lines)
         else:
             self._tick_later()
 
-    def _stop(self, lines: Collection[Pushed]) -> None:
+    def _stop(self, lines: Collection[ReadyListBuffer]) -> None:
         """Cancel the consumers of these ready lists and requeue their buffered messages."""
         channel = self.link.channel
         with self.lock:
@@ -407,8 +410,8 @@ class Claims:
 
     def subscribe(self, queues: Sequence[str]) -> None:
         """Add these queues to the subscription, waiting until the queue registry has been read."""
-        self.link.connect(PATIENCE)
-        if not self._oriented.wait(PATIENCE):
+        self.link.connect(REPLY_TIMEOUT)
+        if not self._registry_loaded.wait(REPLY_TIMEOUT):
             raise TransportUnavailable(f"{self._names.directory} cannot be read from RabbitMQ; try again")
         if not self._queues.issuperset(queues):
             self._queues = self._queues.union(queues)
@@ -429,57 +432,57 @@ class Claims:
         yield
 
     def take(
-        self, queues: Sequence[str], limit: int, can: Callable[[Pair], bool], least: int = 0
-    ) -> tuple[list[Held], bool]:
+        self, queues: Sequence[str], limit: int, can: Callable[[HandlerVersion], bool], least: int = 0
+    ) -> tuple[list[ReceivedMessage], bool]:
         """Return up to ``limit`` tasks of these queues, from the ready lists that ``can`` accepts.
 
         The second result is true if more tasks may be available because only buffered tasks were taken. ``least`` is
         the lowest priority to consider; the caller already has a task of that priority.
         """
 
-        def reads(line: Line) -> bool:
+        def reads(line: ReadyList) -> bool:
             return line.queue in queues and (line.pair is None or can(line.pair))
 
-        def mine(line: Line) -> bool:
+        def mine(line: ReadyList) -> bool:
             return line.priority >= least and reads(line)
 
         self._reads = reads
-        prefetch = self._is_brisk(limit)
-        found: list[Held] = []
+        prefetch = self._should_prefetch(limit)
+        found: list[ReceivedMessage] = []
         if prefetch:
             with self.lock:
-                found = list(self._lying(mine, limit))
+                found = list(self._take_buffered(mine, limit))
                 if not found and any(line.expects and mine(line.line) for line in self._lines):
-                    self.news.wait(SOON)
-                    found = list(self._lying(mine, limit))
+                    self.news.wait(PREFETCH_WAIT)
+                    found = list(self._take_buffered(mine, limit))
         if found:
             self._taken = len(found)
             return found, len(found) < limit
-        with self._walking:
+        with self._scan_lock:
             try:
                 ask = partial(self._walk, mine, limit, prefetch)
                 found = self.link.ask(ask, own_channel=False, late=self._put_back)
                 self._taken = len(found)
                 return found, False
             except OutcomeUnknown:
-                self.link.do(self._leave_out)
+                self.link.do(self._skip_unresponsive)
                 raise
             finally:
                 self._asked = time.monotonic()
 
-    def _is_brisk(self, limit: int) -> bool:
+    def _should_prefetch(self, limit: int) -> bool:
         """Record a claim, and return whether the worker is fast enough for prefetching."""
         now = time.monotonic()
-        if limit > MANY:
-            self._brisk = BRISK + 1
-        elif now - self._asked < min(HOLD, QUICK * max(1, self._taken)):
-            self._brisk += 1
+        if limit > LARGE_CLAIM:
+            self._fast_claims = FAST_CLAIMS + 1
+        elif now - self._asked < min(BUFFER_TIMEOUT, FAST_TASK_DURATION * max(1, self._taken)):
+            self._fast_claims += 1
         else:
-            self._brisk = 0
+            self._fast_claims = 0
         self._asked = now
-        return self._brisk > BRISK
+        return self._fast_claims > FAST_CLAIMS
 
-    def _lying(self, mine: Callable[[Line], bool], limit: int) -> Iterator[Held]:
+    def _take_buffered(self, mine: Callable[[ReadyList], bool], limit: int) -> Iterator[ReceivedMessage]:
         """Yield buffered tasks in claim order. The caller must hold the lock."""
         while limit:
             ready = [line for line in self._lines if line.ready and mine(line.line)]
@@ -493,10 +496,12 @@ class Claims:
                 yield line.ready.popleft()
                 limit -= 1
 
-    def _walk(self, mine: Callable[[Line], bool], limit: int, prefetch: bool, _channel: Channel) -> Steps[list[Held]]:
+    def _walk(
+        self, mine: Callable[[ReadyList], bool], limit: int, prefetch: bool, _channel: Channel
+    ) -> Steps[list[ReceivedMessage]]:
         """Claim tasks from the ready lists, highest priority first."""
-        found: list[Held] = []
-        empty: list[Pushed] = []
+        found: list[ReceivedMessage] = []
+        empty: list[ReadyListBuffer] = []
         lines = [line for line in self._lines if mine(line.line) and not self._is_silent(line)]
         self._stop([line for line in self._lines if line.tag is not None and not self._reads(line.line)])
         for consumers in self._channels(lines):
@@ -526,7 +531,7 @@ class Claims:
         self._consume(self._lines if missing else empty, missing)
         return found
 
-    def _look(self, line: Pushed) -> Steps[None]:
+    def _look(self, line: ReadyListBuffer) -> Steps[None]:
         """Poll a ready list for one task. Messages that its consumer received earlier stay ahead of that task."""
         consumers = self.link.consumers.of(line.name)
         self._unanswered[line.name] = None
@@ -539,7 +544,7 @@ class Claims:
             with self.lock:
                 line.ready.append(self._got(line, answer, consumers.hands))
 
-    def _channels(self, lines: Iterable[Pushed]) -> set[ConsumerChannel]:
+    def _channels(self, lines: Iterable[ReadyListBuffer]) -> set[ConsumerChannel]:
         return {self.link.consumers.of(line.name) for line in lines}
 
     # A queue that was declared just before a power failure may exist after the restart but never respond. A request to
@@ -548,30 +553,32 @@ class Claims:
     def _answers(self, name: str, _: object = None) -> None:
         self._unanswered.pop(name, None)
 
-    def _is_silent(self, line: Pushed) -> bool:
-        return self._silent.get(line.name, 0.0) > time.monotonic()
+    def _is_silent(self, line: ReadyListBuffer) -> bool:
+        return self._unresponsive.get(line.name, 0.0) > time.monotonic()
 
-    def _leave_out(self) -> None:
+    def _skip_unresponsive(self) -> None:
         """Skip the unresponsive broker queue for a while, and reconnect."""
         if self.link.channel is not None and self._unanswered:
             name = next(iter(self._unanswered))
-            self._silent[name] = time.monotonic() + SILENT
+            self._unresponsive[name] = time.monotonic() + UNRESPONSIVE_BACKOFF
             log.warning("RabbitMQ queue %s is unresponsive, so its tasks cannot run: restart the broker", name)
             self.link.renew()
 
-    def _got(self, line: Pushed, answer: tuple[Any, Any, bytes], hands: Hands) -> Held:
+    def _got(self, line: ReadyListBuffer, answer: tuple[Any, Any, bytes], hands: AckTracker) -> ReceivedMessage:
         method, properties, body = answer
-        held = Held(self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name)
+        held = ReceivedMessage(
+            self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name
+        )
         held.hands = hands
         return held
 
-    def _put_back(self, found: list[Held]) -> None:
+    def _put_back(self, found: list[ReceivedMessage]) -> None:
         """Return messages to their broker queues."""
         if self.link.channel is not None:
             for hands, tags in by_channel(found):
                 hands.give_back(tags)
 
-    def _take_ready(self, line: Pushed) -> Held | None:
+    def _take_ready(self, line: ReadyListBuffer) -> ReceivedMessage | None:
         with self.lock:
             return line.ready.popleft() if line.ready else None
 
@@ -587,4 +594,4 @@ class Claims:
             self.link.do(self._consume, self._lines, 1)
 
 
-__all__ = ["Claims", "Held", "by_channel"]
+__all__ = ["Claims", "ReceivedMessage", "by_channel"]

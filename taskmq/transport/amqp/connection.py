@@ -35,10 +35,10 @@ from pika.exceptions import (
 
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.amqp.acks import Hands
+from taskmq.transport.amqp.acks import AckTracker
 from taskmq.transport.amqp.channels import ConsumerChannel, ConsumerChannels
 from taskmq.transport.amqp.frames import QuickConnection
-from taskmq.transport.amqp.rpc import FULL, Errand, Steps
+from taskmq.transport.amqp.rpc import FULL, BrokerCall, Steps
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.reconnect import ServerAway
 
@@ -46,12 +46,12 @@ T = TypeVar("T")
 
 log = logging.getLogger("taskmq.amqp")
 
-PATIENCE = 10.0
+REPLY_TIMEOUT = 10.0
 """Seconds to wait for a reply or a publisher confirm."""
-FIRST_PAUSE, LONGEST_PAUSE = 0.05, 1.0
+MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.05, 1.0
 """The minimum and maximum delay between connection attempts, in seconds."""
-BLOCKED_LOOK = 0.02
-LAST_WORDS = 0.5
+BLOCKED_POLL_INTERVAL = 0.02
+FLUSH_TIMEOUT = 0.5
 """Seconds that the broker is given to process pending commands before a connection is dropped."""
 
 _REPLY = re.compile(r"\((\d+)\) (['\"])(.*)\2")
@@ -63,7 +63,7 @@ _LOGIN_REJECTED = ("403", "530")
 logging.getLogger("pika").setLevel(logging.CRITICAL)
 
 
-class Parcel(NamedTuple):
+class OutgoingMessage(NamedTuple):
     """A message to publish. If the broker returns it as unroutable, its ``message_id`` identifies it."""
 
     exchange: str
@@ -72,21 +72,23 @@ class Parcel(NamedTuple):
     body: bytes
 
 
-def message(queue: str, body: bytes, message_id: str, exchange: str = "", **properties: Any) -> Parcel:
+def message(queue: str, body: bytes, message_id: str, exchange: str = "", **properties: Any) -> OutgoingMessage:
     """Return a persistent message. With ``exchange``, ``queue`` is the routing key."""
-    return Parcel(exchange, queue, pika.BasicProperties(delivery_mode=2, message_id=message_id, **properties), body)
+    return OutgoingMessage(
+        exchange, queue, pika.BasicProperties(delivery_mode=2, message_id=message_id, **properties), body
+    )
 
 
-class _Ticket:
+class _PendingBatch:
     """A published batch that is waiting for confirms."""
 
     __slots__ = ("done", "error", "first_tag", "left", "parcels", "rejected", "returned")
 
-    def __init__(self, parcels: Sequence[Parcel]) -> None:
+    def __init__(self, parcels: Sequence[OutgoingMessage]) -> None:
         self.parcels = parcels
         self.left = len(parcels)
         self.first_tag = 0
-        self.rejected: list[Parcel] = []
+        self.rejected: list[OutgoingMessage] = []
         self.returned: set[str] = set()
         self.done = threading.Event()
         self.error: TaskMQError | None = None
@@ -96,7 +98,7 @@ class _Ticket:
         self.done.set()
 
 
-class Link:
+class BrokerConnection:
     """A connection to one of the broker's nodes, opened on first use and reopened whenever it is lost.
 
     ``on_open``, ``on_lost`` and ``on_cancel`` (the broker cancelled a consumer) are called on the I/O thread.
@@ -114,7 +116,7 @@ class Link:
         self.settings = settings
         self.connection: SelectConnection | None = None
         self.channel: Channel | None = None
-        self.hands: Hands
+        self.hands: AckTracker
         """The unacknowledged deliveries of ``channel``."""
         self.consumers: ConsumerChannels
         self.loop: IOLoop
@@ -122,14 +124,14 @@ class Link:
         self.version = ""
         self.release: tuple[int, ...] = ()
         """The broker's major and minor version."""
-        self.patience = PATIENCE
+        self.patience = REPLY_TIMEOUT
         """Seconds to wait for a confirm or a reply."""
         self.node: pika.ConnectionParameters | None = None
         self._purpose = purpose
         self._on_open, self._on_lost, self._on_cancel = on_open, on_lost, on_cancel
         self._inherited: list[object] = []
         self._connections: dict[SelectConnection, Callable[[SelectConnection, Any], None]] = {}
-        renew_in_forks(self, Link._begin)
+        renew_in_forks(self, BrokerConnection._begin)
 
     def _begin(self) -> None:
         """Reset the state. A forked process keeps a reference to its parent's connection but never uses it."""
@@ -157,12 +159,12 @@ class Link:
         self._tries = 0
         self._failures = 0
         """Consecutive connections that failed or were lost."""
-        self._pause = FIRST_PAUSE
+        self._pause = MIN_RECONNECT_DELAY
         self._blocked = False
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._woken = False
-        self._tickets: dict[int, _Ticket] = {}
-        self._errands: set[Errand[Any]] = set()
+        self._tickets: dict[int, _PendingBatch] = {}
+        self._calls: set[BrokerCall[Any]] = set()
         self._tag = 0
         self._lowest = 1
 
@@ -227,7 +229,7 @@ class Link:
         self._blocked = blocked
 
     def _channel_opened(self, channel: Channel) -> None:
-        self.channel, self.hands = channel, Hands(channel)
+        self.channel, self.hands = channel, AckTracker(channel)
         self._tag, self._lowest, self._blocked = 0, 1, False
         self.consumers = ConsumerChannels(
             partial(ConsumerChannel, channel.connection, partial(self._channel_closed, channel), self._on_cancel)
@@ -238,13 +240,13 @@ class Link:
 
     def _ready(self, _: object) -> None:
         self.generation += 1
-        self._pause, self._failures = FIRST_PAUSE, 0
+        self._pause, self._failures = MIN_RECONNECT_DELAY, 0
         self.answered = time.monotonic()
-        self._ask_for_life(self.generation)
+        self._probe(self.generation)
         self._on_open()
-        self._become(up=True)
+        self._set_state(up=True)
 
-    def _ask_for_life(self, generation: int) -> None:
+    def _probe(self, generation: int) -> None:
         """Send a liveness probe, and schedule the next one when the broker replies."""
         if generation != self.generation or self.channel is None or not self.channel.is_open:
             return
@@ -252,7 +254,7 @@ class Link:
 
         def alive(_: object) -> None:
             self.answered = asked
-            self.loop.call_later(self.settings.heartbeat / 8, partial(self._ask_for_life, generation))
+            self.loop.call_later(self.settings.heartbeat / 8, partial(self._probe, generation))
 
         self.channel.basic_qos(prefetch_count=1, callback=alive)
 
@@ -264,9 +266,9 @@ class Link:
         """
         if self.is_up and time.monotonic() - self.answered > self.settings.heartbeat / 2:
             with suppress(TransportError):
-                self.ask(_look, own_channel=False)
+                self.ask(_ping, own_channel=False)
 
-    def _become(self, *, up: bool) -> None:
+    def _set_state(self, *, up: bool) -> None:
         with self._turn:
             self.is_up = up
             self._tried = self._tried or up or self._failures >= len(self.settings.nodes) or self._login_rejected()
@@ -290,16 +292,16 @@ class Link:
             self.loop.call_later(0, self._connect)  # back off only after every node has failed
         else:
             self.loop.call_later(self._pause, self._connect)
-            self._pause = min(2 * self._pause, LONGEST_PAUSE)
+            self._pause = min(2 * self._pause, MAX_RECONNECT_DELAY)
 
     def _lost(self) -> None:
         was_up = self.is_up
-        self._become(up=False)
+        self._set_state(up=False)
         self.channel = None
         tickets, self._tickets = set(self._tickets.values()), {}
         for ticket in tickets:
             ticket.end(OutcomeUnknown(f"RabbitMQ disconnected before confirming: {self._reason()}"))
-        calls, self._errands = self._errands, set()
+        calls, self._calls = self._calls, set()
         for call in calls:
             call.fail(OutcomeUnknown(f"RabbitMQ disconnected before replying: {self._reason()}"))
         if was_up:
@@ -338,7 +340,7 @@ class Link:
                 self._thread = threading.Thread(target=self._run, name=f"taskmq-amqp-{self._purpose}", daemon=True)
                 self._thread.start()
         with self._turn:
-            self._turn.wait_for(lambda: self._tried or self._closing, PATIENCE * len(self.settings.nodes))
+            self._turn.wait_for(lambda: self._tried or self._closing, REPLY_TIMEOUT * len(self.settings.nodes))
             if not self.is_up and self._login_rejected():
                 raise ConfigError(f"RabbitMQ at {self._where()} rejected the login: {self._reason()}")
             self._turn.wait_for(lambda: self.is_up or self._closing, patience)
@@ -366,7 +368,7 @@ class Link:
         quoted = _REPLY.search(str(why))
         return quoted[3] if quoted else str(why or "no connection yet")
 
-    def publish(self, parcels: Sequence[Parcel], rejected: list[Parcel] | None = None) -> set[str]:
+    def publish(self, parcels: Sequence[OutgoingMessage], rejected: list[OutgoingMessage] | None = None) -> set[str]:
         """Publish messages, wait for their confirms, and return the ids of those that had no queue.
 
         Messages that the broker rejects are appended to ``rejected``. Without that list they raise an error.
@@ -379,8 +381,8 @@ class Link:
         while self._blocked:
             if time.monotonic() > end:
                 raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent")
-            time.sleep(BLOCKED_LOOK)
-        ticket = _Ticket(parcels)
+            time.sleep(BLOCKED_POLL_INTERVAL)
+        ticket = _PendingBatch(parcels)
         self.do(self._publish, ticket, parcels)
         if not ticket.done.wait(max(0.0, end - time.monotonic())):
             why = " (memory or disk alarm)" if self._blocked else ""
@@ -393,9 +395,9 @@ class Link:
             raise _rejection(ticket)
         return ticket.returned
 
-    def post(self, parcels: Sequence[Parcel]) -> threading.Event:
+    def post(self, parcels: Sequence[OutgoingMessage]) -> threading.Event:
         """Publish messages without waiting. Return an event that is set when they are confirmed or have failed."""
-        ticket = _Ticket(parcels)
+        ticket = _PendingBatch(parcels)
         self.do(self._publish, ticket, parcels)
         return ticket.done
 
@@ -415,12 +417,12 @@ class Link:
         self.connect(patience)
         given_up = False
 
-        def then(call: Errand[T]) -> None:
+        def then(call: BrokerCall[T]) -> None:
             if given_up and call.error is None:
                 late(call.value)  # type: ignore[arg-type]
 
-        call = Errand(work, own_channel=own_channel, then=then)
-        self.do(self._begin_errand, call)
+        call = BrokerCall(work, own_channel=own_channel, then=then)
+        self.do(self._begin_call, call)
         if not call.done.wait(patience):
             given_up = True
             raise OutcomeUnknown(f"RabbitMQ did not answer within {patience:g} s")
@@ -432,7 +434,7 @@ class Link:
         self, work: Callable[[Channel], Steps[T]], then: Callable[[T | None, BaseException | None], None]
     ) -> None:
         """Start a generator from the I/O thread without waiting. ``then`` receives its result or its error."""
-        self._begin_errand(Errand(work, then=lambda call: then(call.value, call.error)))
+        self._begin_call(BrokerCall(work, then=lambda call: then(call.value, call.error)))
 
     def close(self) -> None:
         """Close the connection permanently."""
@@ -441,13 +443,13 @@ class Link:
             self._turn.notify_all()
         if self._thread is None:
             return
-        self.do(self._say_goodbye)
+        self.do(self._close_connections)
         if self._thread is not threading.current_thread():
-            self._thread.join(PATIENCE / 2)
+            self._thread.join(REPLY_TIMEOUT / 2)
 
     # ── on the I/O thread ──
 
-    def _say_goodbye(self) -> None:
+    def _close_connections(self) -> None:
         if not self._connections:
             self.loop.stop()
         for connection in list(self._connections):
@@ -468,21 +470,21 @@ class Link:
             return
         self._dismissed.add(connection)
         channel.basic_qos(prefetch_count=0, callback=lambda _: self._drop(connection))
-        self.loop.call_later(LAST_WORDS, partial(self._drop, connection))
+        self.loop.call_later(FLUSH_TIMEOUT, partial(self._drop, connection))
 
     def _drop(self, connection: SelectConnection) -> None:
         if connection in self._connections and connection not in self._ending:
             self._ending.add(connection)
             drop(connection)
 
-    def _begin_errand(self, call: Errand[Any]) -> None:
+    def _begin_call(self, call: BrokerCall[Any]) -> None:
         if self.connection is None or self.channel is None:
             call.fail(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
             return
-        self._errands = {one for one in self._errands if not one.done.is_set()} | {call}
+        self._calls = {one for one in self._calls if not one.done.is_set()} | {call}
         call.begin(self.connection, self.channel)
 
-    def _publish(self, ticket: _Ticket, parcels: Sequence[Parcel]) -> None:
+    def _publish(self, ticket: _PendingBatch, parcels: Sequence[OutgoingMessage]) -> None:
         channel = self.channel
         if channel is None:
             ticket.end(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
@@ -521,17 +523,17 @@ def has_alarm(settings: Settings, nowhere: str) -> bool:
     The broker reports an alarm only to a connection that publishes, and then stops reading from it, so the check uses a
     temporary connection. ``nowhere`` must be the name of a queue that does not exist.
     """
-    with closing(Link(settings, "checkup")) as link:
+    with closing(BrokerConnection(settings, "checkup")) as link:
         link.connect()
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + REPLY_TIMEOUT
         for _ in range(2):  # the first message may be confirmed despite an alarm
             confirmed = link.post([message(nowhere, b"?", "")])
-            while not link._blocked and time.monotonic() < end and not confirmed.wait(BLOCKED_LOOK):
+            while not link._blocked and time.monotonic() < end and not confirmed.wait(BLOCKED_POLL_INTERVAL):
                 pass
         return link._blocked
 
 
-def _look(channel: Channel) -> Steps[None]:
+def _ping(channel: Channel) -> Steps[None]:
     yield partial(channel.basic_qos, prefetch_count=1)
 
 
@@ -542,7 +544,7 @@ def _innermost(why: BaseException | None) -> BaseException | None:
     return _innermost(found[-1]) if found else why
 
 
-def _rejection(ticket: _Ticket) -> TaskMQError:
+def _rejection(ticket: _PendingBatch) -> TaskMQError:
     rejected, total = len(ticket.rejected), len(ticket.parcels)
     if rejected == total:
         return StoreFull(f"RabbitMQ rejected the tasks (basic.nack): {FULL}; nothing was stored")
@@ -554,4 +556,4 @@ def drop(connection: Any) -> None:
     connection._terminate_stream(ConnectionAbortedError("given up"))
 
 
-__all__ = ["PATIENCE", "Link", "Parcel", "drop", "has_alarm", "message"]
+__all__ = ["REPLY_TIMEOUT", "BrokerConnection", "OutgoingMessage", "drop", "has_alarm", "message"]

@@ -25,23 +25,23 @@ from pika.channel import Channel
 
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import OutcomeUnknown
-from taskmq.transport.amqp.acks import Hands
-from taskmq.transport.amqp.claims import Held
-from taskmq.transport.amqp.connection import PATIENCE, Link
-from taskmq.transport.amqp.queue_registry import registered
+from taskmq.transport.amqp.acks import AckTracker
+from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.connection import REPLY_TIMEOUT, BrokerConnection
+from taskmq.transport.amqp.queue_registry import persist_declarations
 from taskmq.transport.amqp.records import StoredTask, parcel
 from taskmq.transport.amqp.rpc import Steps
-from taskmq.transport.amqp.shards import InLane, Notice
+from taskmq.transport.amqp.shards import CrashNotice, ShardMessage
 from taskmq.transport.amqp.topology import CONSUMER_TIMEOUT, QUORUM, Names
 
 TTL = 100
 """Milliseconds after which an unconsumed crash guard expires. A live worker receives its guards immediately."""
-UNUSED = 3_600_000
+QUEUE_EXPIRY = 3_600_000
 """Milliseconds after which the guard queue of a stopped worker is deleted."""
 QUEUE = {
     **QUORUM,
     "x-message-ttl": TTL,
-    "x-expires": UNUSED,
+    "x-expires": QUEUE_EXPIRY,
     "x-consumer-timeout": CONSUMER_TIMEOUT,
     "x-dead-letter-exchange": "",
     "x-dead-letter-strategy": "at-least-once",
@@ -49,13 +49,13 @@ QUEUE = {
 }
 
 
-class Wills:
+class CrashGuards:
     """The crash guards of this process, held unacknowledged on its consumer connection."""
 
-    def __init__(self, working: Link, sending: Link, names: Names) -> None:
+    def __init__(self, working: BrokerConnection, sending: BrokerConnection, names: Names) -> None:
         self._working, self._sending = working, sending
         self._names = names
-        renew_in_forks(self, Wills._begin)
+        renew_in_forks(self, CrashGuards._begin)
 
     def _begin(self) -> None:
         self._news = threading.Condition()
@@ -65,34 +65,36 @@ class Wills:
         self._name = ""
         self._generation = -1
 
-    def leave(self, wills: Sequence[tuple[Held, StoredTask, str]]) -> None:
+    def leave(self, wills: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
         """Replace messages by crash guards. Each item is (message, task after a crash, destination queue)."""
-        tags = self._deposit(wills)
+        tags = self._publish_guards(wills)
         self._working.ask(partial(self._exchange, [held for held, _, _ in wills], tags), own_channel=False)
 
-    def leave_notices(self, notices: Sequence[tuple[InLane, StoredTask, str]]) -> list[Notice]:
+    def leave_notices(self, notices: Sequence[tuple[ShardMessage, StoredTask, str]]) -> list[CrashNotice]:
         """Publish crash notices for tasks that keep their own messages."""
-        return [Notice(self._generation, tag) for tag in self._deposit(notices)]
+        return [CrashNotice(self._generation, tag) for tag in self._publish_guards(notices)]
 
-    def _deposit(self, guards: Sequence[tuple[Held, StoredTask, str]]) -> list[int]:
+    def _publish_guards(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> list[int]:
         """Publish crash guards, wait until they are delivered back, and return their delivery tags."""
         self._prepare()
         self._sending.publish([parcel(task, target, self._name) for _, task, target in guards])
         ids = [task.id for _, task, _ in guards]
         with self._news:
-            if not self._news.wait_for(lambda: self._arrived.keys() >= set(ids), PATIENCE):
-                raise OutcomeUnknown(f"RabbitMQ has not delivered within {PATIENCE:g} s what was sent to {self._name}")
+            if not self._news.wait_for(lambda: self._arrived.keys() >= set(ids), REPLY_TIMEOUT):
+                raise OutcomeUnknown(
+                    f"RabbitMQ has not delivered within {REPLY_TIMEOUT:g} s what was sent to {self._name}"
+                )
             return [self._arrived.pop(task_id) for task_id in ids]
 
-    def _exchange(self, tasks: Sequence[Held], tags: Sequence[int], _channel: Channel) -> Steps[None]:
+    def _exchange(self, tasks: Sequence[ReceivedMessage], tags: Sequence[int], _channel: Channel) -> Steps[None]:
         """Acknowledge the tasks' previous messages, and wait until the broker has processed the acknowledgements."""
-        used: set[Hands] = {self._working.hands}
+        used: set[AckTracker] = {self._working.hands}
         for held, tag in zip(tasks, tags, strict=True):
             before, held.will = held.will, tag
             held.generation = self._working.generation
             if before is not None:
                 self._working.hands.finish([before])
-            elif isinstance(held, InLane):
+            elif isinstance(held, ShardMessage):
                 held.shard.acknowledge(held)
                 yield held.shard.after_all
             else:
@@ -104,7 +106,7 @@ class Wills:
     def _prepare(self) -> None:
         """Create the guard queue of the current connection on first use."""
         with self._making:
-            self._working.connect(PATIENCE)
+            self._working.connect(REPLY_TIMEOUT)
             if self._generation == self._working.generation:
                 return
             with self._news:
@@ -117,7 +119,7 @@ class Wills:
         yield partial(channel.exchange_declare, name, "fanout", durable=True, auto_delete=True)
         yield partial(channel.queue_declare, name, durable=True, arguments=QUEUE)
         yield partial(channel.queue_bind, name, name)
-        yield from registered(channel, self._names)
+        yield from persist_declarations(channel, self._names)
         channel.basic_qos(prefetch_count=0)
         yield partial(channel.basic_consume, name, self._take)
 
@@ -128,4 +130,4 @@ class Wills:
             self._news.notify_all()
 
 
-__all__ = ["Wills"]
+__all__ = ["CrashGuards"]

@@ -15,8 +15,8 @@ import msgspec
 from pika.channel import Channel
 
 from taskmq.transport.amqp.broker_clock import BrokerClock
-from taskmq.transport.amqp.connection import Parcel
-from taskmq.transport.amqp.queue_registry import Contents, Directory
+from taskmq.transport.amqp.connection import OutgoingMessage
+from taskmq.transport.amqp.queue_registry import QueueRegistry, RegistryContents
 from taskmq.transport.amqp.records import StoredTask, parcel
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.topology import QUORUM, Names
@@ -25,17 +25,17 @@ UNIT = 100_000
 """Microseconds."""
 TOP = 26
 """The longest delay queue (38 days); the broker rejects the next larger TTL. Longer delays take several passes."""
-LONGEST = 2**TOP * UNIT
-CHECKED = 5_000_000
+MAX_DELAY = 2**TOP * UNIT
+MIN_CHECKED_DELAY = 5_000_000
 """Microseconds. Longer delays are checked against the broker's clock when the task arrives."""
 SECOND = 1_000_000
 STEP = {**QUORUM, "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
 
 
-class Ladder:
+class DelayQueues:
     """The delay queues of a namespace, created on first use."""
 
-    def __init__(self, names: Names, directory: Directory, clock: BrokerClock) -> None:
+    def __init__(self, names: Names, directory: QueueRegistry, clock: BrokerClock) -> None:
         self._clock = clock
         self._directory = directory
         self._names = names
@@ -45,12 +45,12 @@ class Ladder:
         """Declare the delay queues again on next use, because they may have been deleted."""
         self._made = 0
 
-    def parcel(self, task: StoredTask, line: str, delay: int) -> Parcel:
+    def parcel(self, task: StoredTask, line: str, delay: int) -> OutgoingMessage:
         """Return a message that reaches the ready list ``line`` no earlier than ``delay`` microseconds from now."""
-        if delay > LONGEST:
-            task, delay = msgspec.structs.replace(task, later=delay - LONGEST), LONGEST
+        if delay > MAX_DELAY:
+            task, delay = msgspec.structs.replace(task, later=delay - MAX_DELAY), MAX_DELAY
         if not task.released_early:
-            due = int(self._clock.now() + delay / SECOND) if delay > CHECKED else None
+            due = int(self._clock.now() + delay / SECOND) if delay > MIN_CHECKED_DELAY else None
             task = msgspec.structs.replace(task, broker_due=due)
         units = -(-delay // UNIT) - 1
         top = units.bit_length()
@@ -58,7 +58,7 @@ class Ladder:
         bits = {f"b{step + 1}": True for step in range(top) if units >> step & 1}
         return parcel(task, line, self._names.later(top), headers=bits)
 
-    def detour(self, message: Parcel) -> Parcel:
+    def detour(self, message: OutgoingMessage) -> OutgoingMessage:
         """Return a message routed through the shortest delay queue, which holds it until its full target has room."""
         self._create(0)
         return message._replace(exchange=self._names.later(0))
@@ -99,10 +99,10 @@ def remaining_delay(task: StoredTask, arrived_at: int | None) -> int:
     return (safe - arrived_at) * SECOND if early else 0
 
 
-def _write_steps(steps: int, contents: Contents) -> bool:
+def _write_steps(steps: int, contents: RegistryContents) -> bool:
     more = steps > contents.steps
     contents.steps = max(steps, contents.steps)
     return more
 
 
-__all__ = ["LONGEST", "Ladder", "remaining_delay"]
+__all__ = ["MAX_DELAY", "DelayQueues", "remaining_delay"]

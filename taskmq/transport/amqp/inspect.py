@@ -22,20 +22,20 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport import base
 from taskmq.transport.amqp import browse, policies, unsupported
 from taskmq.transport.amqp.backlog_age import BacklogAges
-from taskmq.transport.amqp.connection import Link, Parcel, has_alarm
-from taskmq.transport.amqp.queue_registry import Contents, Directory, QueueEntry, counts
+from taskmq.transport.amqp.connection import BrokerConnection, OutgoingMessage, has_alarm
+from taskmq.transport.amqp.queue_registry import QueueEntry, QueueRegistry, RegistryContents, counts
 from taskmq.transport.amqp.records import StoredTask, info
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
-from taskmq.transport.amqp.topology import LAYOUT, SHARDS, Line, Names, Pair
-from taskmq.transport.amqp.worker_registry import Roster, Row
+from taskmq.transport.amqp.topology import LAYOUT, SHARDS, HandlerVersion, Names, ReadyList
+from taskmq.transport.amqp.worker_registry import Row, WorkerRegistry
 from taskmq.transport.base import Find, Finding, Found, LimitInfo, Order, PartitionInfo, QueueStats, WorkerInfo
-from taskmq.transport.listing import Moment, brief, page, place_of
+from taskmq.transport.listing import Moment, brief, decode_cursor, page
 from taskmq.transport.queue_config import Difference, StoredConfig, change, config_drift, follow
 
-NEWS = 0.2
+PROPAGATION_DELAY = 0.2
 """Seconds that workers are given to learn that a queue was deleted."""
-OLD = (3, 12)
+MIN_RECOMMENDED_VERSION = (3, 12)
 """Before this version a queue has no consumer timeout of its own, and dead-lettering can stall after a failover: the
 broker keeps sending to the failed node, if the target queue has not elected a new leader by the first message."""
 
@@ -45,10 +45,10 @@ class AmqpInspect:
 
     _settings: Settings
     _names: Names
-    _directory: Directory
-    _sending: Link
-    _working: Link
-    _roster: Roster
+    _directory: QueueRegistry
+    _sending: BrokerConnection
+    _working: BrokerConnection
+    _roster: WorkerRegistry
     _ages: BacklogAges
     _clock: Clock | None
 
@@ -101,7 +101,7 @@ class AmqpInspect:
         for name, config in queues.items():
             unsupported.check_config(name, config)
 
-        def edit(contents: Contents) -> bool:
+        def edit(contents: RegistryContents) -> bool:
             changed = False
             drift.clear()
             for name, config in queues.items():
@@ -126,7 +126,7 @@ class AmqpInspect:
         for name, config in queues.items():
             unsupported.check_config(name, config)
 
-        def edit(contents: Contents) -> bool:
+        def edit(contents: RegistryContents) -> bool:
             found.clear()
             changed = False
             for name, config in queues.items():
@@ -150,7 +150,7 @@ class AmqpInspect:
             raise InvalidArgument(f"a queue has no setting {short(unknown[0])}")
         unsupported.check_config(queue, change(StoredConfig(QueueConfig()), changes).config)
 
-        def edit(contents: Contents) -> bool:
+        def edit(contents: RegistryContents) -> bool:
             entry = contents.entry(queue)
             entry.set(change(entry.settings(), changes))
             return True
@@ -170,13 +170,13 @@ class AmqpInspect:
                 return True
             if self._stats(queue, entry).ready:
                 return False
-            self._refuse_unseen(queue, entry, contents.steps)
+            self._require_verifiably_empty(queue, entry, contents.steps)
             self._directory.change(lambda contents: contents.queues.pop(queue, None) is not None)
-            time.sleep(NEWS)
+            time.sleep(PROPAGATION_DELAY)
             self._delete([*self._queues_of(queue, entry), *self._names.auxiliary(queue)])
             return True
 
-    def _refuse_unseen(self, queue: str, entry: QueueEntry, steps: int) -> None:
+    def _require_verifiably_empty(self, queue: str, entry: QueueEntry, steps: int) -> None:
         """Raise ConfigError if the queue may have tasks that its message counts do not include."""
         unsure = f"amqp:// cannot tell whether queue {queue!r} is empty"
         shards = [self._names.shard(queue, number) for number in range(SHARDS) if entry.shards]
@@ -198,7 +198,7 @@ class AmqpInspect:
                 yield partial(channel.exchange_delete, name)
 
         self._directory.forget(queues)
-        self._sending.ask(work, browse.PATIENCE)
+        self._sending.ask(work, browse.SCAN_TIMEOUT)
 
     def flush(self) -> None:
         with self._told():
@@ -249,13 +249,13 @@ class AmqpInspect:
         return sum(self._replay(task_ids, None, None))
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        unsupported.refuse("amqp:// cannot cancel a task: a broker cannot look up messages by id")
+        unsupported.raise_unsupported("amqp:// cannot cancel a task: a broker cannot look up messages by id")
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-        return self._replay(task_ids, queue, partial(self._fresh, queue))
+        return self._replay(task_ids, queue, partial(self._replay_message, queue))
 
     def _replay(
-        self, task_ids: Sequence[str], queue: str | None, again: Callable[[StoredTask], Parcel] | None
+        self, task_ids: Sequence[str], queue: str | None, again: Callable[[StoredTask], OutgoingMessage] | None
     ) -> list[bool]:
         done: set[str] = set()
         with self._told():
@@ -264,21 +264,21 @@ class AmqpInspect:
                 if entry.dead and left:
                     if again is not None:
                         tasks = [task for task in self._dead_letters(name) if task.id in left]
-                        self._make_room(queue or name, tasks)
+                        self._declare_for_replay(queue or name, tasks)
                     done |= browse.replay(self._sending, self._names.dead(name), left, again)
         return [task_id in done for task_id in task_ids]
 
-    def _make_room(self, queue: str, tasks: Sequence[StoredTask]) -> None:
+    def _declare_for_replay(self, queue: str, tasks: Sequence[StoredTask]) -> None:
         """Declare the broker queues that ``queue`` needs for these tasks."""
         self._directory.forget()  # the queue may have been deleted
-        lines = {Line(queue, task.priority) for task in tasks if task.partition is None}
+        lines = {ReadyList(queue, task.priority) for task in tasks if task.partition is None}
         self._directory.have(lines, {queue for task in tasks if task.partition is not None})
 
-    def _fresh(self, queue: str | None, task: StoredTask) -> Parcel:
+    def _replay_message(self, queue: str | None, task: StoredTask) -> OutgoingMessage:
         task = self._renewed(msgspec.structs.replace(task, queue=queue or task.queue))
         return self._parcel(task, None, task.available_at)
 
-    def _parcel(self, task: StoredTask, pair: Pair | None, now: int) -> Parcel:
+    def _parcel(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
         raise NotImplementedError
 
     def _renewed(self, task: StoredTask) -> StoredTask:
@@ -315,7 +315,7 @@ class AmqpInspect:
         return []
 
     def keep_sample(self, slot: int, data: str) -> None:
-        unsupported.refuse("amqp:// keeps no samples")
+        unsupported.raise_unsupported("amqp:// keeps no samples")
 
     def samples(self, slots: Sequence[int]) -> list[str | None]:
         return [None] * len(slots)
@@ -323,8 +323,8 @@ class AmqpInspect:
     def line(self, params: base.Line) -> Found:
         """Return one page of dead letters, most recent failure first. Raise ConfigError for other states."""
         if params.state is not TaskState.FAILED:
-            unsupported.refuse("amqp:// cannot list waiting tasks")
-        start = place_of(params.after, Moment)
+            unsupported.raise_unsupported("amqp:// cannot list waiting tasks")
+        start = decode_cursor(params.after, Moment)
         dead = [info(one, TaskState.FAILED) for one in self._dead_letters(params.queue)]
         placed = [(Moment(one.finished_at or 0, one.id), one) for one in dead]
         placed.sort(key=lambda pair: astuple(pair[0]), reverse=not params.backwards)
@@ -340,13 +340,13 @@ class AmqpInspect:
             return [row.worker for row in self._roster.read() if row.worker is not None]
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        unsupported.refuse("amqp:// can pause queues but not partitions")
+        unsupported.raise_unsupported("amqp:// can pause queues but not partitions")
 
     def release_partition(self, queue: str, code: str) -> bool:
-        unsupported.refuse("amqp:// never holds a partition after a failure")
+        unsupported.raise_unsupported("amqp:// never holds a partition after a failure")
 
     def skip_head(self, queue: str, code: str) -> bool:
-        unsupported.refuse("amqp:// cannot skip a task: a broker cannot look up messages by partition")
+        unsupported.raise_unsupported("amqp:// cannot skip a task: a broker cannot look up messages by partition")
 
     # ── doctor ──
 
@@ -360,10 +360,10 @@ class AmqpInspect:
             contents = self._directory.read()
             return found + self._check_policies(contents) + self._check_layout()
 
-    def _check_policies(self, contents: Contents) -> list[Finding]:
+    def _check_policies(self, contents: RegistryContents) -> list[Finding]:
         """Look for policies that would lose tasks, on the existing broker queues and on typical new ones."""
         names = self._names
-        queues = [names.directory, names.later(0), names.line(Line("default", 0)), names.dead("default")]
+        queues = [names.directory, names.later(0), names.line(ReadyList("default", 0)), names.dead("default")]
         queues += [name for queue, entry in contents.queues.items() for name in self._queues_of(queue, entry)]
         found = policies.check_management(self._settings, queues)
         return found + (policies.check_canary(self._sending, names) if self._directory.layout == LAYOUT else [])
@@ -379,7 +379,7 @@ class AmqpInspect:
         found: list[Finding] = []
         with self._told():
             self._working.connect()
-            if self._working.release < OLD:
+            if self._working.release < MIN_RECOMMENDED_VERSION:
                 found.append(
                     Finding(
                         check="consumer-timeout",
@@ -389,14 +389,14 @@ class AmqpInspect:
                         fix="for longer tasks set consumer_timeout in rabbitmq.conf, or upgrade to 3.12 or newer",
                     )
                 )
-            if self._working.release < OLD and len(self._settings.nodes) > 1:
+            if self._working.release < MIN_RECOMMENDED_VERSION and len(self._settings.nodes) > 1:
                 text = f"RabbitMQ {self._working.version} can hold back delayed tasks and retries while a node is down"
                 fix = "upgrade the cluster to RabbitMQ 3.12 or newer"
                 found.append(Finding(check="failover", level="warning", text=text, fix=fix))
         return found
 
 
-def _empty(contents: Contents) -> bool:
+def _empty(contents: RegistryContents) -> bool:
     contents.queues, contents.steps = {}, 0
     return True
 

@@ -12,19 +12,21 @@ OTHERS = "redis://, postgresql://, mysql:// and sqlite:// support this"
 STATE = "add ?state=postgresql://… to the URL"
 
 CLOCK = "the broker's clock cannot be faked; tests/amqp checks this in real time"
-SIGHT = "a broker cannot list waiting tasks or look them up by id, and keeps no record of finished tasks"
+NO_RECORDS = "a broker cannot list waiting tasks or look them up by id, and keeps no record of finished tasks"
 WAITING = "a broker cannot list waiting tasks or look them up by id"
-RULES = "a broker cannot enforce aging, limits, rates or partition fairness across workers"
-ONE = "an ordered partition is claimed one task at a time, in publish order"
-BACK = "retried and deferred tasks go to the end of the queue; tasks that are handed back keep the order of return"
+NO_GLOBAL_RULES = "a broker cannot enforce aging, limits, rates or partition fairness across workers"
+NO_RUNS = "an ordered partition is claimed one task at a time, in publish order"
+REQUEUE_ORDER = (
+    "retried and deferred tasks go to the end of the queue; tasks that are handed back keep the order of return"
+)
 LEASE = "a lease lasts exactly as long as its connection"
 KEYS = "a broker stores no idempotency keys"
 
 _FAMILIES = {
     CLOCK: "delays retries leases poison expiry",
-    SIGHT: "results progress cancel inspect listings stats watch missed dead_letters control",
-    RULES: "gates queued rates limits key_rates parking partition_limits capabilities turns fairness crowds",
-    ONE: "runs",
+    NO_RECORDS: "results progress cancel inspect listings stats watch missed dead_letters control",
+    NO_GLOBAL_RULES: "gates queued rates limits key_rates parking partition_limits capabilities turns fairness crowds",
+    NO_RUNS: "runs",
     "a dead task never holds its partition": "hold",
     f"a step cannot wait for others on a broker; {OTHERS}": "workflows steps",
     f"ticks are decided in a database: {STATE}": "schedules",
@@ -35,7 +37,7 @@ _SCENARIOS = {
         defer_blocks_an_ordered_partition_in_place defer_runs_again_after_the_delay
         retry_blocks_an_ordered_partition_in_place wait_returns_at_once_for_what_fell_due
     """,
-    SIGHT: """
+    NO_RECORDS: """
         ack_ends_a_task_successfully ack_remembers_who_did_it claims_leave_out_what_they_name
         die_lets_an_ordered_partition_continue die_moves_a_task_to_the_dead_letters
         extend_tells_when_a_task_was_started hand_back_makes_a_task_available_at_once
@@ -48,7 +50,7 @@ _SCENARIOS = {
         settle_may_be_repeated_without_harm settle_takes_the_first_of_two_outcomes_in_one_call
         settle_takes_whatever_an_exception_says settle_tells_when_a_task_was_started
     """,
-    RULES: """
+    NO_GLOBAL_RULES: """
         ack_of_the_last_task_leaves_no_partition aging_gives_a_batch_as_it_gives_singles
         aging_hand_back_keeps_the_place aging_knows_no_bound_but_the_steps aging_lets_the_old_go_before_the_urgent
         aging_passes_over_what_is_not_due aging_prefers_the_urgent_before_a_step_has_passed
@@ -66,11 +68,11 @@ _SCENARIOS = {
         retry_can_block_a_parallel_partition retry_of_an_ordered_partition_lets_the_others_go_on
         wait_ignores_what_cannot_be_claimed wait_ignores_what_the_claims_leave_out
     """,
-    ONE: """
+    NO_RUNS: """
         claims_do_not_see_a_partition_whose_head_they_leave_out left_heads_wait_in_their_place
         publish_overtakes_a_ready_head_by_priority retry_of_an_ordered_partition_yields_to_more_urgent_tasks
     """,
-    BACK: "defer_keeps_the_place hand_back_keeps_the_order retry_keeps_priority_and_place",
+    REQUEUE_ORDER: "defer_keeps_the_place hand_back_keeps_the_order retry_keeps_priority_and_place",
     LEASE: """
         close_ends_every_verb close_keeps_leases_and_epochs lock_ends_by_the_store_clock
         lost_head_of_an_ordered_partition_comes_first_again lost_tasks_keep_their_place
@@ -86,7 +88,7 @@ _SCENARIOS = {
     "ordered partitions do not support delayed tasks": "publish_of_a_delayed_task_blocks_no_partition",
 }
 
-_REMEMBERED = """
+_STATEFUL_SUPPORTED = """
     results progress schedules idempotency watch dead_letters ack_ends_a_task_successfully
     die_moves_a_task_to_the_dead_letters extend_tells_when_a_task_was_started settle_accepts_each_delivery_once
     die_lets_an_ordered_partition_continue left_tasks_keep_their_key places_are_apart processes_share_keys
@@ -94,7 +96,7 @@ _REMEMBERED = """
     settle_from_two_threads_is_accepted_once
 """
 """Families and scenarios that a state database enables, except for those in ``_STATEFUL_EXCEPTIONS``."""
-_NOT_REMEMBERED = {
+_STATEFUL_EXCEPTIONS = {
     CLOCK: "publish_keeps_a_key_taken_while_its_task_lives publish_of_a_duplicate_changes_nothing",
     WAITING: """
         failures_are_kept_for_a_week progress_begins_anew_with_the_next_claim progress_is_told_apart_in_one_call
@@ -105,12 +107,12 @@ _NOT_REMEMBERED = {
         purge_deletes_ended_tasks_only replay_gives_a_poisoned_task_a_new_budget replay_keeps_the_partition
         replay_queues_a_dead_letter_again replay_refuses_what_is_not_dead
     """,
-    RULES: """
+    NO_GLOBAL_RULES: """
         publish_compares_everything_that_matters publish_compares_what_a_partition_and_a_limit_are_given
         replay_moves_to_another_queue schedule_refused_by_a_full_queue_publishes_nothing tick_waits_for_room
     """,
     LEASE: "progress_is_taken_from_the_holder_only watch_is_ended_by_a_lost_lease",
-    BACK: "replay_gives_a_new_budget",
+    REQUEUE_ORDER: "replay_gives_a_new_budget",
     "a replay does not reclaim a key that was released": "replay_takes_its_key_again",
     "duplicates are detected only by key": """
         publish_of_one_message_twice_in_a_batch_is_one_task publish_sent_again_after_the_end_is_not_run_again
@@ -123,11 +125,11 @@ def _limitations(*parts: Mapping[str, str]) -> dict[str, str]:
     return {name: why for part in parts for why, names in part.items() for name in names.split()}
 
 
-ALONE = _limitations(_FAMILIES, _SCENARIOS)
+BROKER_ONLY = _limitations(_FAMILIES, _SCENARIOS)
 """The limitations without a state database."""
-REMEMBERING = {name: why for name, why in ALONE.items() if name not in _REMEMBERED.split()} | _limitations(
-    _NOT_REMEMBERED
-)
+WITH_STATE_DB = {
+    name: why for name, why in BROKER_ONLY.items() if name not in _STATEFUL_SUPPORTED.split()
+} | _limitations(_STATEFUL_EXCEPTIONS)
 """The limitations with a state database."""
 
-__all__ = ["ALONE", "CLOCK", "OTHERS", "REMEMBERING", "STATE"]
+__all__ = ["BROKER_ONLY", "CLOCK", "OTHERS", "STATE", "WITH_STATE_DB"]

@@ -21,8 +21,14 @@ from pika.exceptions import ChannelClosedByBroker
 from taskmq.errors import ConfigError
 from taskmq.transport.amqp import delay_queues, unsupported
 from taskmq.transport.amqp.browse import copy_of
-from taskmq.transport.amqp.connection import Link
-from taskmq.transport.amqp.queue_registry import Contents, Directory, counts, registered, take_lock
+from taskmq.transport.amqp.connection import BrokerConnection
+from taskmq.transport.amqp.queue_registry import (
+    QueueRegistry,
+    RegistryContents,
+    acquire_lock,
+    counts,
+    persist_declarations,
+)
 from taskmq.transport.amqp.rpc import Steps, publishing
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.topology import BOUNDED, LAYOUT, Names
@@ -53,7 +59,7 @@ class AmqpMigrator:
     def up(self) -> list[str]:
         """Upgrade and repair the namespace, and return the steps that were applied."""
         with self._connected() as (link, registry):
-            if not take_lock(link, self._names.lock("migration")):
+            if not acquire_lock(link, self._names.lock("migration")):
                 raise ConfigError("another taskmq migrate up is running on this namespace; wait for it to finish")
             steps = []
             if not registry.has_marker(self._names.migrating):
@@ -69,22 +75,22 @@ class AmqpMigrator:
         return [*steps, _UPGRADE]
 
     @contextmanager
-    def _connected(self) -> Iterator[tuple[Link, Directory]]:
-        with closing(Link(self._settings, "migrate")) as link, unsupported.translated(self._settings.user):
+    def _connected(self) -> Iterator[tuple[BrokerConnection, QueueRegistry]]:
+        with closing(BrokerConnection(self._settings, "migrate")) as link, unsupported.translated(self._settings.user):
             link.connect()
-            yield link, Directory(link, self._names)
+            yield link, QueueRegistry(link, self._names)
 
-    def _task_queues(self, contents: Contents) -> dict[str, str]:
+    def _task_queues(self, contents: RegistryContents) -> dict[str, str]:
         """Return the queue that each broker queue with waiting tasks belongs to."""
         entries = contents.queues.items()
         return {name: queue for queue, entry in entries for name in entry.task_queues(self._names, queue)}
 
-    def _require_no_consumers(self, link: Link, registry: Directory) -> None:
+    def _require_no_consumers(self, link: BrokerConnection, registry: QueueRegistry) -> None:
         for name, consumers in counts(link, self._task_queues(registry.read()), consumers=True).items():
             if consumers:
                 raise ConfigError(f"{name} still has consumers: stop all workers and producers, then run this again")
 
-    def _upgrade(self, link: Link, registry: Directory) -> None:
+    def _upgrade(self, link: BrokerConnection, registry: QueueRegistry) -> None:
         self._rebuild(link, self._names.directory, None)
         registry.layout = LAYOUT
         contents = registry.read()
@@ -96,7 +102,7 @@ class AmqpMigrator:
         for name, queue in self._task_queues(contents).items():
             self._rebuild(link, name, queue)
 
-    def _hold_delayed_tasks(self, link: Link) -> None:
+    def _hold_delayed_tasks(self, link: BrokerConnection) -> None:
         """Keep tasks that fall due out of the queues, by holding them unacknowledged until the connection closes."""
 
         def work(channel: Channel) -> Steps[None]:
@@ -106,7 +112,7 @@ class AmqpMigrator:
         link.ask(work, own_channel=False)
         time.sleep(10 * delay_queues.UNIT / 1e6)  # tasks that had already left the last delay queue arrive meanwhile
 
-    def _rebuild(self, link: Link, name: str, queue: str | None) -> None:
+    def _rebuild(self, link: BrokerConnection, name: str, queue: str | None) -> None:
         arguments = self._names.arguments(name, queue, LAYOUT)
         temporary = f"{self._names.prefix}.migrating.{hashlib.blake2b(name.encode(), digest_size=8).hexdigest()}"
         link.ask(partial(self._declare, temporary, BOUNDED))
@@ -123,14 +129,14 @@ class AmqpMigrator:
 
     def _declare(self, name: str, arguments: dict[str, Any], channel: Channel) -> Steps[None]:
         yield partial(channel.queue_declare, name, durable=True, arguments=arguments)
-        yield from registered(channel, self._names)
+        yield from persist_declarations(channel, self._names)
 
 
 def _ask(method: Callable[..., object], *args: Any, **kwargs: Any) -> Steps[None]:
     yield partial(method, *args, **kwargs)
 
 
-def _move(link: Link, source: str, target: str) -> None:
+def _move(link: BrokerConnection, source: str, target: str) -> None:
     """Move all messages in order. A consumer is needed because queues with a single active consumer reject ``get``."""
 
     def batch(size: int, channel: Channel) -> Steps[None]:

@@ -21,9 +21,9 @@ def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None
 def _store(settings: Settings, namespace: str, clock: Clock | None) -> AmqpTransport:
     if settings.state is None:
         return AmqpTransport(settings, namespace, clock)
-    from taskmq.transport.amqp.stateful_transport import RememberingTransport  # it needs SQLAlchemy
+    from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport  # it needs SQLAlchemy
 
-    return RememberingTransport(settings, settings.state, namespace, clock)
+    return StatefulAmqpTransport(settings, settings.state, namespace, clock)
 
 
 __all__ = ["open_url"]

@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.transport.amqp.connection import Link
+from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.settings import CONNECT_TIMEOUT, Settings
 from taskmq.transport.amqp.topology import Names
@@ -39,7 +39,7 @@ _TARGETS = ("all", "queues", "quorum_queues")
 Policy = Mapping[str, Any]
 
 
-def check_canary(link: Link, names: Names) -> list[Finding]:
+def check_canary(link: BrokerConnection, names: Names) -> list[Finding]:
     """Return an error finding if the canary queue or its message is gone."""
     count = counts(link, [names.canary]).get(names.canary)
     if count:

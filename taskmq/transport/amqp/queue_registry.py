@@ -31,27 +31,36 @@ from pika.exceptions import ChannelClosedByBroker
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.queue import QueueConfig, Rate
-from taskmq.transport.amqp.connection import Link
-from taskmq.transport.amqp.rpc import Errand, Question, Steps, getting, publishing
-from taskmq.transport.amqp.topology import BOUNDED, LAYOUT, MAX_RETURNS, QUORUM, SHARDS, Line, Names, Pair
+from taskmq.transport.amqp.connection import BrokerConnection
+from taskmq.transport.amqp.rpc import BrokerCall, BrokerRequest, Steps, getting, publishing
+from taskmq.transport.amqp.topology import (
+    BOUNDED,
+    LAYOUT,
+    MAX_RETURNS,
+    QUORUM,
+    SHARDS,
+    HandlerVersion,
+    Names,
+    ReadyList,
+)
 from taskmq.transport.queue_config import StoredConfig
 
 SHORT_LIVED = {**QUORUM, "x-expires": 60_000}
-BUSY = 5.0
+BUSY_TIMEOUT = 5.0
 """Seconds to wait while another client holds the registry's message."""
-PAUSE = 0.010
-WORN = 100_000
+RETRY_DELAY = 0.010
+MAX_READS = 100_000
 """In layout 1, the message is published again after this many reads, before it reaches the queue's delivery limit."""
 
 NOT_FOUND, LOCKED = 404, 405
 _REPAIR = "exempt the queues ^taskmq\\. from that policy, then run taskmq migrate up"
 
 
-class _DirectoryEmpty(TransportUnavailable):
+class _RegistryEmpty(TransportUnavailable):
     """The registry's message is held by another client, or is gone."""
 
 
-class _DirectoryMissing(ConfigError):
+class _RegistryMissing(ConfigError):
     """The registry's broker queue is gone."""
 
 
@@ -74,10 +83,10 @@ class QueueEntry(msgspec.Struct):
     shards: bool = False
     dead: bool = False
 
-    def lines(self, queue: str) -> list[Line]:
+    def lines(self, queue: str) -> list[ReadyList]:
         """Return the queue's ready lists."""
-        plain = [Line(queue, priority) for priority in self.priorities]
-        return plain + [Line(queue, priority, (handler, version)) for priority, handler, version in self.pairs]
+        plain = [ReadyList(queue, priority) for priority in self.priorities]
+        return plain + [ReadyList(queue, priority, (handler, version)) for priority, handler, version in self.pairs]
 
     def task_queues(self, names: Names, queue: str) -> list[str]:
         """Return the broker queues in which its tasks wait."""
@@ -100,7 +109,7 @@ class QueueEntry(msgspec.Struct):
         self.config, self.marked = asdict(stored.config), sorted(stored.marked or ())
 
 
-class Contents(msgspec.Struct):
+class RegistryContents(msgspec.Struct):
     """The body of the registry's message."""
 
     revision: int = 0
@@ -118,27 +127,27 @@ Declare = Callable[[Channel], Steps[None]]
 
 _PERSISTENT = pika.BasicProperties(delivery_mode=2)
 _encode = msgspec.json.Encoder().encode
-decode = msgspec.json.Decoder(Contents).decode
+decode = msgspec.json.Decoder(RegistryContents).decode
 
 
-class Directory:
+class QueueRegistry:
     """The queue registry of a namespace, accessed over one connection."""
 
-    def __init__(self, link: Link, names: Names) -> None:
+    def __init__(self, link: BrokerConnection, names: Names) -> None:
         self._link = link
         self._names = names
         self.layout = 1
         """Layout 1, in which the registry's message is never rejected, is assumed until ``read_layout`` is called."""
         self._known: set[str] = set()
         """Broker queues that are known to be declared and registered."""
-        renew_in_forks(self, Directory._make_lock)
+        renew_in_forks(self, QueueRegistry._make_lock)
 
     def _make_lock(self) -> None:
         self._making = threading.Lock()
 
     # ── reading and changing ──
 
-    def read(self) -> Contents:
+    def read(self) -> RegistryContents:
         """Return the current contents."""
         return self.change(lambda _: False)
 
@@ -149,13 +158,13 @@ class Directory:
 
     def has_marker(self, exchange: str) -> bool:
         """Return whether an exchange exists."""
-        return self._link.ask(partial(_are_there, Channel.exchange_declare, [exchange]))
+        return self._link.ask(partial(_all_exist, Channel.exchange_declare, [exchange]))
 
-    def change(self, edit: Callable[[Contents], bool]) -> Contents:
+    def change(self, edit: Callable[[RegistryContents], bool]) -> RegistryContents:
         """Call ``edit`` on the contents, store them if it returns True, and return them."""
         return self._change(partial(self._work, edit=edit))
 
-    def _change(self, work: Callable[[Channel], Steps[Contents]]) -> Contents:
+    def _change(self, work: Callable[[Channel], Steps[RegistryContents]]) -> RegistryContents:
         try:
             return self._link.ask(work)
         except ChannelClosedByBroker as error:
@@ -167,18 +176,22 @@ class Directory:
         except ChannelClosedByBroker as error:
             if error.reply_code != NOT_FOUND or f"no queue '{self._names.directory}'" not in error.reply_text:
                 raise
-            raise _DirectoryMissing(
+            raise _RegistryMissing(
                 f"the queue {self._names.directory} is gone: a policy with expires deletes unused queues, with their "
                 f"tasks; {_REPAIR}"
             ) from error
 
-    def reading(self, channel: Channel) -> Steps[Contents]:
+    def reading(self, channel: Channel) -> Steps[RegistryContents]:
         """Read the contents from within another generator."""
         return (yield from self._work(channel, lambda _: False))
 
     def _work(
-        self, channel: Channel, edit: Callable[[Contents], bool], declare: Declare | None = None, new: bool = False
-    ) -> Steps[Contents]:
+        self,
+        channel: Channel,
+        edit: Callable[[RegistryContents], bool],
+        declare: Declare | None = None,
+        new: bool = False,
+    ) -> Steps[RegistryContents]:
         """Fetch, edit and release the registry's message.
 
         ``declare`` runs first. ``new`` means that it is expected to create a broker queue.
@@ -187,14 +200,14 @@ class Directory:
         yield partial(channel.exchange_declare, names.news, passive=True)
         if declare is not None:
             yield from declare(channel)
-        deadline = time.monotonic() + BUSY
+        deadline = time.monotonic() + BUSY_TIMEOUT
         while (taken := (yield get(names.directory))) is None:
             if time.monotonic() > deadline:
-                raise _DirectoryEmpty(
+                raise _RegistryEmpty(
                     f"the queue {names.directory} is empty: another client holds its message, so try again. If the "
                     f"error persists, a policy with message-ttl or delivery-limit removed the message: {_REPAIR}"
                 )
-            yield _pause(channel, PAUSE * random.uniform(0.5, 1.5))
+            yield _pause(channel, RETRY_DELAY * random.uniform(0.5, 1.5))
         while (more := (yield get(names.directory))) is not None:  # a client died while changing the registry
             older, taken = sorted((taken, more), key=lambda one: decode(one[2]).revision)
             channel.basic_ack(older[0].delivery_tag)
@@ -202,9 +215,9 @@ class Directory:
         contents = decode(body)
         changed = edit(contents)
         if declare is not None and (new or changed):  # the client that declared the queue may not have persisted it
-            yield from registered(channel, names)
+            yield from persist_declarations(channel, names)
         returns = (properties.headers or {}).get("x-delivery-count", 0)
-        if changed or returns > WORN:
+        if changed or returns > MAX_READS:
             contents.revision += 1
             yield publish()
             yield publish(("", names.directory, _encode(contents), _PERSISTENT))
@@ -223,20 +236,20 @@ class Directory:
 
     def _make(self) -> None:
         """Create the registry, or wait until another client has created it."""
-        names, deadline = self._names, time.monotonic() + BUSY
-        exists = partial(_are_there, Channel.exchange_declare, [names.news])
+        names, deadline = self._names, time.monotonic() + BUSY_TIMEOUT
+        exists = partial(_all_exist, Channel.exchange_declare, [names.news])
         with self._making:
             while not self._link.ask(exists):
-                if take_lock(self._link, names.lock("directory")):
+                if acquire_lock(self._link, names.lock("directory")):
                     try:
                         if not self._link.ask(exists):
                             self._link.ask(self._seed)
                     finally:
-                        give_lock(self._link, names.lock("directory"))
+                        release_lock(self._link, names.lock("directory"))
                 elif time.monotonic() > deadline:
                     raise TransportUnavailable(f"timed out while another client creates {names.directory}; try again")
                 else:
-                    time.sleep(PAUSE * random.uniform(0.5, 1.5))
+                    time.sleep(RETRY_DELAY * random.uniform(0.5, 1.5))
 
     def _seed(self, channel: Channel) -> Steps[None]:
         yield partial(channel.queue_delete, self._names.directory)  # an earlier attempt may have left one
@@ -252,11 +265,11 @@ class Directory:
         yield from self._declaring({names.relay: None}, channel)
         if directory:
             yield from self._declaring({names.directory: None}, channel)
-            messages.append(("", names.directory, _encode(Contents()), _PERSISTENT))
+            messages.append(("", names.directory, _encode(RegistryContents()), _PERSISTENT))
         yield partial(channel.queue_declare, names.workers, durable=True, arguments=QUORUM)
         yield partial(channel.queue_declare, names.canary, durable=True, arguments=BOUNDED)
         yield partial(channel.queue_purge, names.canary)
-        yield from registered(channel, names)
+        yield from persist_declarations(channel, names)
         yield publish()
         yield publish(*messages)
 
@@ -268,7 +281,7 @@ class Directory:
         try:
             self.read()
             lost = False
-        except (_DirectoryEmpty, _DirectoryMissing):
+        except (_RegistryEmpty, _RegistryMissing):
             lost = True
         self.read_layout()
         self._link.ask(partial(self._creating, directory=lost))
@@ -276,7 +289,7 @@ class Directory:
 
     # ── broker queues ──
 
-    def have(self, lines: Iterable[Line] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
+    def have(self, lines: Iterable[ReadyList] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
         """Ensure that these ready lists exist, as well as the shards and dead-letter queues of the named queues."""
         writes = {self._names.line(line): (line.queue, partial(_write_line, line)) for line in lines}
         for queue in shards:
@@ -288,7 +301,7 @@ class Directory:
         if not missing and not dead:
             return
 
-        def write(contents: Contents) -> bool:
+        def write(contents: RegistryContents) -> bool:
             changes = [writes[name][1](contents) for name in missing]
             return any(changes + [_write_flag(queue, "dead", contents) for queue in dead])
 
@@ -302,15 +315,15 @@ class Directory:
             self.make([name], partial(self._declaring, {name: None}), lambda _: False)
             self._known.add(name)
 
-    def make(self, queues: Collection[str], declare: Declare, write: Callable[[Contents], bool]) -> None:
+    def make(self, queues: Collection[str], declare: Declare, write: Callable[[RegistryContents], bool]) -> None:
         """Declare these broker queues durably and register them."""
-        new = not self._link.ask(partial(_are_there, Channel.queue_declare, queues))
+        new = not self._link.ask(partial(_all_exist, Channel.queue_declare, queues))
         self._change(partial(self._work, edit=write, declare=declare, new=new))
 
-    def restoring(self, channel: Channel, lines: Iterable[Line]) -> Steps[None]:
+    def restoring(self, channel: Channel, lines: Iterable[ReadyList]) -> Steps[None]:
         """Declare deleted ready lists again, from within another generator."""
         yield from self._declaring({self._names.line(line): line.queue for line in lines}, channel)
-        yield from registered(channel, self._names)
+        yield from persist_declarations(channel, self._names)
 
     def _declaring(self, queues: Mapping[str, str | None], channel: Channel) -> Steps[None]:
         """Declare broker queues. Each value is the queue whose waiting tasks the broker queue holds, if any."""
@@ -323,7 +336,7 @@ class Directory:
         self._known = set() if names is None else self._known - set(names)
 
 
-def _write_line(line: Line, contents: Contents) -> bool:
+def _write_line(line: ReadyList, contents: RegistryContents) -> bool:
     entry = contents.entry(line.queue)
     if line.pair is None:
         values: list[Any] = entry.priorities
@@ -336,7 +349,7 @@ def _write_line(line: Line, contents: Contents) -> bool:
     return True
 
 
-def _write_flag(queue: str, flag: str, contents: Contents) -> bool:
+def _write_flag(queue: str, flag: str, contents: RegistryContents) -> bool:
     entry = contents.entry(queue)
     if getattr(entry, flag):
         return False
@@ -347,12 +360,12 @@ def _write_flag(queue: str, flag: str, contents: Contents) -> bool:
 # ── broker requests ──
 
 
-def _pause(channel: Channel, seconds: float) -> Question:
+def _pause(channel: Channel, seconds: float) -> BrokerRequest:
     connection: Any = channel.connection
     return lambda callback: connection.ioloop.call_later(seconds, callback)
 
 
-def registered(channel: Channel, names: Names) -> Steps[None]:
+def persist_declarations(channel: Channel, names: Names) -> Steps[None]:
     """Wait until the broker has persisted all earlier queue declarations.
 
     RabbitMQ persists a new quorum queue when the next one is declared, or about a second later. If the broker is killed
@@ -362,10 +375,10 @@ def registered(channel: Channel, names: Names) -> Steps[None]:
     name = f"{names.prefix}.next.{secrets.token_hex(8)}"
     yield partial(channel.queue_declare, name, durable=True, arguments=SHORT_LIVED)
     # Deleting takes 5 s while a node is down, so it gets a channel that nothing waits for.
-    Errand(partial(_delete, name), then=lambda _: None).begin(channel.connection, channel)
+    BrokerCall(partial(_delete, name), then=lambda _: None).begin(channel.connection, channel)
 
 
-def _are_there(declare: Callable[..., object], names: Iterable[str], channel: Channel) -> Steps[bool]:
+def _all_exist(declare: Callable[..., object], names: Iterable[str], channel: Channel) -> Steps[bool]:
     """Return whether all of these queues or exchanges exist."""
     try:
         for name in names:
@@ -391,17 +404,17 @@ def _declare_lock(queue: str, channel: Channel) -> Steps[bool]:
     return True
 
 
-def take_lock(link: Link, name: str) -> bool:
+def acquire_lock(link: BrokerConnection, name: str) -> bool:
     """Try to acquire a named lock. The lock is an exclusive queue, so it is released when the connection closes."""
     return link.ask(partial(_declare_lock, name))
 
 
-def give_lock(link: Link, name: str) -> None:
+def release_lock(link: BrokerConnection, name: str) -> None:
     """Release a named lock."""
     link.ask(partial(_delete, name))
 
 
-def counts(link: Link, queues: Iterable[str], *, consumers: bool = False) -> dict[str, int]:
+def counts(link: BrokerConnection, queues: Iterable[str], *, consumers: bool = False) -> dict[str, int]:
     """Return the number of ready messages, or of consumers, for each of these broker queues that exists."""
     found: dict[str, int] = {}
     left = list(queues)
@@ -422,4 +435,14 @@ def counts(link: Link, queues: Iterable[str], *, consumers: bool = False) -> dic
     return found
 
 
-__all__ = ["Contents", "Directory", "Pair", "QueueEntry", "counts", "decode", "give_lock", "registered", "take_lock"]
+__all__ = [
+    "HandlerVersion",
+    "QueueEntry",
+    "QueueRegistry",
+    "RegistryContents",
+    "acquire_lock",
+    "counts",
+    "decode",
+    "persist_declarations",
+    "release_lock",
+]

@@ -12,7 +12,7 @@ from taskmq._utils import envelope as codec
 from taskmq._utils.ids import new_id
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.state import Attempt, TaskInfo, TaskState
-from taskmq.transport.amqp.connection import Parcel, message
+from taskmq.transport.amqp.connection import OutgoingMessage, message
 
 MILLISECOND = 1000
 EVICTED = "evicted"
@@ -107,7 +107,7 @@ def stored(message: Message, now: int) -> StoredTask:
     )
 
 
-def parcel(task: StoredTask, key: str, exchange: str = "", **properties: Any) -> Parcel:
+def parcel(task: StoredTask, key: str, exchange: str = "", **properties: Any) -> OutgoingMessage:
     """Return the task as a persistent broker message."""
     return message(key, encode(task), task.id, exchange, **properties)
 

@@ -23,22 +23,22 @@ from pika.connection import Connection
 
 T = TypeVar("T")
 
-Question = Callable[..., object]
+BrokerRequest = Callable[..., object]
 """A callable that sends a request and passes the reply to its ``callback`` argument."""
-Steps = Generator[Question, Any, T]
+Steps = Generator[BrokerRequest, Any, T]
 
 FULL = "a queue is at a length limit that a policy has set, or has lost its leader"
 """The possible reasons for a ``basic.nack``."""
 
 
-class Errand(Generic[T]):
+class BrokerCall(Generic[T]):
     """Runs a generator of broker requests, on a new channel or on the connection's main channel.
 
     ``then`` is called on the I/O thread when the generator has finished.
     """
 
     def __init__(
-        self, work: Callable[[Channel], Steps[T]], *, own_channel: bool = True, then: Callable[[Errand[T]], None]
+        self, work: Callable[[Channel], Steps[T]], *, own_channel: bool = True, then: Callable[[BrokerCall[T]], None]
     ) -> None:
         self.done = threading.Event()
         self.value: T | None = None
@@ -58,9 +58,9 @@ class Errand(Generic[T]):
 
     def _opened(self, channel: Channel) -> None:
         self._steps = self._work(channel)
-        self._go_on()
+        self._resume()
 
-    def _go_on(self, answer: Any = None) -> None:
+    def _resume(self, answer: Any = None) -> None:
         if self._steps is not None and not self.done.is_set():
             self._advance(lambda steps: steps.send(answer))
 
@@ -73,10 +73,10 @@ class Errand(Generic[T]):
         else:
             self._advance(lambda steps: steps.throw(why))
 
-    def _advance(self, step: Callable[[Steps[T]], Question]) -> None:
+    def _advance(self, step: Callable[[Steps[T]], BrokerRequest]) -> None:
         assert self._steps is not None
         try:
-            step(self._steps)(callback=self._go_on)
+            step(self._steps)(callback=self._resume)
         except StopIteration as end:
             self._end(value=end.value)
         except BaseException as error:
@@ -90,7 +90,7 @@ class Errand(Generic[T]):
             self._channel.close()
 
 
-def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: None) -> Callable[[str], Question]:
+def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: None) -> Callable[[str], BrokerRequest]:
     """Return a function that builds ``basic.get`` requests, which are sent one at a time.
 
     Each reply is None or (method, properties, body). ``arrived`` is called with the delivery tag of every message.
@@ -111,7 +111,7 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
 
     channel.add_callback(answer, [pika.spec.Basic.GetEmpty], one_shot=False)
 
-    def get(queue: str) -> Question:
+    def get(queue: str) -> BrokerRequest:
         def question(callback: Callable[..., object]) -> None:
             waiting.append((queue, callback))
             if len(waiting) == 1:
@@ -122,7 +122,7 @@ def getting(channel: Channel, arrived: Callable[[int], object] = lambda tag: Non
     return get
 
 
-def publishing(channel: Channel) -> Callable[..., Question]:
+def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
     """Return a function that builds publish requests, which complete when all their messages are confirmed.
 
     Each message is a tuple of ``basic_publish`` arguments. A first call without messages turns confirms on::
@@ -152,7 +152,7 @@ def publishing(channel: Channel) -> Callable[..., Question]:
         if channel.is_open:
             channel.close(method.reply_code, f"{method.reply_text} - no queue '{method.routing_key}'")
 
-    def publish(*messages: tuple[Any, ...]) -> Question:
+    def publish(*messages: tuple[Any, ...]) -> BrokerRequest:
         def question(callback: Callable[..., Any]) -> None:
             if not messages:
                 channel.add_on_return_callback(returned)
@@ -168,4 +168,4 @@ def publishing(channel: Channel) -> Callable[..., Question]:
     return publish
 
 
-__all__ = ["FULL", "Errand", "Question", "Steps", "getting", "publishing"]
+__all__ = ["FULL", "BrokerCall", "BrokerRequest", "Steps", "getting", "publishing"]

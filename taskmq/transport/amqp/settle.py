@@ -15,14 +15,14 @@ from taskmq.outcome import Ack, Await, Defer, Leave, Outcome, Retry, Yield
 from taskmq.policy import transitions
 from taskmq.policy.lease import forced_state
 from taskmq.state import Attempt, TaskState
-from taskmq.transport.amqp.claims import Held
+from taskmq.transport.amqp.claims import ReceivedMessage
 from taskmq.transport.amqp.records import StoredTask
 from taskmq.transport.attempts import append_attempt
 from taskmq.transport.base import Settlement
 
 
 @dataclass(slots=True)
-class Ending:
+class SettleResult:
     """The result of settling one delivery.
 
     Attributes:
@@ -35,7 +35,7 @@ class Ending:
 
     """
 
-    held: Held
+    held: ReceivedMessage
     task: StoredTask
     state: TaskState | None = None
     result: bytes | None = None
@@ -45,7 +45,7 @@ class Ending:
     started_at: int | None = None
 
 
-def end(held: Held, settlement: Settlement, now: int, worker: str) -> Ending:
+def end(held: ReceivedMessage, settlement: Settlement, now: int, worker: str) -> SettleResult:
     """Return the result of applying a settlement to a message."""
     delivery, outcome = settlement.delivery, settlement.outcome
     old = held.task
@@ -61,19 +61,19 @@ def end(held: Held, settlement: Settlement, now: int, worker: str) -> Ending:
             _log(task, settlement, now, worker)
         result = outcome.result if isinstance(outcome, Ack) else None
         ago = settlement.started_ago
-        return Ending(held, task, rule.state, result, started_at=None if ago is None else now - ago)
+        return SettleResult(held, task, rule.state, result, started_at=None if ago is None else now - ago)
     if isinstance(outcome, Leave):
         task.version, task.body = outcome.version, outcome.body
-        return Ending(held, task, moves=True)
+        return SettleResult(held, task, moves=True)
     if isinstance(outcome, Yield):
-        return Ending(held, task, back=True)
+        return SettleResult(held, task, back=True)
     assert isinstance(outcome, Retry | Defer)
     assert not isinstance(outcome, Await), "workflows are rejected when they are started"
     if isinstance(outcome, Retry):
         _log(task, settlement, now, worker)
         task.attempt += 1
     task.available_at, task.expires_at = now + outcome.delay, task.deadline_at  # it was started in time
-    return Ending(held, task, delay=outcome.delay)
+    return SettleResult(held, task, delay=outcome.delay)
 
 
 def _log(task: StoredTask, settlement: Settlement, now: int, worker: str) -> None:
@@ -95,20 +95,20 @@ def _log(task: StoredTask, settlement: Settlement, now: int, worker: str) -> Non
     )
 
 
-def dead(held: Held, now: int, reason: str, error: str) -> Ending:
+def dead(held: ReceivedMessage, now: int, reason: str, error: str) -> SettleResult:
     """Return the result for a task that fails without another delivery."""
     task = msgspec.structs.replace(held.task, ended_at=now, reason=reason, error=error)
-    return Ending(held, task, TaskState.FAILED)
+    return SettleResult(held, task, TaskState.FAILED)
 
 
-def expired(held: Held, now: int) -> Ending:
+def expired(held: ReceivedMessage, now: int) -> SettleResult:
     """Return the result for a task that was not started in time."""
-    return Ending(held, msgspec.structs.replace(held.task, ended_at=now), TaskState.EXPIRED)
+    return SettleResult(held, msgspec.structs.replace(held.task, ended_at=now), TaskState.EXPIRED)
 
 
-def holds(held: Held, delivery: Delivery) -> bool:
+def holds(held: ReceivedMessage, delivery: Delivery) -> bool:
     """Return whether this is the latest delivery of an unsettled message."""
     return held.open and held.epoch == delivery.epoch
 
 
-__all__ = ["Ending", "dead", "end", "expired", "holds"]
+__all__ = ["SettleResult", "dead", "end", "expired", "holds"]

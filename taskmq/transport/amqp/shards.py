@@ -39,40 +39,40 @@ from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
 
 from taskmq.transport.amqp.channels import ConsumerChannel
-from taskmq.transport.amqp.claims import Held
-from taskmq.transport.amqp.connection import Link, drop
+from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.connection import BrokerConnection, drop
 from taskmq.transport.amqp.records import received
-from taskmq.transport.amqp.topology import QUORUM, SHARDS, Names, Pair
+from taskmq.transport.amqp.topology import QUORUM, SHARDS, HandlerVersion, Names
 from taskmq.transport.amqp.worker_registry import Waiting
 
 WINDOW = 64
 """The prefetch limit of a shard. It must be the same for every consumer and in every version of taskmq."""
-CLAIMS = 20
+CLAIM_BITS = 20
 """The number of low bits of an epoch that count the claims between two redeliveries of a message."""
-PATIENCE = 1.0
+SATURATION_TIMEOUT = 1.0
 """Seconds for which a worker that makes no claims keeps a shard with ready tasks."""
 MAX_BALANCING_RETURNS = 5
 """A shard is not handed over for load balancing once one of its messages has been returned this often. Each handover
 counts against the ``delivery-limit`` that a policy may set."""
-DEAF = 5.0
+CONSUME_TIMEOUT = 5.0
 """Seconds after which an unresponsive shard is no longer waited for."""
-FOREIGN = 5.0
+UNRUNNABLE_TIMEOUT = 5.0
 """Seconds for which a worker keeps a shard whose tasks it cannot run. Doubles each time, in case no worker can."""
-LONGEST_FOREIGN = 300.0
-MOST_FOREIGN = 10
+MAX_UNRUNNABLE_TIMEOUT = 300.0
+MAX_REPORTED_PARTITIONS = 10
 """The maximum number of partitions that a worker reports because it cannot run their next task."""
-AGAIN, AWAY = 0.05, 0.25
+RECONNECT_DELAY, OUTAGE_RECONNECT_DELAY = 0.05, 0.25
 """Seconds before a shard reconnects: normally, and while the broker is unreachable."""
 
 
-class Notice(NamedTuple):
+class CrashNotice(NamedTuple):
     """The crash notice of a claimed task (``crash_guard.py``), identified by connection generation and delivery tag."""
 
     generation: int
     tag: int
 
 
-class InLane(Held):
+class ShardMessage(ReceivedMessage):
     """A message of a shard. It stays in its partition's buffer until the task has finished."""
 
     __slots__ = ("claims", "life", "notice", "shard")
@@ -82,10 +82,10 @@ class InLane(Held):
         self.shard = shard
         self.life = shard.life
         self.claims = 0
-        self.notice: Notice | None = None
+        self.notice: CrashNotice | None = None
 
 
-class Lane:
+class PartitionBuffer:
     """The buffered tasks of one partition, whether the first is running, and until when (monotonic) it is blocked."""
 
     __slots__ = ("busy", "line", "turn", "until")
@@ -93,9 +93,9 @@ class Lane:
     """Counts the tasks taken from all lanes. A new lane waits behind the lanes that were served before it arrived."""
 
     def __init__(self) -> None:
-        self.line: deque[InLane] = deque()
+        self.line: deque[ShardMessage] = deque()
         self.busy = False
-        self.turn = Lane.turns
+        self.turn = PartitionBuffer.turns
         """Among partitions of equal priority, the lowest number goes next, regardless of queue and shard."""
         self.until = 0.0
 
@@ -103,19 +103,19 @@ class Lane:
 class Shard:
     """A broker queue that holds ordered partitions, and this process's connection to it."""
 
-    def __init__(self, link: Link, queue: str, name: str, news: threading.Condition) -> None:
+    def __init__(self, link: BrokerConnection, queue: str, name: str, news: threading.Condition) -> None:
         self.queue = queue
         self.name = name
         self.life = 0
         """Increases with each lost connection, to identify messages that arrived on an earlier one."""
-        self.lanes: dict[str, Lane] = {}
+        self.lanes: dict[str, PartitionBuffer] = {}
         self.leaving = False
         self.paused = False
         self.closed = False
         self.deaths: Counter[tuple[str, int]] | None = None
         """Crash counts of earlier workers, by task id and replay number. None until they are first needed."""
         self.foreign_since: float | None = None
-        self.foreign_for = FOREIGN
+        self.foreign_for = UNRUNNABLE_TIMEOUT
         self._link = link
         self._news = news
         self._channel: Channel | None = None
@@ -131,14 +131,14 @@ class Shard:
         if self.closed:
             return
         if not link.is_up or link.node is None:
-            link.loop.call_later(AWAY, self.open)
+            link.loop.call_later(OUTAGE_RECONNECT_DELAY, self.open)
             return
         self.leaving, self.foreign_since, self._asked = False, None, time.monotonic()
 
         def over(connection: SelectConnection, why: object) -> None:
             if self._connection is connection:  # pika may report both a failed open and a close
                 self._forget()
-                link.loop.call_later(AGAIN, self.open)
+                link.loop.call_later(RECONNECT_DELAY, self.open)
 
         self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._opened), over)
 
@@ -155,7 +155,7 @@ class Shard:
 
     def timed_out(self) -> bool:
         """Return whether the broker has left the request to consume unanswered, as it may during a leader election."""
-        return self._channel is not None and not self._ready and time.monotonic() - self._asked > DEAF
+        return self._channel is not None and not self._ready and time.monotonic() - self._asked > CONSUME_TIMEOUT
 
     def _consumes(self, _answer: object) -> None:
         self._ready = True
@@ -165,7 +165,7 @@ class Shard:
 
     def after_all(self, callback: Callable[..., Any]) -> None:
         """Call ``callback`` when every message that the broker has sent so far has arrived."""
-        if not self._ready and time.monotonic() - self._asked > DEAF:
+        if not self._ready and time.monotonic() - self._asked > CONSUME_TIMEOUT:
             callback(None)  # the shard is unresponsive
         elif self._channel is None or not self._ready:
             self._waiting.append(callback)
@@ -177,9 +177,9 @@ class Shard:
     ) -> None:
         if life != self.life:
             return
-        held = InLane(self, method.delivery_tag, properties, body)
+        held = ShardMessage(self, method.delivery_tag, properties, body)
         with self._news:
-            self.lanes.setdefault(held.task.partition or "", Lane()).line.append(held)
+            self.lanes.setdefault(held.task.partition or "", PartitionBuffer()).line.append(held)
             self._news.notify_all()
 
     def _forget(self) -> None:
@@ -200,7 +200,7 @@ class Shard:
                 self._link.hands.drop(one.will)  # the original message is no longer in the shard
 
     def _renew_later(self, channel: Channel) -> None:
-        self._link.loop.call_later(AWAY, partial(self._renew, channel))
+        self._link.loop.call_later(OUTAGE_RECONNECT_DELAY, partial(self._renew, channel))
 
     def _renew(self, channel: Channel) -> None:
         if channel is self._channel:
@@ -212,14 +212,14 @@ class Shard:
         self._forget()
         if connection is not None:
             self._link.dismiss(connection, channel)
-        self._link.loop.call_later(AGAIN, self.open)
+        self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
-    def acknowledge(self, held: InLane) -> None:
+    def acknowledge(self, held: ShardMessage) -> None:
         """Acknowledge a message, unless its connection was lost."""
         if held.life == self.life and self._channel is not None and self._channel.is_open:
             self._channel.basic_ack(held.tag)
 
-    def end(self, tasks: Sequence[InLane]) -> None:
+    def end(self, tasks: Sequence[ShardMessage]) -> None:
         """Acknowledge finished tasks. Their successors wait for the broker's reply, or a crash could reorder them."""
         for held in tasks:
             if held.will is None:
@@ -227,7 +227,7 @@ class Shard:
         if self._channel is not None and self._channel.is_open:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._ended(tasks))
 
-    def _ended(self, tasks: Sequence[InLane]) -> None:
+    def _ended(self, tasks: Sequence[ShardMessage]) -> None:
         with self._news:
             for held in tasks:
                 if self.owns(held):
@@ -248,26 +248,26 @@ class Shard:
         """Return the highest delivery count among the messages held here."""
         return max((held.returns for lane in self.lanes.values() for held in lane.line), default=0)
 
-    def heads(self, now: float) -> Iterator[Lane]:
+    def heads(self, now: float) -> Iterator[PartitionBuffer]:
         """Yield the partitions whose first task may start."""
         if not self.leaving and not self.paused:
             for lane in self.lanes.values():
                 if lane.line and not lane.busy and lane.until <= now:
                     yield lane
 
-    def owns(self, held: InLane) -> bool:
+    def owns(self, held: ShardMessage) -> bool:
         """Return whether this process still holds the message and its task is claimed."""
         lane = self.lanes.get(held.task.partition or "")
         return held.life == self.life and lane is not None and lane.busy and lane.line[0] is held
 
-    def release(self, held: InLane, delay: int) -> None:
+    def release(self, held: ShardMessage, delay: int) -> None:
         """Keep a task at the head of its partition, and block the partition for ``delay`` microseconds."""
         lane = self.lanes[held.task.partition or ""]
         lane.busy, lane.until = False, time.monotonic() + delay / 1e6
         self.leaving = self.leaving and held.will is None
         self._news.notify_all()
 
-    def _finish(self, held: InLane) -> None:
+    def _finish(self, held: ShardMessage) -> None:
         """Remove a finished task, so that the next task of its partition may start."""
         lane = self.lanes[held.task.partition or ""]
         lane.line.popleft()
@@ -279,7 +279,7 @@ class Shard:
 class Shards:
     """The shards of all queues from which this process claims tasks."""
 
-    def __init__(self, link: Link, names: Names, news: threading.Condition) -> None:
+    def __init__(self, link: BrokerConnection, names: Names, news: threading.Condition) -> None:
         self._link = link
         self._names = names
         self._news = news
@@ -372,13 +372,13 @@ class Shards:
             for shard in free:
                 waits = any(True for _ in shard.heads(now))
                 foreign = shard.foreign_since is not None and now - shard.foreign_since > shard.foreign_for
-                saturated = now - self._asked > PATIENCE and shard in movable
+                saturated = now - self._asked > SATURATION_TIMEOUT and shard in movable
                 if waits and shard.idle() and (foreign or saturated):
                     shard.leaving = True
                     if foreign:
-                        shard.foreign_for = min(2 * shard.foreign_for, LONGEST_FOREIGN)
+                        shard.foreign_for = min(2 * shard.foreign_for, MAX_UNRUNNABLE_TIMEOUT)
 
-    def end(self, tasks: Sequence[InLane]) -> None:
+    def end(self, tasks: Sequence[ShardMessage]) -> None:
         """Acknowledge finished tasks, each on the connection of its shard."""
         for shard in {held.shard for held in tasks}:
             shard.end([held for held in tasks if held.shard is shard])
@@ -407,17 +407,17 @@ class Shards:
         """Record that a worker is ready for more tasks."""
         self._asked = time.monotonic()
 
-    def best(self, queues: Collection[str], can: Callable[[Pair], bool]) -> int | None:
+    def best(self, queues: Collection[str], can: Callable[[HandlerVersion], bool]) -> int | None:
         """Return the highest priority among the tasks that may start, or None if there are none."""
         now = time.monotonic()
         shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
         heads = (lane.line[0].task for shard in shards for lane in shard.heads(now))
         return max((task.priority for task in heads if can((task.handler, task.version))), default=None)
 
-    def take(self, queues: Collection[str], limit: int, can: Callable[[Pair], bool]) -> list[InLane]:
+    def take(self, queues: Collection[str], limit: int, can: Callable[[HandlerVersion], bool]) -> list[ShardMessage]:
         """Claim the first task of up to ``limit`` partitions, highest priority first."""
         now = time.monotonic()
-        found: list[Lane] = []
+        found: list[PartitionBuffer] = []
         for queue in queues:
             for shard in self._queues.get(queue, ()):
                 heads = list(shard.heads(now))
@@ -425,14 +425,14 @@ class Shards:
                 found += runnable
                 if runnable or not heads:
                     shard.foreign_since = None
-                    shard.foreign_for = FOREIGN if runnable else shard.foreign_for
+                    shard.foreign_for = UNRUNNABLE_TIMEOUT if runnable else shard.foreign_for
                 elif shard.foreign_since is None:
                     shard.foreign_since = now
         found.sort(key=lambda lane: (-lane.line[0].task.priority, lane.turn))
         taken = []
         for lane in found[:limit]:
-            Lane.turns += 1
-            lane.busy, lane.turn = True, Lane.turns
+            PartitionBuffer.turns += 1
+            lane.busy, lane.turn = True, PartitionBuffer.turns
             held = lane.line[0]
             held.claims += 1
             taken.append(held)
@@ -447,7 +447,7 @@ class Shards:
             if shard.foreign_since is not None
             for code, lane in shard.lanes.items()
             if lane.line and not lane.busy
-        ][:MOST_FOREIGN]
+        ][:MAX_REPORTED_PARTITIONS]
 
     def due(self) -> float | None:
         """Return the monotonic time at which the next blocked partition becomes ready, if any."""
@@ -466,4 +466,4 @@ def _enroll(consumers: ConsumerChannel, name: str) -> None:
     channel.queue_declare(name, durable=True, arguments=QUORUM, callback=consume)
 
 
-__all__ = ["InLane", "Notice", "Shards"]
+__all__ = ["CrashNotice", "ShardMessage", "Shards"]

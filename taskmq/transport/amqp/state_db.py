@@ -38,11 +38,11 @@ T = TypeVar("T")
 
 GONE = "GONE"
 """The state of a finished task whose retention is zero."""
-LINGER = 60_000_000
+GONE_RETENTION = 60_000_000
 """Microseconds for which a ``GONE`` row is kept, because a caller may be waiting for the task."""
-GRACE = 5_000_000
+OUTBOX_DELAY = 5_000_000
 """Microseconds after which maintenance sends a task that its producer has not marked as placed."""
-TRIES = 5
+MAX_WRITE_ATTEMPTS = 5
 BATCH = 500
 ENDED = [*(state.value for state in TaskState if state.terminal), GONE]
 
@@ -67,14 +67,14 @@ class Ended(NamedTuple):
     """Whether the task already has a row."""
 
 
-class Memory:
+class StateDatabase:
     """The state database of one namespace."""
 
     def __init__(self, url: str, namespace: str, now: Callable[[], int]) -> None:
         self._database = open_database(url)
         self._namespace = namespace
         self._now = now
-        self._mine = tasks.c.namespace == namespace
+        self._in_namespace = tasks.c.namespace == namespace
         self._closed = False
 
     def open(self) -> None:
@@ -100,7 +100,7 @@ class Memory:
 
     def _write(self, work: Callable[[Connection], T]) -> T:
         """Run ``work`` in a transaction, and retry if a concurrent transaction inserted the same rows."""
-        for _ in range(TRIES):
+        for _ in range(MAX_WRITE_ATTEMPTS):
             try:
                 with self._database.write() as connection:
                     return work(connection)
@@ -118,11 +118,11 @@ class Memory:
         hashes = {message.id: _key_hash(message) for message, _ in batch}
         gone = and_(tasks.c.key_until.is_(None), tasks.c.delete_at <= now)
         wanted = tasks.c.key_hash.in_(set(hashes.values()))
-        free = update(tasks).where(self._mine, wanted, or_(tasks.c.key_until <= now, gone))
+        free = update(tasks).where(self._in_namespace, wanted, or_(tasks.c.key_until <= now, gone))
         connection.execute(free.values(key_hash=None, key_until=None))
         found = connection.execute(
             select(tasks.c.id, tasks.c.key_hash, tasks.c.digest, tasks.c.placed, tasks.c.body).where(
-                self._mine, or_(tasks.c.key_hash.in_(set(hashes.values())), tasks.c.id.in_(list(hashes)))
+                self._in_namespace, or_(tasks.c.key_hash.in_(set(hashes.values())), tasks.c.id.in_(list(hashes)))
             )
         ).all()
         known = {row.id: row for row in found}
@@ -148,7 +148,7 @@ class Memory:
             new.append(
                 self._row(task, TaskState.QUEUED)
                 | {
-                    "send_at": now + GRACE,
+                    "send_at": now + OUTBOX_DELAY,
                     "key_hash": key,
                     "digest": message.digests()[0],
                     "key_until": None if message.key_ttl is None else now + message.key_ttl,
@@ -177,13 +177,13 @@ class Memory:
     def placed(self, task_ids: Sequence[str]) -> None:
         """Record that the broker has confirmed these tasks."""
         if task_ids:
-            change = update(tasks).where(self._mine, tasks.c.id.in_(task_ids)).values(placed=1)
+            change = update(tasks).where(self._in_namespace, tasks.c.id.in_(task_ids)).values(placed=1)
             self._write(lambda connection: connection.execute(change))
 
     def unplaced(self) -> list[StoredTask]:
         """Return the overdue tasks of the outbox. The caller must send them."""
         now = self._now()
-        late = select(tasks.c.id, tasks.c.body).where(self._mine, tasks.c.placed == 0, tasks.c.send_at <= now)
+        late = select(tasks.c.id, tasks.c.body).where(self._in_namespace, tasks.c.placed == 0, tasks.c.send_at <= now)
         with self._read() as connection:
             rows = connection.execute(late.limit(BATCH)).all()
         return [_copy(row) for row in rows]
@@ -192,7 +192,7 @@ class Memory:
 
     def twins(self, claimed: Mapping[str, int]) -> set[str]:
         """Record the claimed copy of each task, and return the ids of duplicates that must not start."""
-        wanted = self._mine, tasks.c.id.in_(list(claimed))
+        wanted = self._in_namespace, tasks.c.id.in_(list(claimed))
 
         def work(connection: Connection) -> set[str]:
             seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*wanted).order_by(tasks.c.id)
@@ -202,7 +202,7 @@ class Memory:
                 {"at": row.id, "which": claimed[row.id]} for row in rows if row.copy is None and row.id not in finished
             ]
             if new:
-                change = update(tasks).where(self._mine, tasks.c.id == bindparam("at"))
+                change = update(tasks).where(self._in_namespace, tasks.c.id == bindparam("at"))
                 connection.execute(change.values(copy=bindparam("which"), placed=1), new)
             return finished
 
@@ -214,7 +214,7 @@ class Memory:
 
         def work(connection: Connection) -> None:
             ids = [task.id for task, _, _ in started]
-            known = set(connection.scalars(select(tasks.c.id).where(self._mine, tasks.c.id.in_(ids))))
+            known = set(connection.scalars(select(tasks.c.id).where(self._in_namespace, tasks.c.id.in_(ids))))
             new = [
                 self._row(task, TaskState.RUNNING) | {"placed": 1, "copy": task.copy, "started_at": now}
                 for task, _, _ in started
@@ -232,7 +232,7 @@ class Memory:
                 values["started_at"] = func.coalesce(tasks.c.started_at, now)
                 if progress is not None:
                     values["progress"] = msgspec.json.encode(progress).decode()
-                connection.execute(update(tasks).where(self._mine, tasks.c.id == task.id).values(values))
+                connection.execute(update(tasks).where(self._in_namespace, tasks.c.id == task.id).values(values))
 
         self._write(work)
 
@@ -257,13 +257,13 @@ class Memory:
             "result": one.result if kept else None,
             "worker": one.worker,
             "started_at": one.started_at,
-            "delete_at": (task.ended_at or 0) + (kept or LINGER),
+            "delete_at": (task.ended_at or 0) + (kept or GONE_RETENTION),
         }
         return row if kept else row | {"state": GONE}
 
     def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> None:
         for one, row in rows:
-            at = self._mine, tasks.c.id == one.task.id
+            at = self._in_namespace, tasks.c.id == one.task.id
             values = {name: value for name, value in row.items() if name not in ("namespace", "id", "key_finished")}
             if connection.execute(update(tasks).where(*at).values(values)).rowcount == 0:
                 connection.execute(insert(tasks), [row])
@@ -281,7 +281,7 @@ class Memory:
             "progress": None,
             "result": None,
         }
-        change = update(tasks).where(self._mine, tasks.c.id == task.id).values(values)
+        change = update(tasks).where(self._in_namespace, tasks.c.id == task.id).values(values)
         self._write(lambda connection: connection.execute(change))
 
     # ── operators ──
@@ -289,13 +289,17 @@ class Memory:
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
         """Return the record of each task, or None if the database has none."""
         with self._read() as connection:
-            rows = connection.execute(select(tasks).where(*self._shown(), tasks.c.id.in_(list(task_ids)))).all()
+            rows = connection.execute(select(tasks).where(*self._visible(), tasks.c.id.in_(list(task_ids)))).all()
         found = {row.id: self._info(row) for row in rows}
         return [found.get(task_id) for task_id in task_ids]
 
-    def _shown(self) -> list[ColumnElement[bool]]:
+    def _visible(self) -> list[ColumnElement[bool]]:
         """Return the conditions that select records within their retention. A row may be kept longer for its key."""
-        return [self._mine, tasks.c.state != GONE, or_(tasks.c.delete_at.is_(None), tasks.c.delete_at > self._now())]
+        return [
+            self._in_namespace,
+            tasks.c.state != GONE,
+            or_(tasks.c.delete_at.is_(None), tasks.c.delete_at > self._now()),
+        ]
 
     def _info(self, row: Any) -> TaskInfo:
         task, state = decode(row.body), TaskState(row.state)
@@ -316,7 +320,7 @@ class Memory:
 
     def find(self, params: Find) -> Found:
         """Return one page of matching tasks, newest first."""
-        wanted = self._shown()
+        wanted = self._visible()
         if params.queue is not None:
             wanted.append(tasks.c.queue == params.queue)
         if params.handler is not None:
@@ -339,18 +343,18 @@ class Memory:
 
     def purge(self, task_ids: Sequence[str]) -> int:
         """Delete the records of these tasks if they have finished, and return how many were deleted."""
-        finished = delete(tasks).where(self._mine, tasks.c.id.in_(list(task_ids)), tasks.c.state.in_(ENDED))
+        finished = delete(tasks).where(self._in_namespace, tasks.c.id.in_(list(task_ids)), tasks.c.state.in_(ENDED))
         return self._write(lambda connection: connection.execute(finished).rowcount)
 
     def ended(self, task_id: str) -> bool:
         """Return whether the task is recorded as finished."""
         with self._read() as connection:
-            state = connection.scalar(select(tasks.c.state).where(self._mine, tasks.c.id == task_id))
+            state = connection.scalar(select(tasks.c.state).where(self._in_namespace, tasks.c.id == task_id))
         return state in ENDED
 
     def lost_since(self, since: int) -> list[StoredTask]:
         """Return the started, unfinished tasks whose lease has ended between that time and now."""
-        unfinished = self._mine, tasks.c.delete_at.is_(None), tasks.c.state == "RUNNING"
+        unfinished = self._in_namespace, tasks.c.delete_at.is_(None), tasks.c.state == "RUNNING"
         lost = select(tasks.c.body).where(*unfinished, tasks.c.seen_until > since, tasks.c.seen_until <= self._now())
         with self._read() as connection:
             return [decode(body) for body in connection.scalars(lost)]
@@ -358,23 +362,27 @@ class Memory:
     def sweep(self, limit: int) -> int:
         """Delete up to ``limit`` records whose retention and key have expired, and return how many."""
         now = self._now()
-        old = select(tasks.c.id).where(self._mine, tasks.c.delete_at <= now)
+        old = select(tasks.c.id).where(self._in_namespace, tasks.c.delete_at <= now)
         old = old.where(or_(tasks.c.key_until.is_(None), tasks.c.key_until <= now)).limit(limit)
         with self._read() as connection:
             ids = list(connection.scalars(old))
         if ids:
-            self._write(lambda connection: connection.execute(delete(tasks).where(self._mine, tasks.c.id.in_(ids))))
+            self._write(
+                lambda connection: connection.execute(delete(tasks).where(self._in_namespace, tasks.c.id.in_(ids)))
+            )
         return len(ids)
 
     def forget_queue(self, queue: str) -> None:
         """Delete all records of a queue, including their keys."""
-        self._write(lambda connection: connection.execute(delete(tasks).where(self._mine, tasks.c.queue == queue)))
+        self._write(
+            lambda connection: connection.execute(delete(tasks).where(self._in_namespace, tasks.c.queue == queue))
+        )
 
     def flush(self) -> None:
         """Delete all records and schedules of this namespace."""
 
         def work(connection: Connection) -> None:
-            connection.execute(delete(tasks).where(self._mine))
+            connection.execute(delete(tasks).where(self._in_namespace))
             connection.execute(delete(schedules).where(schedules.c.namespace == self._namespace))
 
         self._write(work)
@@ -402,10 +410,10 @@ class Memory:
             if not connection.execute(update(schedules).where(*seen).values(values)).rowcount:
                 return False
         new = [batch[message.id] for message in write.messages]
-        soon = self._now() + GRACE
+        soon = self._now() + OUTBOX_DELAY
         rows = [
             self._row(task, TaskState.QUEUED)
-            | {"send_at": task.available_at if is_held_back(task, soon - GRACE) else soon}
+            | {"send_at": task.available_at if is_held_back(task, soon - OUTBOX_DELAY) else soon}
             for task in new
         ]
         if rows:
@@ -457,4 +465,4 @@ def _matches(task: TaskInfo, wanted: Find) -> bool:
     )
 
 
-__all__ = ["Accepted", "Ended", "Memory", "is_held_back"]
+__all__ = ["Accepted", "Ended", "StateDatabase", "is_held_back"]

@@ -14,13 +14,13 @@ from taskmq.message import Message
 from taskmq.policy.lease import DIED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.amqp import unsupported
-from taskmq.transport.amqp.claims import Held
-from taskmq.transport.amqp.limitations import REMEMBERING
+from taskmq.transport.amqp.claims import ReceivedMessage
+from taskmq.transport.amqp.limitations import WITH_STATE_DB
 from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.records import EVICTED, StoredTask, stored
 from taskmq.transport.amqp.settings import Settings
-from taskmq.transport.amqp.settle import Ending
-from taskmq.transport.amqp.state_db import Ended, Memory, is_held_back
+from taskmq.transport.amqp.settle import SettleResult
+from taskmq.transport.amqp.state_db import Ended, StateDatabase, is_held_back
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import (
     Capabilities,
@@ -36,23 +36,23 @@ from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, W
 
 log = logging.getLogger("taskmq.amqp")
 
-SWEEP = 500
-FIRST_PAUSE, LONGEST_PAUSE = 0.010, 0.250
+SWEEP_LIMIT = 500
+MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.010, 0.250
 LOST_CHECK_INTERVAL = 5_000_000
 """Microseconds between two checks for tasks that died with their worker."""
 CLOCK_TOLERANCE = 300_000_000
 """Microseconds by which the clock that wrote the end of a lease may be behind."""
 
 
-class RememberingTransport(AmqpTransport):
+class StatefulAmqpTransport(AmqpTransport):
     """A RabbitMQ store that adds results, idempotency keys, schedules, and records of running and finished tasks."""
 
-    limitations: Mapping[str, str] = REMEMBERING
+    limitations: Mapping[str, str] = WITH_STATE_DB
 
     def __init__(self, settings: Settings, url: str, namespace: str, clock: Clock | None) -> None:
         super().__init__(settings, namespace, clock)
         self.capabilities = Capabilities(durable=True, shared=True, waiting=False)
-        self._memory = Memory(url, namespace, self.now)
+        self._state_db = StateDatabase(url, namespace, self.now)
         self._dead_letter_counts: dict[str, int] = {}
         self._lost_checked_at = 0
         self._lost_ids: set[str] = set()
@@ -61,11 +61,11 @@ class RememberingTransport(AmqpTransport):
 
     def open(self) -> None:
         super().open()
-        self._memory.open()
+        self._state_db.open()
 
     def close(self) -> None:
         super().close()
-        self._memory.close()
+        self._state_db.close()
 
     # ── publish ──
 
@@ -73,7 +73,7 @@ class RememberingTransport(AmqpTransport):
         """Reserve the keys, then send the tasks. Repeating an interrupted call sends the task that holds the key."""
         keyed = [(message, msgspec.structs.replace(task, copy=0)) for message, task in batch if message.key is not None]
         accepted = (
-            dict(zip((message.id for message, _ in keyed), self._memory.accept(keyed, now), strict=True))
+            dict(zip((message.id for message, _ in keyed), self._state_db.accept(keyed, now), strict=True))
             if keyed
             else {}
         )
@@ -87,7 +87,7 @@ class RememberingTransport(AmqpTransport):
             if not send:
                 raise
             raise OutcomeUnknown(f"{error}; keyed tasks are sent later or on the next enqueue") from error
-        self._memory.placed(list(send))
+        self._state_db.placed(list(send))
         return [
             Receipt(accepted[message.id].id, accepted[message.id].duplicate)
             if message.id in accepted
@@ -101,25 +101,25 @@ class RememberingTransport(AmqpTransport):
             return
         try:
             self._send([(task, None) for task in tasks], self.now())
-            self._memory.placed([task.id for task in tasks])
+            self._state_db.placed([task.id for task in tasks])
         except TransportError as error:
             log.warning("%d tasks could not be sent and will be retried: %s", len(tasks), error)
 
     # ── work ──
 
-    def _without_twins(self, held: list[Held]) -> list[Held]:
+    def _without_twins(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
         known: dict[str, int] = {}
         for one in held:
             if one.task.copy is not None:
                 known.setdefault(one.task.id, one.task.copy)
-        over = self._memory.twins(known) if known else set()
+        over = self._state_db.twins(known) if known else set()
         duplicates = [
             one for one in held if one.task.id in over or known.get(one.task.id, one.task.copy) != one.task.copy
         ]
-        self._finish([Ending(one, one.task, TaskState.CANCELLED) for one in duplicates])
+        self._finish([SettleResult(one, one.task, TaskState.CANCELLED) for one in duplicates])
         return [one for one in held if one not in duplicates]
 
-    def _remember(self, over: Sequence[Ending]) -> None:
+    def _remember(self, over: Sequence[SettleResult]) -> None:
         for one in over:
             if one.state is None and one.held.shown and one.task.copy is None:
                 one.task.copy = 0
@@ -136,7 +136,7 @@ class RememberingTransport(AmqpTransport):
             if one.state is not None
         ]
         if ended:
-            self._memory.end(ended)
+            self._state_db.end(ended)
 
     def extend(self, params: Extend) -> list[Renewed]:
         """Renew leases, and record the running tasks in the database."""
@@ -147,9 +147,9 @@ class RememberingTransport(AmqpTransport):
             if answer.lease_until is not None and (one.started or one.progress is not None)
         ]
         if shown:
-            held: list[Held] = [one.delivery.token for one, _ in shown]
+            held: list[ReceivedMessage] = [one.delivery.token for one, _ in shown]
             until = max(until for _, until in shown)
-            self._memory.running(
+            self._state_db.running(
                 [(item.task, item.worker, one.progress) for item, (one, _) in zip(held, shown, strict=True)], until
             )
             for item in held:
@@ -159,12 +159,12 @@ class RememberingTransport(AmqpTransport):
     def maintain(self, params: Maintain) -> Maintained:
         """Send overdue tasks from the outbox, record lost tasks, and delete expired records."""
         super().maintain(params)
-        late = self._memory.unplaced()
+        late = self._state_db.unplaced()
         self._send_late(late)
         if abs(self.now() - self._lost_checked_at) >= LOST_CHECK_INTERVAL:
             self._record_lost()
-        limit = params.limit or SWEEP
-        deleted = self._memory.sweep(limit)
+        limit = params.limit or SWEEP_LIMIT
+        deleted = self._state_db.sweep(limit)
         return Maintained(deleted=deleted, more=deleted >= limit)
 
     # ── schedules ──
@@ -177,7 +177,7 @@ class RememberingTransport(AmqpTransport):
             for message in write.messages:
                 unsupported.check_message(message, now, keys=True, later=True)
                 batch[message.id] = msgspec.structs.replace(stored(message, now), copy=0)
-        done = self._memory.write_schedules(writes, batch)
+        done = self._state_db.write_schedules(writes, batch)
         tasks = [
             batch[message.id] for write, done_ in zip(writes, done, strict=True) if done_ for message in write.messages
         ]
@@ -186,27 +186,27 @@ class RememberingTransport(AmqpTransport):
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all, sorted by name."""
-        return self._memory.schedules(names)
+        return self._state_db.schedules(names)
 
     def schedule_names(self) -> list[str]:
         """Return the names of all schedules, sorted."""
-        return [row.name for row in self._memory.schedules()]
+        return [row.name for row in self._state_db.schedules()]
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         """Return the schedules that need to be evaluated now."""
-        return self._memory.due_schedules(params)
+        return self._state_db.due_schedules(params)
 
     # ── operators ──
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
         """Return the records of running, finished and keyed tasks, and None for other tasks."""
-        return self._memory.get(task_ids)
+        return self._state_db.get(task_ids)
 
     def find(self, params: Find) -> Found:
         """Return one page of running, finished and keyed tasks."""
         if TaskState.FAILED in params.states and params.after is None:
             self._record_evicted()
-        return self._memory.find(params)
+        return self._state_db.find(params)
 
     def _report_policies(self) -> None:
         super()._report_policies()
@@ -222,7 +222,7 @@ class RememberingTransport(AmqpTransport):
     def _record_dead_letters(self, selects: Callable[[StoredTask], bool]) -> None:
         """Read all dead letters, and record the selected ones as FAILED in the database."""
         dead = filter(selects, self._dead_letters())
-        self._memory.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in dead])
+        self._state_db.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in dead])
 
     def _count_dead_letters(self) -> dict[str, int]:
         with self._told():
@@ -235,10 +235,12 @@ class RememberingTransport(AmqpTransport):
         Reading dead letters is slow, so it is done only while a last attempt is lost, and only after a change.
         """
         now = self.now()
-        lost = self._memory.lost_since(self._lost_checked_at - CLOCK_TOLERANCE)
+        lost = self._state_db.lost_since(self._lost_checked_at - CLOCK_TOLERANCE)
         ids = self._lost_ids | {task.id for task in lost if task.watched or task.attempt >= task.max_attempts}
         waiting = (
-            {task.id: task for task in self._memory.get(sorted(ids)) if task and not task.state.terminal} if ids else {}
+            {task.id: task for task in self._state_db.get(sorted(ids)) if task and not task.state.terminal}
+            if ids
+            else {}
         )
         sizes = self._count_dead_letters() if waiting else {}
         if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost_ids):
@@ -248,33 +250,33 @@ class RememberingTransport(AmqpTransport):
         self._lost_ids, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
 
     def watch(self, task_id: str, timeout: float) -> bool:
-        end, pause = time.monotonic() + timeout, FIRST_PAUSE
-        while not self._memory.ended(task_id):
+        end, pause = time.monotonic() + timeout, MIN_POLL_INTERVAL
+        while not self._state_db.ended(task_id):
             left = end - time.monotonic()
             if left <= 0:
                 return False
             time.sleep(min(left, pause))
-            pause = min(1.5 * pause, LONGEST_PAUSE)
+            pause = min(1.5 * pause, MAX_POLL_INTERVAL)
         return True
 
     def purge(self, task_ids: Sequence[str]) -> int:
         super().purge(task_ids)
-        return self._memory.purge(task_ids)
+        return self._state_db.purge(task_ids)
 
     def _renewed(self, task: StoredTask) -> StoredTask:
         task = msgspec.structs.replace(super()._renewed(task), copy=0)
-        self._memory.again(task)
+        self._state_db.again(task)
         return task
 
     def delete_queue(self, queue: str) -> bool:
         deleted = super().delete_queue(queue)
         if deleted:
-            self._memory.forget_queue(queue)
+            self._state_db.forget_queue(queue)
         return deleted
 
     def flush(self) -> None:
         super().flush()
-        self._memory.flush()
+        self._state_db.flush()
 
 
-__all__ = ["RememberingTransport"]
+__all__ = ["StatefulAmqpTransport"]

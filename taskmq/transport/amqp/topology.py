@@ -16,13 +16,13 @@ SHARDS = 8
 PERMISSIONS = r"^(taskmq\.|amq\.default$)"
 """The pattern that a user needs for configure, write and read. RabbitMQ calls the default exchange ``amq.default``."""
 
-RETURNS = 1_000_000
+DELIVERY_LIMIT = 1_000_000
 """The delivery limit of a message. Do not use -1: it means "unlimited" on 4.x, but "drop on first return" on 3.10."""
 CONSUMER_TIMEOUT = 10**10
 """Milliseconds that a task may run before the broker redelivers it. Versions before 3.12 have only a global setting."""
-QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": RETURNS}
-LINE = {**QUORUM, "x-consumer-timeout": CONSUMER_TIMEOUT}
-BOUNDED = {**LINE, "x-overflow": "reject-publish"}
+QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": DELIVERY_LIMIT}
+TASK_QUEUE = {**QUORUM, "x-consumer-timeout": CONSUMER_TIMEOUT}
+BOUNDED = {**TASK_QUEUE, "x-overflow": "reject-publish"}
 """At a policy's ``max-length``, reject new messages. RabbitMQ's default would drop the oldest ones."""
 
 LAYOUT = 2
@@ -31,16 +31,16 @@ namespace keeps layout 1, which has no protection against policies, until ``migr
 MAX_RETURNS = 5
 """Readers renew a message that was returned this often, so that no policy's ``delivery-limit`` removes it."""
 
-Pair = tuple[str, str]
+HandlerVersion = tuple[str, str]
 """A handler and its version."""
 
 
-class Line(NamedTuple):
+class ReadyList(NamedTuple):
     """The ready list of one queue and priority. With ``pair``, it is reserved for workers that have that handler."""
 
     queue: str
     priority: int
-    pair: Pair | None = None
+    pair: HandlerVersion | None = None
 
 
 class Names:
@@ -68,10 +68,10 @@ class Names:
             return QUORUM | dead_lettering(self.directory) | {"x-message-ttl": 1}
         shard = {"x-single-active-consumer": True} if ".!" in name else {}
         if layout < LAYOUT:
-            return LINE | shard
+            return TASK_QUEUE | shard
         return BOUNDED | shard | ({} if queue is None else dead_lettering(self.dead(queue)))
 
-    def line(self, line: Line) -> str:
+    def line(self, line: ReadyList) -> str:
         """Return the broker queue of a ready list."""
         name = f"{self.prefix}.q.{line.queue}.{line.priority}"
         if line.pair is None:

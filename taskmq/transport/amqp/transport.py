@@ -35,21 +35,21 @@ from taskmq.transport.amqp import policies, unsupported
 from taskmq.transport.amqp import settle as endings
 from taskmq.transport.amqp.backlog_age import BacklogAges
 from taskmq.transport.amqp.broker_clock import BrokerClock
-from taskmq.transport.amqp.browse import deaths
-from taskmq.transport.amqp.claims import Claims, Held, by_channel
-from taskmq.transport.amqp.connection import Link, Parcel
-from taskmq.transport.amqp.crash_guard import Wills
-from taskmq.transport.amqp.delay_queues import Ladder, remaining_delay
+from taskmq.transport.amqp.browse import count_crashes
+from taskmq.transport.amqp.claims import Claims, ReceivedMessage, by_channel
+from taskmq.transport.amqp.connection import BrokerConnection, OutgoingMessage
+from taskmq.transport.amqp.crash_guard import CrashGuards
+from taskmq.transport.amqp.delay_queues import DelayQueues, remaining_delay
 from taskmq.transport.amqp.inspect import AmqpInspect
-from taskmq.transport.amqp.limitations import ALONE
-from taskmq.transport.amqp.queue_registry import Contents, Directory, give_lock, take_lock
+from taskmq.transport.amqp.limitations import BROKER_ONLY
+from taskmq.transport.amqp.queue_registry import QueueRegistry, RegistryContents, acquire_lock, release_lock
 from taskmq.transport.amqp.records import MILLISECOND, UNREADABLE, StoredTask, delivery, parcel, stored
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
-from taskmq.transport.amqp.settle import Ending
-from taskmq.transport.amqp.shards import CLAIMS, InLane, Notice, Shards
-from taskmq.transport.amqp.topology import LAYOUT, Line, Names, Pair, shard_of
-from taskmq.transport.amqp.worker_registry import Roster
+from taskmq.transport.amqp.settle import SettleResult
+from taskmq.transport.amqp.shards import CLAIM_BITS, CrashNotice, ShardMessage, Shards
+from taskmq.transport.amqp.topology import LAYOUT, HandlerVersion, Names, ReadyList, shard_of
+from taskmq.transport.amqp.worker_registry import WorkerRegistry
 from taskmq.transport.base import (
     Capabilities,
     Extend,
@@ -67,14 +67,14 @@ from taskmq.transport.base import (
 
 log = logging.getLogger("taskmq.amqp")
 
-HEARING = 5.0
+SHARD_SYNC_TIMEOUT = 5.0
 """The maximum number of seconds that an empty claim waits for the connections of shards."""
-SUSPECT = 5
+GUARD_THRESHOLD = 5
 """The number of redeliveries after which worker crashes are counted for a task."""
-SUSPECT_IN_LANE = 10
+ORDERED_GUARD_THRESHOLD = 10
 """The threshold in ordered partitions, where rebalancing also causes redeliveries."""
 POLICY_CHECK_INTERVAL = 60.0
-RETURNED = 3
+MAX_SEND_ATTEMPTS = 3
 """How often a batch is sent before giving up, if its broker queue keeps being deleted."""
 
 
@@ -82,23 +82,23 @@ class AmqpTransport(AmqpInspect):
     """The store for one namespace on a RabbitMQ broker."""
 
     name = "amqp"
-    limitations: Mapping[str, str] = ALONE
+    limitations: Mapping[str, str] = BROKER_ONLY
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None) -> None:
         self.capabilities = Capabilities(durable=True, shared=True, records=False, waiting=False, keys=False)
         self._settings = settings
         self._clock = clock
         self._names = names = Names(namespace)
-        self._sending = Link(settings, "publish", on_lost=self._forget_names)
-        self._directory = Directory(self._sending, names)
-        self._ladder = Ladder(names, self._directory, BrokerClock(self._sending, names))
+        self._sending = BrokerConnection(settings, "publish", on_lost=self._forget_names)
+        self._directory = QueueRegistry(self._sending, names)
+        self._delay_queues = DelayQueues(names, self._directory, BrokerClock(self._sending, names))
         self._claims = Claims(names, self._directory, self._take_in)
-        self._working = Link(
+        self._working = BrokerConnection(
             settings, "work", on_open=self._claims.opened, on_lost=self._lost, on_cancel=self._claims.cancelled
         )
         self._claims.link = self._working
-        self._wills = Wills(self._working, self._sending, names)
-        self._roster = Roster(self._sending, names, self.now)
+        self._crash_guards = CrashGuards(self._working, self._sending, names)
+        self._roster = WorkerRegistry(self._sending, names, self.now)
         self._workers: dict[str, WorkerInfo] = {}
         self._ages = BacklogAges()
         self._last_claimed: dict[tuple[str, int], int] = {}
@@ -128,14 +128,14 @@ class AmqpTransport(AmqpInspect):
 
     def _forget_names(self) -> None:
         self._directory.forget()
-        self._ladder.forget()
+        self._delay_queues.forget()
 
     def _lost(self) -> None:
         self._claims.lost()
         self._shards.lost()
         self._locks.clear()
 
-    def _take_in(self, contents: Contents, queues: Iterable[str]) -> None:
+    def _take_in(self, contents: RegistryContents, queues: Iterable[str]) -> None:
         """Update the shards of the subscribed queues from the queue registry. Runs on the I/O thread."""
         ordered = {queue: entry for queue in queues if (entry := contents.queues.get(queue)) and entry.shards}
         self._shards.serve(ordered, [queue for queue, entry in ordered.items() if entry.settings().config.paused])
@@ -156,18 +156,18 @@ class AmqpTransport(AmqpInspect):
 
     def _send(
         self,
-        tasks: Sequence[tuple[StoredTask, Pair | None]],
+        tasks: Sequence[tuple[StoredTask, HandlerVersion | None]],
         now: int,
-        more: Sequence[Parcel] = (),
-        rejected: list[Parcel] | None = None,
+        more: Sequence[OutgoingMessage] = (),
+        rejected: list[OutgoingMessage] | None = None,
     ) -> None:
         """Publish tasks to their queues or to the delay queues, and wait for the confirms.
 
         Messages that a full queue rejects are appended to ``rejected``. Without that list they raise an error.
         """
         with self._told():
-            for _ in range(RETURNED):
-                lines = {Line(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None}
+            for _ in range(MAX_SEND_ATTEMPTS):
+                lines = {ReadyList(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None}
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
                 self._directory.have(lines, shards)
                 parcels = [self._parcel(task, pair, now) for task, pair in tasks]
@@ -177,19 +177,19 @@ class AmqpTransport(AmqpInspect):
                 self._forget_names()  # a queue was deleted, so declare it again
                 tasks = [one for one in tasks if one[0].id in returned]
                 more = [one for one in more if one.properties.message_id in returned]
-        unsupported.refuse("the RabbitMQ queue for these tasks was deleted right after it was declared")
+        unsupported.raise_unsupported("the RabbitMQ queue for these tasks was deleted right after it was declared")
 
-    def _parcel(self, task: StoredTask, pair: Pair | None, now: int) -> Parcel:
+    def _parcel(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
         if task.partition is not None:
             return parcel(task, self._names.shard(task.queue, shard_of(task.partition)))
-        line = self._names.line(Line(task.queue, task.priority, pair))
+        line = self._names.line(ReadyList(task.queue, task.priority, pair))
         delay = task.available_at - now
-        return self._ladder.parcel(task, line, delay) if delay > 0 else parcel(task, line)
+        return self._delay_queues.parcel(task, line, delay) if delay > 0 else parcel(task, line)
 
     # ── reserve ──
 
     def reserve(self, params: Reserve) -> Reserved:
-        can, now = self._able(params), self.now()
+        can, now = self._handler_filter(params), self.now()
         with self._told():
             self._claims.subscribe(params.queues)
             held, more = self._take(params, can)
@@ -198,7 +198,7 @@ class AmqpTransport(AmqpInspect):
         try:
             for one in held:
                 one.worker = params.worker
-                ending = self._unfit(one, can, now)
+                ending = self._check_claimable(one, can, now)
                 if ending is None:
                     runnable.append(one)
                 else:
@@ -209,32 +209,32 @@ class AmqpTransport(AmqpInspect):
             back = runnable
             self._watch(runnable, now)
         except BaseException:
-            self._finish([Ending(one, one.task, back=True) for one in back])
+            self._finish([SettleResult(one, one.task, back=True) for one in back])
             raise
-        if fit:
-            last = fit[-1].task
+        if runnable:
+            last = runnable[-1].task
             self._last_claimed[last.queue, 0 if last.partition else last.priority] = last.available_at
         deliveries = [self._hand_over(one, params, now) for one in runnable]
         return Reserved(deliveries=deliveries, more=more or bool(results), next_due=self._next_due())
 
-    def _without_twins(self, held: list[Held]) -> list[Held]:
+    def _without_twins(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
         """Drop duplicate messages. Without a state database, duplicates cannot be detected."""
         return held
 
-    def _take(self, params: Reserve, can: Callable[[Pair], bool]) -> tuple[list[Held], bool]:
+    def _take(self, params: Reserve, can: Callable[[HandlerVersion], bool]) -> tuple[list[ReceivedMessage], bool]:
         """Return tasks in priority order, and whether more may be available.
 
         At equal priority, half of the tasks come from ordered partitions as long as both kinds are available.
         """
         queues, limit = params.queues, params.limit
 
-        def reads(pair: Pair) -> bool:
+        def reads(pair: HandlerVersion) -> bool:
             return can(pair) and self._knows(params.worker, pair[0])
 
         self._shards.ask()
         with self._claims.lock:
             best = self._shards.best(queues, can)
-        found: list[Held] = []
+        found: list[ReceivedMessage] = []
         more = False
         if best is not None:
             self._odd = not self._odd
@@ -245,33 +245,33 @@ class AmqpTransport(AmqpInspect):
                 plain, more = self._claims.take(queues, limit - len(found), reads, best or 0)
             except BaseException:
                 # Shards have their own connections. If those survive, the partitions would stay busy forever.
-                self._finish([Ending(one, one.task, back=True) for one in found])
+                self._finish([SettleResult(one, one.task, back=True) for one in found])
                 raise
             found += plain
         return found + self._rest(params, can, limit - len(found)), more
 
-    def _rest(self, params: Reserve, can: Callable[[Pair], bool], limit: int) -> list[Held]:
+    def _rest(self, params: Reserve, can: Callable[[HandlerVersion], bool], limit: int) -> list[ReceivedMessage]:
         """Fill the remaining slots from ordered partitions."""
         if not limit or not self._shards.serve_any(params.queues):
             return []
         with self._claims.lock:
             found = self._shards.take(params.queues, limit, can)
         if not found and limit == params.limit:
-            self._hear(params.queues)
+            self._sync_shards(params.queues)
             with self._claims.lock:
                 found = self._shards.take(params.queues, limit, can)
         return [*found]
 
-    def _hear(self, queues: Sequence[str]) -> None:
+    def _sync_shards(self, queues: Sequence[str]) -> None:
         """Wait for the shard messages that the broker has already sent. A new worker connects to the shards first."""
 
         def work(_: object) -> Steps[None]:
             yield partial(self._shards.after_all, queues)
 
         with suppress(OutcomeUnknown):
-            self._working.ask(work, HEARING, own_channel=False)
+            self._working.ask(work, SHARD_SYNC_TIMEOUT, own_channel=False)
 
-    def _able(self, params: Reserve) -> Callable[[Pair], bool]:
+    def _handler_filter(self, params: Reserve) -> Callable[[HandlerVersion], bool]:
         """Return a predicate for the (handler, version) pairs that this claim accepts."""
         wanted = None if params.handlers is None else frozenset(params.handlers)
         without = frozenset(params.without)
@@ -281,56 +281,60 @@ class AmqpTransport(AmqpInspect):
         row = self._workers.get(worker)
         return row is None or not row.handlers or handler in row.handlers
 
-    def _unfit(self, held: Held, can: Callable[[Pair], bool], now: int) -> Ending | None:
+    def _check_claimable(
+        self, held: ReceivedMessage, can: Callable[[HandlerVersion], bool], now: int
+    ) -> SettleResult | None:
         """Return how to settle a task that this claim must not start, or None if the task may start."""
         task = held.task
         if task.reason == UNREADABLE:
             return endings.dead(held, now, UNREADABLE, f"a message in {held.source} is not a task: enqueue with taskmq")
         if task.expires_at is not None and task.expires_at <= now:
             return endings.expired(held, now)
-        if isinstance(held, InLane):
+        if isinstance(held, ShardMessage):
             return endings.dead(held, now, POISON, DIED) if self._is_poison(held, now) else None
         if task.broker_due is not None:
             if early := remaining_delay(task, held.arrived_at):
                 log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
-                return Ending(held, msgspec.structs.replace(task, released_early=True, available_at=now + early))
+                return SettleResult(held, msgspec.structs.replace(task, released_early=True, available_at=now + early))
             task.broker_due, task.released_early = None, False
         if task.later:
-            return Ending(held, msgspec.structs.replace(task, later=0, available_at=now + task.later))
+            return SettleResult(held, msgspec.structs.replace(task, later=0, available_at=now + task.later))
         if not can((task.handler, task.version)):
-            return Ending(held, task, moves=True)
+            return SettleResult(held, task, moves=True)
         return None
 
-    def _is_poison(self, held: InLane, now: int) -> bool:
-        if held.returns < SUSPECT_IN_LANE:
+    def _is_poison(self, held: ShardMessage, now: int) -> bool:
+        if held.returns < ORDERED_GUARD_THRESHOLD:
             return False
         known = held.shard.deaths
         if known is None:
             with self._told():
-                known = held.shard.deaths = deaths(self._working, self._names.deaths(held.task.queue), now)
+                known = held.shard.deaths = count_crashes(self._working, self._names.deaths(held.task.queue), now)
         return known[held.task.id, held.task.replays] >= MAX_BLAMED
 
-    def _watch(self, runnable: Sequence[Held], now: int) -> None:
+    def _watch(self, runnable: Sequence[ReceivedMessage], now: int) -> None:
         """Add crash guards to tasks that were redelivered too often, because they may be crashing their workers.
 
         Without a guard, a crash cannot be distinguished from other causes of redelivery.
         """
-        self._give_notice([one for one in runnable if one.returns >= SUSPECT_IN_LANE and isinstance(one, InLane)], now)
+        self._publish_crash_notices(
+            [one for one in runnable if one.returns >= ORDERED_GUARD_THRESHOLD and isinstance(one, ShardMessage)], now
+        )
         guards = []
         for held in runnable:
             task = held.task
-            if (not task.watched and held.returns < SUSPECT) or isinstance(held, InLane):
+            if (not task.watched and held.returns < GUARD_THRESHOLD) or isinstance(held, ShardMessage):
                 continue
             died = task.deaths + 1
             if died >= MAX_BLAMED:
                 guards.append((held, endings.dead(held, now, POISON, DIED).task, self._names.dead(task.queue)))
             else:
                 after = msgspec.structs.replace(task, watched=True, deaths=died, epoch=task.epoch + held.returns + 1)
-                guards.append((held, after, self._names.line(Line(task.queue, task.priority, self._pair(held)))))
+                guards.append((held, after, self._names.line(ReadyList(task.queue, task.priority, self._pair(held)))))
             held.task = msgspec.structs.replace(task, watched=True)
         self._leave(guards)
 
-    def _give_notice(self, suspects: Sequence[InLane], now: int) -> None:
+    def _publish_crash_notices(self, suspects: Sequence[ShardMessage], now: int) -> None:
         if not suspects:
             return
         brief = partial(msgspec.structs.replace, body=b"", attempts=[], retention=None, ended_at=now)
@@ -338,7 +342,7 @@ class AmqpTransport(AmqpInspect):
         with self._told():
             for _, _, name in notices:
                 self._directory.have_unlisted(name)
-            left = self._wills.leave_notices(notices)
+            left = self._crash_guards.leave_notices(notices)
         with self._claims.lock:
             for held, notice in zip(suspects, left, strict=True):
                 if held.shard.owns(held):
@@ -346,23 +350,23 @@ class AmqpTransport(AmqpInspect):
                 else:
                     self._working.do(self._withdraw, notice)
 
-    def _withdraw(self, notice: Notice) -> None:
+    def _withdraw(self, notice: CrashNotice) -> None:
         """Acknowledge a crash notice that is no longer needed. Runs on the I/O thread."""
         if self._working.channel is not None and notice.generation == self._working.generation:
             self._working.hands.finish([notice.tag])
 
-    def _leave(self, guards: Sequence[tuple[Held, StoredTask, str]]) -> None:
+    def _leave(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
         if guards:
             with self._told():
                 self._directory.have(dead={task.queue for _, task, _ in guards})
-                self._wills.leave(guards)
+                self._crash_guards.leave(guards)
 
-    def _pair(self, held: Held) -> Pair | None:
+    def _pair(self, held: ReceivedMessage) -> HandlerVersion | None:
         """Return the handler and version for which the message's ready list is reserved, or None if it is shared."""
         return (held.task.handler, held.task.version) if "@" in held.source else None
 
-    def _hand_over(self, held: Held, params: Reserve, now: int) -> Delivery:
-        claims = (held.returns << CLAIMS) + held.claims - 1 if isinstance(held, InLane) else held.returns
+    def _hand_over(self, held: ReceivedMessage, params: Reserve, now: int) -> Delivery:
+        claims = (held.returns << CLAIM_BITS) + held.claims - 1 if isinstance(held, ShardMessage) else held.returns
         given = delivery(held.task, claims, held)
         config = self._claims.config(held.task.queue)
         given.lease = params.lease if config.lease_us is None else config.lease_us
@@ -381,7 +385,7 @@ class AmqpTransport(AmqpInspect):
         now, answers, results = self.now(), [], []
         self._working.make_sure()
         for settlement in params.items:
-            held: Held = settlement.delivery.token
+            held: ReceivedMessage = settlement.delivery.token
             valid = endings.holds(held, settlement.delivery) and self._owns(held)
             answers.append(valid)
             if valid:
@@ -398,24 +402,28 @@ class AmqpTransport(AmqpInspect):
             raise
         return answers
 
-    def _owns(self, held: Held) -> bool:
+    def _owns(self, held: ReceivedMessage) -> bool:
         """Return whether the broker still considers the message delivered to this process."""
         connected = self._working.is_up and held.generation == self._working.generation
-        if isinstance(held, InLane):
+        if isinstance(held, ShardMessage):
             with self._claims.lock:
                 return held.shard.owns(held) and (connected or held.will is None)
         return connected
 
-    def _carry_out(self, results: Sequence[Ending], now: int) -> None:
+    def _carry_out(self, results: Sequence[SettleResult], now: int) -> None:
         """Record outcomes and publish follow-up messages, and only then acknowledge the original messages."""
         self._remember(results)
-        tasks: list[tuple[StoredTask, Pair | None]] = []
-        dead_letters: list[Parcel] = []
+        tasks: list[tuple[StoredTask, HandlerVersion | None]] = []
+        dead_letters: list[OutgoingMessage] = []
         for one in results:
             task, held = one.task, one.held
             if one.state is TaskState.FAILED and task.kept(TaskState.FAILED):
                 dead_letters.append(self._letter(task))
-            if one.state is not None or isinstance(held, InLane) or (one.back and not one.moves and held.will is None):
+            if (
+                one.state is not None
+                or isinstance(held, ShardMessage)
+                or (one.back and not one.moves and held.will is None)
+            ):
                 continue
             one.back = False
             tasks.append((task, (task.handler, task.version) if one.moves else self._pair(held)))
@@ -423,13 +431,13 @@ class AmqpTransport(AmqpInspect):
             with self._told():
                 self._directory.have(dead={one.task.queue for one in results if one.state is TaskState.FAILED})
         if tasks or dead_letters:
-            rejected: list[Parcel] = []
+            rejected: list[OutgoingMessage] = []
             self._send(tasks, now, dead_letters, rejected)
             if rejected:
                 self._send_to_full_queues(rejected, results)
         self._finish(results)
 
-    def _send_to_full_queues(self, rejected: Sequence[Parcel], results: Sequence[Ending]) -> None:
+    def _send_to_full_queues(self, rejected: Sequence[OutgoingMessage], results: Sequence[SettleResult]) -> None:
         """Handle retries and dead letters whose queues are at a policy's length limit.
 
         A worker must not wait for room, because only workers make room. The delay queues hold such messages instead. If
@@ -437,7 +445,7 @@ class AmqpTransport(AmqpInspect):
         """
         unsent = [message for message in rejected if message.exchange]
         with self._told():
-            detours = [self._ladder.detour(message) for message in rejected if not message.exchange]
+            detours = [self._delay_queues.detour(message) for message in rejected if not message.exchange]
             self._sending.publish(detours, unsent)
         ids = {message.properties.message_id for message in unsent}
         for ending in results:
@@ -445,20 +453,20 @@ class AmqpTransport(AmqpInspect):
                 log.warning("RabbitMQ's queues are at their length limit, so task %s runs again", ending.task.id)
                 ending.task, ending.state, ending.back = ending.held.task, None, True
 
-    def _remember(self, results: Sequence[Ending]) -> None:
+    def _remember(self, results: Sequence[SettleResult]) -> None:
         """Record the outcomes of finished tasks. Does nothing without a state database."""
 
-    def _letter(self, task: StoredTask) -> Parcel:
+    def _letter(self, task: StoredTask) -> OutgoingMessage:
         kept = str(task.kept(TaskState.FAILED) // MILLISECOND)
         return parcel(task, self._names.dead(task.queue), expiration=kept)
 
-    def _finish(self, results: Sequence[Ending]) -> None:
-        acks: list[Held] = []
-        backs: list[Held] = []
+    def _finish(self, results: Sequence[SettleResult]) -> None:
+        acks: list[ReceivedMessage] = []
+        backs: list[ReceivedMessage] = []
         with self._claims.lock:
             for one in results:
                 held = one.held
-                if not isinstance(held, InLane):
+                if not isinstance(held, ShardMessage):
                     (backs if one.back else acks).append(held)
                 elif held.shard.owns(held):
                     if held.notice is not None:
@@ -472,16 +480,18 @@ class AmqpTransport(AmqpInspect):
         if acks or backs:
             self._working.do(self._answer, acks, backs)
 
-    def _answer(self, acks: Sequence[Held], backs: Sequence[Held]) -> None:
+    def _answer(self, acks: Sequence[ReceivedMessage], backs: Sequence[ReceivedMessage]) -> None:
         """Acknowledge ``acks`` and requeue ``backs``. Runs on the I/O thread."""
-        self._shards.end([held for held in acks if isinstance(held, InLane)])
+        self._shards.end([held for held in acks if isinstance(held, ShardMessage)])
         link = self._working
         if link.channel is None:
             return
         acks = [held for held in acks if held.generation == link.generation]
         backs = [held for held in backs if held.generation == link.generation]
         link.hands.finish([held.will for held in acks if held.will is not None])
-        for hands, tags in by_channel(held for held in acks if held.will is None and not isinstance(held, InLane)):
+        for hands, tags in by_channel(
+            held for held in acks if held.will is None and not isinstance(held, ShardMessage)
+        ):
             hands.finish(tags)
         for hands, tags in by_channel(held for held in backs if held.will is None):
             hands.give_back(tags)
@@ -505,7 +515,7 @@ class AmqpTransport(AmqpInspect):
         now, answers, last = self.now(), [], []
         self._working.make_sure()
         for one in params.items:
-            held: Held = one.delivery.token
+            held: ReceivedMessage = one.delivery.token
             valid = endings.holds(held, one.delivery) and self._owns(held)
             answers.append(Renewed(now + one.delivery.lease if valid else None))
             if valid and one.started and not held.marked and held.task.attempt >= held.task.max_attempts:
@@ -564,7 +574,7 @@ class AmqpTransport(AmqpInspect):
             holder = self._locks.get(name)
             if holder is not None:
                 return holder == owner
-            taken = take_lock(self._working, self._names.lock(name))
+            taken = acquire_lock(self._working, self._names.lock(name))
             if taken:
                 self._locks[name] = owner
             return taken
@@ -573,7 +583,7 @@ class AmqpTransport(AmqpInspect):
         if self._locks.get(name) == owner:
             del self._locks[name]
             with self._told():
-                give_lock(self._working, self._names.lock(name))
+                release_lock(self._working, self._names.lock(name))
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
         before = self._workers.get(worker.id)

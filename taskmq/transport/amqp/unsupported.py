@@ -50,7 +50,7 @@ def check_config(queue: str, config: QueueConfig) -> None:
             raise ConfigError(f"queue {queue!r}: amqp:// does not support {name}; {OTHERS}")
 
 
-def refuse(what: str) -> NoReturn:
+def raise_unsupported(what: str) -> NoReturn:
     """Raise ConfigError for an unsupported operation, naming the stores that support it."""
     raise ConfigError(f"{what}; {OTHERS}")
 
@@ -67,12 +67,12 @@ def translated(user: str) -> Iterator[None]:
     try:
         yield
     except ChannelClosed as error:
-        raise explained(error, user) from error
+        raise translate_channel_error(error, user) from error
     except AMQPError as error:
         raise OutcomeUnknown(f"RabbitMQ disconnected before replying: {error!r}") from error
 
 
-def explained(error: ChannelClosed, user: str) -> TaskMQError:
+def translate_channel_error(error: ChannelClosed, user: str) -> TaskMQError:
     """Return the taskmq error for a channel that the broker closed."""
     found = _NAME.search(error.reply_text)
     name = found.group(1) if found else "its queues"
@@ -87,4 +87,4 @@ def explained(error: ChannelClosed, user: str) -> TaskMQError:
     return TransportError(f"RabbitMQ rejected the request: {error.reply_code} {error.reply_text}")
 
 
-__all__ = ["OTHERS", "STATE", "check_config", "check_message", "missing", "refuse", "translated"]
+__all__ = ["OTHERS", "STATE", "check_config", "check_message", "missing", "raise_unsupported", "translated"]

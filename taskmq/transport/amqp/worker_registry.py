@@ -17,14 +17,14 @@ import msgspec
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.amqp import browse
-from taskmq.transport.amqp.connection import Link, message
-from taskmq.transport.amqp.queue_registry import give_lock, take_lock
+from taskmq.transport.amqp.connection import BrokerConnection, message
+from taskmq.transport.amqp.queue_registry import acquire_lock, release_lock
 from taskmq.transport.amqp.topology import Names
 from taskmq.transport.base import WorkerInfo
 
-PATIENCE = 5.0
-PAUSE = 0.02
-ARRIVAL = 1.0
+LOCK_TIMEOUT = 5.0
+RETRY_DELAY = 0.02
+CONFIRM_TIMEOUT = 1.0
 """The maximum number of seconds that a reader waits for this process's last heartbeat to be confirmed."""
 
 
@@ -51,19 +51,19 @@ class Row(msgspec.Struct):
 _decode = msgspec.json.Decoder(Row).decode
 
 
-class Roster:
+class WorkerRegistry:
     """The worker registry of a namespace."""
 
-    def __init__(self, link: Link, names: Names, now: Callable[[], int]) -> None:
+    def __init__(self, link: BrokerConnection, names: Names, now: Callable[[], int]) -> None:
         self._link, self._names, self._now = link, names, now
         self._ttl = 0
         """The longest TTL of any heartbeat that this process has sent."""
-        renew_in_forks(self, Roster._begin)
+        renew_in_forks(self, WorkerRegistry._begin)
 
     def _begin(self) -> None:
         self._reading = threading.Lock()
         """Serializes local readers, because the broker's lock belongs to a connection that all threads share."""
-        self._said: threading.Event | None = None
+        self._last_confirm: threading.Event | None = None
         """Set when the last heartbeat has been confirmed or has failed."""
 
     def write(self, worker: WorkerInfo, ttl: int, waiting: list[Waiting], claimed: list[tuple[str, int, int]]) -> None:
@@ -79,7 +79,7 @@ class Roster:
     def _post(self, row: Row, ttl: int) -> None:
         """Publish a row without waiting, so that workers keep running while an alarm blocks publishing."""
         text = msgspec.json.encode(row)
-        self._said = self._link.post([message(self._names.workers, text, row.id, expiration=str(ttl // 1000))])
+        self._last_confirm = self._link.post([message(self._names.workers, text, row.id, expiration=str(ttl // 1000))])
 
     def read(self) -> list[Row]:
         """Return the rows of live workers, sorted by id."""
@@ -90,10 +90,10 @@ class Roster:
             rows[row.id] = max(row, rows.get(row.id, row), key=lambda one: one.seen_at)
             return False
 
-        if self._said is not None:
-            self._said.wait(ARRIVAL)
-        with self._reading, self._alone():
-            browse.sift(self._link, self._names.workers, see)
+        if self._last_confirm is not None:
+            self._last_confirm.wait(CONFIRM_TIMEOUT)
+        with self._reading, self._exclusive():
+            browse.scan(self._link, self._names.workers, see)
         now = self._now()
         live = [row for _, row in sorted(rows.items()) if row.worker is not None and row.until > now]
         for row in live:
@@ -102,16 +102,16 @@ class Roster:
         return live
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
-        lock, deadline = self._names.lock("workers"), time.monotonic() + PATIENCE
-        while not take_lock(self._link, lock):
+    def _exclusive(self) -> Iterator[None]:
+        lock, deadline = self._names.lock("workers"), time.monotonic() + LOCK_TIMEOUT
+        while not acquire_lock(self._link, lock):
             if time.monotonic() > deadline:
                 raise TransportUnavailable(f"timed out while another client reads {self._names.workers}; try again")
-            time.sleep(PAUSE * random.uniform(0.5, 1.5))
+            time.sleep(RETRY_DELAY * random.uniform(0.5, 1.5))
         try:
             yield
         finally:
-            give_lock(self._link, lock)
+            release_lock(self._link, lock)
 
 
-__all__ = ["Roster", "Row", "Waiting"]
+__all__ = ["Row", "Waiting", "WorkerRegistry"]

@@ -37,12 +37,12 @@ from taskmq.transport.listing import (
     check_page,
     check_samples,
     cursor,
+    decode_cursor,
     head_of,
     in_turn,
     page,
-    place_of,
 )
-from taskmq.transport.memory.records import FlowRecord, QueueRecord, TaskRecord
+from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.workflows import MemoryWorkflows
 from taskmq.transport.queue_config import change
 
@@ -96,7 +96,7 @@ class MemoryInspect(MemoryWorkflows):
 
     def _claimable(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Place, TaskRecord]]:
         """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
-        start = place_of(params.after, Place) or Place()
+        start = decode_cursor(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             flow = queue.flows.get(params.partition)
             for key in () if flow is None else flow.line.walk():
@@ -128,7 +128,7 @@ class MemoryInspect(MemoryWorkflows):
 
     def _by_time(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Moment, TaskRecord]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
-        start = place_of(params.after, Moment)
+        start = decode_cursor(params.after, Moment)
         if params.state is TaskState.FAILED:
             tasks = [task for task in self._tasks.values() if task.queue is queue and task.state is params.state]
             moments = [(Moment(task.finished_at or 0, task.id), task) for task in tasks]
@@ -341,7 +341,7 @@ class MemoryInspect(MemoryWorkflows):
             if record is None:
                 return []
             if by == "turn":
-                start = place_of(after, Turn)
+                start = decode_cursor(after, Turn)
                 turns = (Turn(*turn) for turn in record.turns.walk())
                 behind = (turn.code for turn in turns if start is None or astuple(turn) > astuple(start))
                 flows = [record.flows[code] for code in islice(behind, limit)]
@@ -355,7 +355,7 @@ class MemoryInspect(MemoryWorkflows):
                 infos = [replace(info, turn=_turn(flow)) for info, flow in zip(infos, flows, strict=True)]
             return infos
 
-    def _partition(self, queue: QueueRecord, flow: FlowRecord) -> PartitionInfo:
+    def _partition(self, queue: QueueRecord, flow: PartitionRecord) -> PartitionInfo:
         heads = [*flow.parked[:1], *islice(flow.line.walk(), 1)]
         if flow.ordered and flow.running:
             heads = flow.running[:1]
@@ -493,7 +493,7 @@ class MemoryInspect(MemoryWorkflows):
             self._work.notify_all()
             return True
 
-    def _stopped(self, queue: str, code: str, now: int) -> tuple[QueueRecord, FlowRecord | None]:
+    def _stopped(self, queue: str, code: str, now: int) -> tuple[QueueRecord, PartitionRecord | None]:
         record = self._queue(queue)
         self._promote(record, now)
         return record, record.flows.get(code)
@@ -505,5 +505,5 @@ class MemoryInspect(MemoryWorkflows):
             self._work.notify_all()
 
 
-def _turn(flow: FlowRecord) -> str | None:
+def _turn(flow: PartitionRecord) -> str | None:
     return None if flow.turn is None else cursor(Turn(*flow.turn[0]))

@@ -19,14 +19,14 @@ QueueHandler = tuple[str, Spec]
 """A handler of a queue."""
 
 
-class Line(NamedTuple):
+class ParkedList(NamedTuple):
     """Identifies a list of parked tasks. ``order`` is unique and sets the order in which lists return their tasks."""
 
     order: tuple[str, str, int, str, Spec]
     limit: Limit
 
     @classmethod
-    def of(cls, limit: Limit, queue: str, spec: Spec) -> Line:
+    def of(cls, limit: Limit, queue: str, spec: Spec) -> ParkedList:
         """Return the list for this limit, queue and handler."""
         return cls((terms(limit), limit.key, limit.n or 0, queue, spec), limit)
 
@@ -46,7 +46,7 @@ class Line(NamedTuple):
         return self.order[3:]
 
 
-class Waiting:
+class ParkedTasks:
     """The parked tasks of one list, each with its fairness tag."""
 
     def __init__(self) -> None:
@@ -101,12 +101,12 @@ class Limits:
     def __init__(self) -> None:
         self.now = 0
         self._keys: dict[str, LimitedKey[QueueHandler]] = {}
-        self._waiting: dict[Line, Waiting] = {}
-        self._owing: dict[str, SortedDict[Line, None]] = {}
+        self._waiting: dict[ParkedList, ParkedTasks] = {}
+        self._owing: dict[str, SortedDict[ParkedList, None]] = {}
         """For each queue, the lists that are owed an unparking."""
-        self._opening: dict[str, SortedList[tuple[int, Line]]] = {}
+        self._opening: dict[str, SortedList[tuple[int, ParkedList]]] = {}
         """For each queue, the lists that await a rate token, ordered by the time when it becomes available."""
-        self._opens: dict[Line, int] = {}
+        self._opens: dict[ParkedList, int] = {}
         """Each list's timestamp in ``_opening``."""
         self._booked: SortedDict[tuple[int, str], None] = SortedDict()
         """(booked until, key) for keys that may be kept only for their rate state."""
@@ -123,27 +123,27 @@ class Limits:
     def start(self, limit: Limit) -> None:
         """Take a slot."""
         self._key(limit.key).start(limit)
-        self._noted(limit.key)
+        self._reindex(limit.key)
 
     def release(self, limit: Limit) -> None:
         """Release a slot."""
         self._key(limit.key).release()
-        self._noted(limit.key)
+        self._reindex(limit.key)
 
-    def missed(self, line: Line) -> None:
+    def missed(self, line: ParkedList) -> None:
         """Record that a ready task cannot use the free slot that it was counted for."""
         if line.key in self._keys:
             self._key(line.key).missed(line.place, line.limit)
-            self._noted(line.key)
+            self._reindex(line.key)
 
-    def park(self, line: Line, key: Key, code: str, weight: int, *, turns: bool) -> None:
+    def park(self, line: ParkedList, key: Key, code: str, weight: int, *, turns: bool) -> None:
         """Park a task until a slot is free. With ``turns``, partitions take turns at the slots."""
         parked = self._key(line.key).park(line.place, line.limit)
-        waiting = self._waiting.setdefault(line, Waiting())
+        waiting = self._waiting.setdefault(line, ParkedTasks())
         waiting.add(key, parked.tag(waiting.last(code), weight) if turns else 0, code)
-        self._noted(line.key)
+        self._reindex(line.key)
 
-    def unpark(self, line: Line, seq: int) -> None:
+    def unpark(self, line: ParkedList, seq: int) -> None:
         """Remove a parked task that returns to its ready list or has finished."""
         waiting = self._waiting[line]
         tag = waiting.remove(seq)
@@ -152,9 +152,9 @@ class Limits:
             del self._waiting[line]
             self._settled(line)
             self._expect(line, None)
-        self._noted(line.key)
+        self._reindex(line.key)
 
-    def reorder(self, line: Line, key: Key, code: str) -> None:
+    def reorder(self, line: ParkedList, key: Key, code: str) -> None:
         """Give a parked task its new key, and reset its turn."""
         self._waiting[line].remove(key[2])
         self._waiting[line].add(key, 0, code)
@@ -165,34 +165,34 @@ class Limits:
         lines = [line for _, line in takewhile(lambda entry: entry[0] <= self.now, islice(opening, most))]
         for line in lines:
             self._key(line.key).open(line.place, line.limit)
-            self._noted(line.key)
+            self._reindex(line.key)
         return len(lines)
 
     def opens_at(self, queue: str) -> int | None:
         """Return when the next token becomes available for a parked task of this queue."""
         return self._opening[queue][0][0] if self._opening.get(queue) else None
 
-    def owing(self, queue: str) -> list[Line]:
+    def owing(self, queue: str) -> list[ParkedList]:
         """Return the lists that are owed an unparking, ordered by terms, key, n and handler."""
         return list(self._owing.get(queue, ()))
 
-    def first_owed(self, line: Line) -> Key | None:
+    def first_owed(self, line: ParkedList) -> Key | None:
         """Return the next task to unpark from this list, or None if none is owed."""
         if line.key not in self._keys or not self._key(line.key).owed(line.place, line.limit):
             self._settled(line)
             return None
         return self._waiting[line].first()
 
-    def returned(self, line: Line) -> None:
+    def returned(self, line: ParkedList) -> None:
         """Record that an unparked task is back in its ready list and can start."""
         if line.key in self._keys:
             self._key(line.key).returned(line.place, line.limit)
 
-    def _settled(self, line: Line) -> None:
+    def _settled(self, line: ParkedList) -> None:
         if line.queue in self._owing:
             self._owing[line.queue].pop(line, None)
 
-    def _expect(self, line: Line, at: int | None) -> None:
+    def _expect(self, line: ParkedList, at: int | None) -> None:
         """Set or clear the time of this list's next token."""
         known = self._opens.pop(line, None)
         if known is not None:
@@ -201,11 +201,11 @@ class Limits:
             self._opens[line] = at
             self._opening.setdefault(line.queue, SortedList()).add((at, line))
 
-    def _noted(self, key: str) -> None:
+    def _reindex(self, key: str) -> None:
         """Update the indexes after a change to a key, and delete the key if it is unused."""
         known = self._key(key)
         for ((queue, spec), limit), parked in known.lines.items():
-            line = Line.of(limit, queue, spec)
+            line = ParkedList.of(limit, queue, spec)
             if parked.owed:
                 self._owing.setdefault(queue, SortedDict())[line] = None
             if limit.rate is not None:
@@ -220,7 +220,7 @@ class Limits:
         while self._booked and (first := self._booked.peekitem(0)[0])[0] <= self.now:
             del self._booked[first]
             if first[1] in self._keys:
-                self._noted(first[1])
+                self._reindex(first[1])
 
     def infos(self, keys: Iterable[str]) -> list[LimitInfo]:
         """Return information about these keys, or all keys, in order."""

@@ -21,7 +21,7 @@ Runs = Callable[[Spec], bool]
 E = TypeVar("E")
 
 
-class Lines(Generic[E]):
+class ReadyLists(Generic[E]):
     """One sorted list for each spec, so that the first entry of some specs is found without scanning the others."""
 
     def __init__(self) -> None:

@@ -14,12 +14,12 @@ from sortedcontainers import SortedList
 
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
 from taskmq.policy import claim, partition_fairness, queue_rate
-from taskmq.policy.limits import LOOK
+from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import Key, sort_key
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
-from taskmq.transport.memory.limits import Limits, Line
-from taskmq.transport.memory.ready_lists import Lines, Spec
+from taskmq.transport.memory.limits import Limits, ParkedList
+from taskmq.transport.memory.ready_lists import ReadyLists, Spec
 from taskmq.transport.queue_config import StoredConfig
 
 BATCH = 200
@@ -90,7 +90,7 @@ class TaskRecord:
             (moment.at(now) for moment in (message.expires, message.deadline) if moment is not None), default=None
         )
         self.deadline_at = message.deadline.at(now) if message.deadline else None
-        self.flow: FlowRecord | None = None
+        self.flow: PartitionRecord | None = None
         self.place = self.DUE
         self.state: TaskState | None = None
         self.epoch, self.attempts = origin.epoch, origin.attempts
@@ -140,7 +140,7 @@ class TaskRecord:
         return state_in_wait(self.available_at, self.retry_at, now)
 
 
-class FlowRecord:
+class PartitionRecord:
     """A partition that is blocked or has ready, running or retrying tasks, or the unpartitioned tasks of a queue."""
 
     __slots__ = (
@@ -167,7 +167,7 @@ class FlowRecord:
         self.weight = 1
         self.tag = 0
         self.max_running: int | None = None
-        self.line: Lines[Key] = Lines()
+        self.line: ReadyLists[Key] = ReadyLists()
         self.running: SortedList[Key] = SortedList()
         self.aside = 0
         """The number of tasks that are outside the ready list because they await a retry or are parked."""
@@ -226,10 +226,10 @@ class QueueRecord:
         self.level: int | None = None
         """The level of the rate's bucket (policy/queue_rate.py) at ``level_at``, or None if it is full."""
         self.level_at = 0
-        self.plain = FlowRecord(claim.UNPARTITIONED)
-        self.flows: dict[str, FlowRecord] = {}
-        self.turns: Lines[Turn] = Lines()
-        self._stopped: list[FlowRecord] = []
+        self.plain = PartitionRecord(claim.UNPARTITIONED)
+        self.flows: dict[str, PartitionRecord] = {}
+        self.turns: ReadyLists[Turn] = ReadyLists()
+        self._stopped: list[PartitionRecord] = []
         self.tasks: dict[int, TaskRecord] = {}
         """Unfinished tasks by seq."""
         self.due: SortedList[tuple[int, int, str | None]] = SortedList()
@@ -256,7 +256,7 @@ class QueueRecord:
         heads = [(flow, self.head(flow)) for flow in flows if flow.ordered and flow.live]
         self.aging_us = aging_us
         for flow in flows:
-            line, flow.line = flow.line, Lines()
+            line, flow.line = flow.line, ReadyLists()
             for task in (self.tasks[key[2]] for key in line.walk()):
                 flow.line.add(task.key(), task.spec)
             flow.running = SortedList(self.tasks[key[2]].key() for key in flow.running)
@@ -338,7 +338,7 @@ class QueueRecord:
                 ranks.add(rank)
                 yield entry
 
-    def flow(self, code: str) -> FlowRecord:
+    def flow(self, code: str) -> PartitionRecord:
         """Get or create a partition. Once a queue has one, its unpartitioned tasks take turns like a partition."""
         if code == claim.UNPARTITIONED:
             return self.plain
@@ -346,10 +346,10 @@ class QueueRecord:
         if flow is None:
             if not self.flows:
                 self.plain.live = bool(self.plain.line)
-            flow = self.flows[code] = FlowRecord(code)
+            flow = self.flows[code] = PartitionRecord(code)
         return flow
 
-    def update_eligibility(self, flow: FlowRecord) -> None:
+    def update_eligibility(self, flow: PartitionRecord) -> None:
         """After a change to a partition, add, move or remove its entry in the serving order, or delete it if empty."""
         eligible = flow.eligible()
         if eligible and not flow.live and self.flows and not self.aging_us:
@@ -368,12 +368,12 @@ class QueueRecord:
         elif flow.empty():
             del self.flows[flow.code]
 
-    def _turn(self, flow: FlowRecord) -> tuple[Turn, Spec]:
+    def _turn(self, flow: PartitionRecord) -> tuple[Turn, Spec]:
         head = self.head(flow)
         first, second, third = head.key()
         return (first, second, third, flow.code) if self.aging_us else (first, flow.tag, 0, flow.code), head.spec
 
-    def head(self, flow: FlowRecord) -> TaskRecord:
+    def head(self, flow: PartitionRecord) -> TaskRecord:
         """Return the first task of a partition's ready list, which must not be empty."""
         return self.tasks[next(flow.line.walk())[2]]
 
@@ -381,7 +381,7 @@ class QueueRecord:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         for flow in stopped:
-            for key in islice(flow.line.walk(), LOOK if self.limited and not flow.live else 0):
+            for key in islice(flow.line.walk(), MAX_SCANNED if self.limited and not flow.live else 0):
                 self._missed(self.tasks[key[2]])
 
     def _missed(self, task: TaskRecord) -> None:
@@ -389,9 +389,9 @@ class QueueRecord:
         if task.limit is not None:
             self.limits.missed(self._parked_line(task))
 
-    def _parked_line(self, task: TaskRecord) -> Line:
+    def _parked_line(self, task: TaskRecord) -> ParkedList:
         assert task.limit is not None
-        return Line.of(task.limit, self.name, task.spec)
+        return ParkedList.of(task.limit, self.name, task.spec)
 
     # ── ready lists ──
 
@@ -411,7 +411,7 @@ class QueueRecord:
             self.stand(task, flow)
         self.update_eligibility(flow)
 
-    def stand(self, task: TaskRecord, flow: FlowRecord) -> None:
+    def stand(self, task: TaskRecord, flow: PartitionRecord) -> None:
         """Insert a task in its ready list without updating the partition's eligibility."""
         task.flow = flow
         task.place = task.WAITING
@@ -464,7 +464,7 @@ class QueueRecord:
                     self.limits.returned(line)
         return max(moved, opened)
 
-    def block(self, flow: FlowRecord, until: int, seq: int) -> None:
+    def block(self, flow: PartitionRecord, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
         if flow.blocked_until is not None and flow.blocked_until >= until:
             return
@@ -472,7 +472,7 @@ class QueueRecord:
         flow.blocked_until, flow.blocked_seq = until, seq
         self.due.add((until, seq, flow.code))
 
-    def unblock(self, flow: FlowRecord) -> None:
+    def unblock(self, flow: PartitionRecord) -> None:
         """Unblock a partition early."""
         if flow.blocked_until is not None:
             self.due.remove((flow.blocked_until, flow.blocked_seq, flow.code))
@@ -532,4 +532,4 @@ class QueueRecord:
         return done
 
 
-__all__ = ["FlowRecord", "QueueRecord", "TaskRecord"]
+__all__ = ["PartitionRecord", "QueueRecord", "TaskRecord"]

@@ -10,7 +10,7 @@ from taskmq._utils.durations import Moment
 from taskmq.message import Message, Origin
 from taskmq.transport.memory.inspect import MemoryInspect
 from taskmq.transport.memory.records import TaskRecord
-from taskmq.transport.transfer import BATCH, MOVED, WHERE, key_fields
+from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields
 
 
 class MemoryMoving(MemoryInspect):
@@ -53,7 +53,7 @@ class MemoryMoving(MemoryInspect):
             now = self._now()
             waiting = [task for task in map(self._tasks.get, task_ids) if task is not None and self._waits(task)]
             for task in waiting:
-                task.reason, task.error = MOVED, WHERE
+                task.reason, task.error = MOVED, MOVED_ERROR
                 self._cancel(task, now)
             self._count_ends(now)
             return len(waiting)

@@ -23,7 +23,7 @@ from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.policy import claim
-from taskmq.policy.limits import PARK, Parking
+from taskmq.policy.limits import MAX_PARKED, Parking
 from taskmq.policy.workflow import Ledger, next_look
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
@@ -44,7 +44,7 @@ from taskmq.transport.base import (
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.memory.eligibility import MemoryGate
 from taskmq.transport.memory.ready_lists import Runs, Spec
-from taskmq.transport.memory.records import BATCH, FlowRecord, QueueRecord, TaskRecord
+from taskmq.transport.memory.records import BATCH, PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.settle import MemorySettle
 from taskmq.transport.memory.transfer import MemoryMoving
 from taskmq.transport.queue_config import Difference, check_room, config_drift, follow
@@ -208,7 +208,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             if backlogged:
                 return Reserved(deliveries=[], more=True)
             for queue in queues:
-                more |= queue.return_parked(PARK) >= PARK
+                more |= queue.return_parked(MAX_PARKED) >= MAX_PARKED
             parking = Parking()
             candidates = [
                 self._candidate(queue, MemoryGate(queue, params, parking), now) for queue in queues if not queue.paused
@@ -245,7 +245,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
         )
 
     @staticmethod
-    def _claim_flow(flow: FlowRecord, runs: Runs | None) -> claim.Flow:
+    def _claim_flow(flow: PartitionRecord, runs: Runs | None) -> claim.Flow:
         line = flow.line.walk(runs)
         if flow.parked:  # no task behind a parked task of an ordered partition may start
             line = takewhile(lambda key: key < flow.parked[0], line)

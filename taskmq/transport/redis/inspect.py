@@ -28,7 +28,7 @@ from taskmq.transport.redis.keys import WORKERS, Keys, namespaced
 from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.watch import Watching
 
-PAGE = 1000
+PAGE_SIZE = 1000
 """Number of items read in one round trip."""
 
 CANCEL, REPLAY, PURGE = script("cancel"), script("replay"), script("purge")
@@ -114,8 +114,8 @@ class RedisInspect:
     def _commands(self, commands: Sequence[Any]) -> list[Any]:
         """Run read commands in batches and return their replies."""
         replies: list[Any] = []
-        for at in range(0, len(commands), PAGE):
-            replies += self._runner.commands(commands[at : at + PAGE])
+        for at in range(0, len(commands), PAGE_SIZE):
+            replies += self._runner.commands(commands[at : at + PAGE_SIZE])
         return replies
 
     # ── tasks ──
@@ -129,8 +129,8 @@ class RedisInspect:
         found: list[Record | None] = [None] * len(task_ids)
         for home, positions in self._by_home(task_ids).items():
             keys = self._at(home)
-            for at in range(0, len(positions), PAGE):
-                page = positions[at : at + PAGE]
+            for at in range(0, len(positions), PAGE_SIZE):
+                page = positions[at : at + PAGE_SIZE]
                 texts = self._runner.command("MGET", *(keys.task(task_ids[i]) for i in page))
                 for i, text in zip(page, texts, strict=True):
                     found[i] = None if text is None else Record(text)
@@ -350,7 +350,7 @@ class RedisInspect:
         """Return the SCAN command for keys with this prefix."""
         prefix = self._prefix.encode()
         pattern = b"".join(b"\\" + bytes((c,)) if c in b"\\*?[]^-" else bytes((c,)) for c in prefix) + b"*"
-        return "SCAN", cursor, "MATCH", pattern, "COUNT", PAGE
+        return "SCAN", cursor, "MATCH", pattern, "COUNT", PAGE_SIZE
 
 
 def _has_ended(letter: bytes) -> bool:

@@ -44,7 +44,7 @@ _IDS = ("t", "log", "moved", "set", "ranked")
 _FLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
 """On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
-_OURS = re.compile(
+_OWN_KEY = re.compile(
     (
         rf"(?:{'|'.join(ALONE)})\Z|(?:{'|'.join(_IDS)}):[0-9a-f]{{32}}\Z|(?:{'|'.join(_NUMBERED)}):[0-9]+:"
         rf"|(?:{'|'.join(_FLOWS)}):[0-9a-f]{{26}}\Z"
@@ -93,7 +93,7 @@ class Keys:
 
     def is_own(self, key: bytes) -> bool:
         """Return whether a key belongs to this prefix, rather than to a longer prefix or another program."""
-        return key.startswith(self.prefix) and _OURS.match(key, len(self.prefix)) is not None
+        return key.startswith(self.prefix) and _OWN_KEY.match(key, len(self.prefix)) is not None
 
     def task(self, task_id: str | bytes) -> bytes:
         """Return the key of a task's record."""

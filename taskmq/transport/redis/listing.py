@@ -31,24 +31,24 @@ from taskmq.transport.listing import (
     check_page,
     check_samples,
     cursor,
+    decode_cursor,
     head_of,
     in_turn,
     page,
-    place_of,
 )
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
-from taskmq.transport.redis.inspect import PAGE, RedisInspect
+from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
 from taskmq.transport.redis.keys import WORKERS, Keys
 from taskmq.transport.redis.records import Record, config, eight, letters_of_spec, number, queue_state
 
-PIECE, LONGEST_PIECE = 51, 1000
+FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in members."""
 PRIORITY = 2**49
 """The score range of one priority in a ready list or serving order (``PB`` in lua/include/queue.lua)."""
 SPEC, ID, SEQ, CLAIM = 9, 11, 8, 23
 """The offsets of the spec and the id in a ready or due member, and the lengths of a seq and a lease prefix."""
-GLANCE = 512
+HEADER_BYTES = 512
 """Number of bytes that contain a record's first three lines, unless it has long tags."""
 _AFTER = b"\xff"
 """A suffix that sorts after every member with the same prefix."""
@@ -92,7 +92,7 @@ class RedisListings(RedisInspect):
 
         shows_all = isinstance(params, Line) and params.handler is None and params.partition is None
         some = islice(entries, params.look and params.look + 1)
-        found, after = page(self._seen_at(some, params.handler, None if shows_all else GLANCE), meant, params)
+        found, after = page(self._seen_at(some, params.handler, None if shows_all else HEADER_BYTES), meant, params)
         shown = [record for _, _, record in found]
         if not shows_all:
             shown = self._stored([(queue, task_id) for queue, task_id, _ in found])
@@ -105,7 +105,7 @@ class RedisListings(RedisInspect):
     ) -> Iterator[tuple[P, tuple[str, str, Record | None]]]:
         """Yield each entry with queue, id and record. The record is None if deleted or of another handler."""
         specs: dict[str, set[bytes]] = {}
-        chunk = PIECE
+        chunk = FIRST_CHUNK
         while some := list(islice(entries, chunk)):
             if handler is not None:
                 for queue in {queue for _, queue, _ in some} - specs.keys():
@@ -119,7 +119,7 @@ class RedisListings(RedisInspect):
             for place, queue, tail in some:
                 task_id = tail[-32:].decode()
                 yield place, (queue, task_id, known.get((queue, task_id)))
-            chunk = min(2 * chunk, LONGEST_PIECE)
+            chunk = min(2 * chunk, MAX_CHUNK)
 
     def _specs_of(self, queue: str, handler: str) -> set[bytes]:
         """Return a handler's specs as they are encoded in members."""
@@ -161,7 +161,9 @@ class RedisListings(RedisInspect):
         """Return the live partitions of a queue, or only those in ``codes``."""
         check_page(codes, stopped, after, limit, by)
         if by == "turn":
-            turns = {turn.code: turn for turn, _ in islice(_Queue(self, queue).turns(place_of(after, Turn)), limit)}
+            turns = {
+                turn.code: turn for turn, _ in islice(_Queue(self, queue).turns(decode_cursor(after, Turn)), limit)
+            }
             infos = self._partitions_of(queue, [code.encode() for code in turns])
             return [replace(info, turn=cursor(turns[info.code])) for info, _ in infos]
         if codes:
@@ -176,8 +178,8 @@ class RedisListings(RedisInspect):
     def _partitions_of(self, queue: str, codes: Sequence[bytes]) -> list[tuple[PartitionInfo, bool]]:
         """Return the existing partitions with these codes, and whether each is stopped."""
         found: list[tuple[PartitionInfo, bool]] = []
-        for at in range(0, len(codes), PAGE):
-            found += self._some_partitions(queue, codes[at : at + PAGE])
+        for at in range(0, len(codes), PAGE_SIZE):
+            found += self._some_partitions(queue, codes[at : at + PAGE_SIZE])
         return found
 
     def _some_partitions(self, queue: str, codes: Sequence[bytes]) -> Iterator[tuple[PartitionInfo, bool]]:
@@ -190,10 +192,10 @@ class RedisListings(RedisInspect):
                 *(("ZRANGE", line, 0, 0, "WITHSCORES") for line in lines),
             ]
         )
-        flows = [_Flow(text) for text in texts]
+        flows = [_PartitionState(text) for text in texts]
         heads = [flow.head(first) for flow, first in zip(flows, replies[len(codes) :], strict=True)]
         there = [head for head in heads if head]
-        known = dict(zip(there, self._stored([(queue, head.decode()) for head in there], GLANCE), strict=True))
+        known = dict(zip(there, self._stored([(queue, head.decode()) for head in there], HEADER_BYTES), strict=True))
         for code, flow, waiting, head, text in zip(codes, flows, replies, heads, texts, strict=False):
             if not waiting and text is None:
                 continue
@@ -233,7 +235,7 @@ class RedisListings(RedisInspect):
         self, key: bytes, start: Member | None = None, low: int = 0, *, backwards: bool = False
     ) -> Iterator[Member]:
         """Yield the members of a sorted set after ``start``, or from the score ``low``."""
-        chunk = PIECE
+        chunk = FIRST_CHUNK
         while True:
             if start is not None:
                 at = self._position(key, start, backwards)
@@ -244,7 +246,7 @@ class RedisListings(RedisInspect):
             if len(found) < chunk:
                 return
             start = found[-1]
-            chunk = min(2 * chunk, LONGEST_PIECE)
+            chunk = min(2 * chunk, MAX_CHUNK)
 
     def _range(self, key: bytes, at: int, count: int, backwards: bool) -> list[Member]:
         return members(
@@ -280,7 +282,7 @@ def _record(text: bytes, most: int | None) -> Record | None:
     return Record(b"\n".join(lines[:3]) + b"\n\n\n") if len(lines) == 4 else None
 
 
-class _Flow:
+class _PartitionState:
     """A partition's decoded state (lua/include/format.lua). A partition without stored state has the defaults."""
 
     def __init__(self, text: bytes | None) -> None:
@@ -326,7 +328,7 @@ class _Queue:
 
     def claimable(self, params: Line, now: int) -> Iterator[tuple[Place, bytes]]:
         """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
-        start = place_of(params.after, Place) or Place()
+        start = decode_cursor(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             line = self._keys.partition(self._name, params.partition.encode())
             for entry in self._store._walk(line, self._before(start)):
@@ -351,7 +353,7 @@ class _Queue:
         (text, line) = self._store._commands(
             [("HGET", self._set("flows"), code), ("ZRANGE", self._keys.partition(self._name, code), 0, 0)]
         )
-        flow = _Flow(text)
+        flow = _PartitionState(text)
         return b"" if flow.held_by or flow.paused or not line else bytes(line[0][SPEC:])
 
     def _in_turn(self, start: Place) -> Iterator[tuple[Place, bytes]]:
@@ -393,7 +395,7 @@ class _Queue:
             after = start.first * PRIORITY + start.second, start.code.encode()
         sets = (self._keys.of_spec("turns", spec, self._name) for spec in range(1, self._state.specs + 1))
         turns = merge(*(self._store._walk(key, after) for key in sets)) if self._state.flows else iter(())
-        chunk = PIECE
+        chunk = FIRST_CHUNK
         while some := list(islice(turns, chunk)):
             codes = [member[SEQ + 1 :] if self._aging else member for _, member in some]
             lines = [("ZRANGE", self._keys.partition(self._name, code), 0, 0, "WITHSCORES") for code in codes]
@@ -405,11 +407,11 @@ class _Queue:
                 else:
                     turn = Turn(score // PRIORITY, score % PRIORITY, 0, code.decode())
                 yield turn, (int(float(head[1])), head[0])
-            chunk = min(2 * chunk, LONGEST_PIECE)
+            chunk = min(2 * chunk, MAX_CHUNK)
 
     def by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, bytes]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
-        start = place_of(params.after, Moment)
+        start = decode_cursor(params.after, Moment)
         behind = None if start is None else (start.at, str(start.tie).encode())
         backwards = params.backwards is not (params.state is TaskState.FAILED)
         low, high, begins = 0, 1 << 62, SPEC

@@ -6,9 +6,9 @@ from itertools import islice
 
 from taskmq.transport.base import Find
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.listing import GLANCE
+from taskmq.transport.redis.listing import HEADER_BYTES
 from taskmq.transport.redis.records import number
-from taskmq.transport.redis.scan import WAITING, Spot, Walk
+from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan
 from taskmq.transport.redis.search import RedisFinding
 
 EMPTY = script("empty")
@@ -35,11 +35,11 @@ class RedisEmptying(RedisFinding):
 
     def _cancel_others(self, queue: str, partition: str | None, last: int) -> int:
         now, cancelled = self.now(), 0
-        entries = Walk(self, [queue], Find(states=tuple(WAITING), partition=partition), Spot(now)).entries()
+        entries = TaskScan(self, [queue], Find(states=tuple(WAITING), partition=partition), ScanCursor(now)).entries()
         while ids := [*dict.fromkeys(tail[-32:].decode() for _, _, tail in islice(entries, BATCH))]:
             matching = [
                 task_id
-                for task_id, record in zip(ids, self._stored([(queue, one) for one in ids], GLANCE), strict=True)
+                for task_id, record in zip(ids, self._stored([(queue, one) for one in ids], HEADER_BYTES), strict=True)
                 if record is not None
                 and number(record.head[0][2:10]) <= last
                 and record.visible_state(now) in WAITING

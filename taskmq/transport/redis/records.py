@@ -89,22 +89,24 @@ def packed(message: Message, function: bytes, prefix: str, now: int) -> bytes | 
     """
     if not _is_plain(message):
         return None
-    words, texts = _same_words(function, prefix, now, message.queue, message.handler, message.version, message.priority)
+    words, texts = _shared_arguments(
+        function, prefix, now, message.queue, message.handler, message.version, message.priority
+    )
     task_id, record = message.id.encode(), _head(message, texts) + message.body
     return b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (words, len(task_id), task_id, len(record), record)
 
 
 @lru_cache(maxsize=1024)
-def _same_words(
+def _shared_arguments(
     function: bytes, prefix: str, now: int, queue: str, handler: str, version: str, priority: int
 ) -> tuple[bytes, bytes]:
     """Return the packed part of the command that messages share, and the string fields of their records."""
     name, texts = _spec(queue, handler, version, False)
     words = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _kind(1, priority))
-    return b"*%d\r\n" % (len(words) + 2) + b"".join(_word(str(word).encode()) for word in words), texts
+    return b"*%d\r\n" % (len(words) + 2) + b"".join(_bulk_string(str(word).encode()) for word in words), texts
 
 
-def _word(word: bytes) -> bytes:
+def _bulk_string(word: bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(word), word)
 
 
@@ -245,7 +247,7 @@ def letters_of_spec(n: int) -> bytes:
 
 
 @lru_cache(maxsize=1024)
-def _letters(cold: bytes) -> Mapping[bytes, int]:
+def _number_fields(cold: bytes) -> Mapping[bytes, int]:
     """Parse the numbers in a record's second line, keyed by letter. Most tasks have only created_at."""
     if cold[1:].isdigit():
         return {cold[:1]: int(cold[1:])}
@@ -253,7 +255,7 @@ def _letters(cold: bytes) -> Mapping[bytes, int]:
 
 
 @lru_cache(maxsize=1024)
-def _words(texts: bytes) -> Mapping[bytes, str]:
+def _string_fields(texts: bytes) -> Mapping[bytes, str]:
     """Parse the strings in a record's third line, keyed by letter. All plain tasks of a handler share that line."""
     return {part[:1]: part[1:].decode() for part in texts.split(b"\t")[1:]}
 
@@ -266,8 +268,8 @@ class Record:
     def __init__(self, record: bytes) -> None:
         head, cold, texts, self.progress, self.outcome, self.body = record.split(b"\n", 5)
         *self.head, self.worker = head.decode().split(",", 6)
-        self.cold = _letters(cold)
-        self.texts = _words(texts)
+        self.cold = _number_fields(cold)
+        self.texts = _string_fields(texts)
 
     @property
     def state(self) -> str:
@@ -421,7 +423,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
             where, attempt = slice(_EPOCH, len(head) - len(rest)), attempts + 1
             last_numbers = head[where]
         if cold != last_cold:
-            last_cold, letters = cold, _letters(cold)
+            last_cold, letters = cold, _number_fields(cold)
             created_at, max_attempts = letters[b"c"], letters.get(b"m", DEFAULT_MAX_ATTEMPTS)
             available_at = letters.get(b"a") or created_at
             expires_at, deadline_at = letters.get(b"e"), letters.get(b"d")
@@ -441,7 +443,7 @@ def deliveries(words: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
 @lru_cache(maxsize=1024)
 def _names(texts: bytes) -> tuple[str, str, str, str | None, str | None]:
     """Return queue, handler, version, partition and limit key from a record's third line."""
-    words = _words(texts)
+    words = _string_fields(texts)
     return words[b"q"], words[b"h"], words.get(b"v", ""), words.get(b"p"), words.get(b"l")
 
 

@@ -29,9 +29,9 @@ from taskmq.transport.redis.records import LETTER_OF, config, letters_of_spec, q
 WAITING = frozenset({TaskState.WAITING, TaskState.QUEUED, TaskState.RETRYING, TaskState.SCHEDULED})
 SOON = 3_600_000_000
 """Tasks due within this many microseconds may become ready while a caller is paging."""
-FIRST = 10
+PREFETCH_SIZE = 10
 """Number of members read from each set before it is known which sets are needed."""
-TOGETHER = 100
+PARTITIONS_PER_BATCH = 100
 """Number of partitions read in one round trip."""
 _ALL = 1 << 62
 """Greater than every score. Its negation is less than every score."""
@@ -43,7 +43,7 @@ def set_of_ended(states: Iterable[TaskState]) -> str | None:
     return None if not ended else "dead" if ended == {TaskState.FAILED} else "done"
 
 
-class Spot(msgspec.Struct, frozen=True, array_like=True):
+class ScanCursor(msgspec.Struct, frozen=True, array_like=True):
     """The cursor of a scan: a part, and the position of the last entry in that part.
 
     ``began`` is when the scan started. ``queue`` and ``name`` identify the set, in parts that read their sets one after
@@ -84,10 +84,10 @@ class _Range(NamedTuple):
     less: int = 0
 
 
-class Walk:
+class TaskScan:
     """Scans some queues for candidate tasks, starting at a cursor."""
 
-    def __init__(self, store: RedisListings, queues: Sequence[str], params: Find, start: Spot) -> None:
+    def __init__(self, store: RedisListings, queues: Sequence[str], params: Find, start: ScanCursor) -> None:
         self._store = store
         self._start = start
         self._partition = params.partition
@@ -122,10 +122,10 @@ class Walk:
                     limited=state.limited,
                 )
 
-    def entries(self) -> Iterator[Entry[Spot]]:
+    def entries(self) -> Iterator[Entry[ScanCursor]]:
         """Yield all entries, each with its cursor."""
         waits, maybe_ready = self._states & WAITING, self._states & WAITING - {TaskState.SCHEDULED}
-        parts: list[tuple[object, Callable[[Spot | None], Iterator[Entry[Spot]]]]] = [
+        parts: list[tuple[object, Callable[[ScanCursor | None], Iterator[Entry[ScanCursor]]]]] = [
             (waits, self._due_soon),
             (maybe_ready, self._parked),
             (maybe_ready, self._in_line),
@@ -144,11 +144,11 @@ class Walk:
 
     # ── parts of the scan ──
 
-    def _due_soon(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _due_soon(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan tasks that are due soon, including waiting workflow steps, whose due time is unknown."""
         return self._merged([*self._due(low=UNKNOWN), *self._due(high=self._start.began + SOON)], start)
 
-    def _due_later(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _due_later(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         return self._merged(self._due(low=self._start.began + SOON + 1, high=UNKNOWN - 1), start)
 
     def _due(self, **scores: int) -> list[_Range]:
@@ -157,11 +157,11 @@ class Walk:
             _Range(queue.name, queue.set(what), **scores) for queue in self._queues for what in ("delayed", "retries")
         ]
 
-    def _parked(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _parked(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan the tasks that wait for a slot of a limit."""
         return self._one_by_one(self._store._parked([queue.name for queue in self._queues if queue.limited]), start)
 
-    def _in_line(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _in_line(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan the ready lists of strict queues, merging all priorities by acceptance order."""
         ranges = [
             _Range(queue.name, key, rank * PRIORITY, (rank + 1) * PRIORITY - 1, less=rank * PRIORITY)
@@ -170,7 +170,7 @@ class Walk:
         ]
         return self._merged(ranges, start)
 
-    def _in_aging_line(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _in_aging_line(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         return self._merged([_Range(queue.name, key) for queue, key in self._lines(aging=True)], start)
 
     def _lines(self, *, aging: bool) -> Iterator[tuple[_Queue, bytes]]:
@@ -178,19 +178,19 @@ class Walk:
             if queue.aging is aging and queue.ranks and not self._partition:
                 yield from ((queue, queue.set(f"line:{spec}")) for spec in queue.specs)
 
-    def _in_partitions(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _in_partitions(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         for queue in self._queues:
             if queue.flows and (start is None or queue.name >= start.queue):
                 codes = self._store._codes(queue.name) if self._partition is None else [self._partition.encode()]
                 sets = ((queue.name, code.decode(), queue.keys.partition(queue.name, code)) for code in codes)
                 yield from self._one_by_one(sets, start)
 
-    def _running(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _running(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan running tasks by earliest lease expiry, because renewals move them forward during the scan."""
         ranges = [_Range(queue.name, queue.set("leases")) for queue in self._queues]
         return self._merged(ranges, start, CLAIM + SPEC, backwards=False)
 
-    def _ended(self, start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _ended(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan finished tasks, latest first. The finish time is derived from the default retention periods."""
         if set_of_ended(self._states) == "dead":
             return self._merged([_Range(queue.name, queue.set("dead")) for queue in self._queues], start, 0)
@@ -204,8 +204,8 @@ class Walk:
     # ── ranges of sets ──
 
     def _merged(
-        self, ranges: Sequence[_Range], start: Spot | None, begins: int = SPEC, *, backwards: bool = True
-    ) -> Iterator[Entry[Spot]]:
+        self, ranges: Sequence[_Range], start: ScanCursor | None, begins: int = SPEC, *, backwards: bool = True
+    ) -> Iterator[Entry[ScanCursor]]:
         """Merge several ranges. ``begins`` is the offset of the spec, or of the id, in a member."""
         begun = []
         for one in ranges:
@@ -214,13 +214,15 @@ class Walk:
             begun.append((one, min(edge, place) if backwards else max(edge, place)))
         each = map(_placed, ranges, self._members(begun, backwards=backwards))
         for at, member, queue in merge(*each, reverse=backwards):
-            yield Spot(0, at=at, member=member.decode()), queue, member[begins:]
+            yield ScanCursor(0, at=at, member=member.decode()), queue, member[begins:]
 
-    def _one_by_one(self, sets: Iterable[tuple[str, str, bytes]], start: Spot | None) -> Iterator[Entry[Spot]]:
+    def _one_by_one(
+        self, sets: Iterable[tuple[str, str, bytes]], start: ScanCursor | None
+    ) -> Iterator[Entry[ScanCursor]]:
         """Scan sets, given as (queue, name, key), one after another."""
         first = ("", "") if start is None else (start.queue, start.name)
         left = (one for one in sets if one[:2] >= first)
-        while some := list(islice(left, TOGETHER)):
+        while some := list(islice(left, PARTITIONS_PER_BATCH)):
             begun = []
             for queue, name, key in some:
                 resumes = start is not None and (queue, name) == first
@@ -228,14 +230,14 @@ class Walk:
                 begun.append((_Range(queue, key), place))
             for (queue, name, _), found in zip(some, self._members(begun), strict=True):
                 for at, member in found:
-                    yield Spot(0, at=at, member=member.decode(), queue=queue, name=name), queue, member[SPEC:]
+                    yield ScanCursor(0, at=at, member=member.decode(), queue=queue, name=name), queue, member[SPEC:]
 
     def _members(self, begun: Sequence[tuple[_Range, Member]], *, backwards: bool = True) -> list[Iterator[Member]]:
         """Return iterators over each range after its position. The first members are read in one round trip."""
         asked = [
-            ("ZREVRANGEBYSCORE", one.key, place[0], one.low, "WITHSCORES", "LIMIT", 0, FIRST)
+            ("ZREVRANGEBYSCORE", one.key, place[0], one.low, "WITHSCORES", "LIMIT", 0, PREFETCH_SIZE)
             if backwards
-            else ("ZRANGEBYSCORE", one.key, place[0], one.high, "WITHSCORES", "LIMIT", 0, FIRST)
+            else ("ZRANGEBYSCORE", one.key, place[0], one.high, "WITHSCORES", "LIMIT", 0, PREFETCH_SIZE)
             for one, place in begun
         ]
         replies = self._store._commands(asked)
@@ -246,7 +248,7 @@ class Walk:
 
     def _behind(self, one: _Range, place: Member, first: Sequence[Member], *, backwards: bool) -> Iterator[Member]:
         yield from (entry for entry in first if (entry < place if backwards else entry > place))
-        if len(first) == FIRST:
+        if len(first) == PREFETCH_SIZE:
             place = min(place, first[-1]) if backwards else max(place, first[-1])
             for entry in self._store._walk(one.key, place, backwards=backwards):
                 if not one.low <= entry[0] <= one.high:

@@ -14,11 +14,11 @@ import msgspec
 
 from taskmq.state import TaskState
 from taskmq.transport.base import Find, Found
-from taskmq.transport.listing import place_of
-from taskmq.transport.redis.inspect import PAGE
-from taskmq.transport.redis.listing import CLAIM, GLANCE, ID, RedisListings
+from taskmq.transport.listing import decode_cursor
+from taskmq.transport.redis.inspect import PAGE_SIZE
+from taskmq.transport.redis.listing import CLAIM, HEADER_BYTES, ID, RedisListings
 from taskmq.transport.redis.records import Record
-from taskmq.transport.redis.scan import WAITING, Spot, Walk, set_of_ended
+from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan, set_of_ended
 
 
 class RedisFinding(RedisListings):
@@ -31,8 +31,8 @@ class RedisFinding(RedisListings):
         fits = partial(_fits, params, now)
         walks = params.after is not None and params.after.startswith("[")
         if walks or (params.after is None and params.look is not None and self._how_many(queues, params) > params.look):
-            start = place_of(params.after, Spot) or Spot(now)
-            return self._page(Walk(self, queues, params, start).entries(), fits, params, now)
+            start = decode_cursor(params.after, ScanCursor) or ScanCursor(now)
+            return self._page(TaskScan(self, queues, params, start).entries(), fits, params, now)
         queue_of = {
             task_id: queue
             for queue in queues
@@ -41,9 +41,9 @@ class RedisFinding(RedisListings):
         }
         ids = sorted(queue_of, reverse=True)
         found: list[tuple[str, str]] = []
-        for at in range(0, len(ids), PAGE):
-            tasks = [(queue_of[task_id], task_id) for task_id in ids[at : at + PAGE]]
-            headers = self._stored(tasks, GLANCE)
+        for at in range(0, len(ids), PAGE_SIZE):
+            tasks = [(queue_of[task_id], task_id) for task_id in ids[at : at + PAGE_SIZE]]
+            headers = self._stored(tasks, HEADER_BYTES)
             found += [task for task, record in zip(tasks, headers, strict=True) if record is not None and fits(record)]
             if len(found) > params.limit:
                 break
@@ -77,8 +77,8 @@ class RedisFinding(RedisListings):
             for spec in range(1, state.specs + 1) if not params.partition else ():  # "" selects unpartitioned tasks
                 yield from self._ids(keys.of_spec("line", spec, queue))
             codes = self._codes(queue) if params.partition is None else [params.partition.encode()]
-            for at in range(0, len(codes), PAGE):
-                lines = [("ZRANGE", keys.partition(queue, code), 0, -1) for code in codes[at : at + PAGE]]
+            for at in range(0, len(codes), PAGE_SIZE):
+                lines = [("ZRANGE", keys.partition(queue, code), 0, -1) for code in codes[at : at + PAGE_SIZE]]
                 for members in self._runner.commands(lines):
                     yield from (member[ID:].decode() for member in members)
         if TaskState.RUNNING in states:
@@ -90,9 +90,9 @@ class RedisFinding(RedisListings):
         """Yield the ids in a set, page by page."""
         at = 0
         while True:
-            members = self._runner.command("ZRANGE", key, at, at + 10 * PAGE - 1)
+            members = self._runner.command("ZRANGE", key, at, at + 10 * PAGE_SIZE - 1)
             yield from (member[begins:].decode() for member in members)
-            if len(members) < 10 * PAGE:
+            if len(members) < 10 * PAGE_SIZE:
                 return
             at += len(members)
 

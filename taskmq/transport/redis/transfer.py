@@ -12,9 +12,9 @@ from taskmq.transport.redis import records
 from taskmq.transport.redis.inspect import CANCEL
 from taskmq.transport.redis.scan import WAITING
 from taskmq.transport.redis.search import RedisFinding
-from taskmq.transport.transfer import BATCH, MOVED, WHERE
+from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR
 
-_GONE = msgspec.json.encode({"reason": MOVED, "error": WHERE})[1:-1]
+_GONE = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
 
 
 class RedisMoving(RedisFinding):

@@ -57,7 +57,7 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.group_commit import Call, Group
 from taskmq.transport.queue_config import config_drift
-from taskmq.transport.reconnect import RESTART, until_stored
+from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import Call as ScriptCall
@@ -74,11 +74,11 @@ from taskmq.transport.scheduling import WriteSchedule
 
 BATCH = 200
 """Maximum number of items of each kind that one ``maintain`` handles in a queue. The script has its own limit too."""
-SETS = 16
+CACHED_QUEUE_SETS = 16
 """Number of cached queue sets. A worker that subscribes by pattern gets a new set whenever a queue appears."""
-ROUND = 1250
+QUEUES_PER_ROUND = 1250
 """Maximum number of queues in one ``maintain``. 10,000 queues are covered before `taskmq doctor` reports a delay."""
-TOGETHER = 50
+QUEUES_PER_BATCH = 50
 """Number of queues maintained in one round trip."""
 
 PUBLISH, RESERVE, SETTLE, EXTEND = script("publish"), script("reserve"), script("settle"), script("extend")
@@ -104,7 +104,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         super().__init__(runner, namespace, clock)
         self._wakeup = Wakeup(runner, self._prefix)
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
-        self._patience = min(RESTART, runner.settings.patience)
+        self._patience = min(RESTART_TIMEOUT, runner.settings.patience)
         self._last_set: tuple[Sequence[str], str] = (), ""
         self._tidied = 0
         self._claim_limit = sys.maxsize
@@ -251,8 +251,8 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         limit = params.limit or BATCH
         promoted = reaped = deleted = 0
         names, self._untidy = self._untidy or self._next_to_tidy(), []
-        for at in range(0, len(names), TOGETHER):
-            some = names[at : at + TOGETHER]
+        for at in range(0, len(names), QUEUES_PER_BATCH):
+            some = names[at : at + QUEUES_PER_BATCH]
             calls = [self._call(TIDY, name, limit, home=self._home(name)) for name in some]
             for name, done in zip(some, self._replies(calls, again=True), strict=True):
                 promoted, reaped, deleted = promoted + done[0], reaped + done[1], deleted + done[3]
@@ -263,8 +263,8 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
 
     def _next_to_tidy(self) -> list[str]:
         start = self._tidied
-        count, names = self._untidy_among(start, ROUND)
-        self._tidied = start + ROUND if count == ROUND else 0
+        count, names = self._untidy_among(start, QUEUES_PER_ROUND)
+        self._tidied = start + QUEUES_PER_ROUND if count == QUEUES_PER_ROUND else 0
         return self._next_to_tidy() if start and not count else names
 
     def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
@@ -362,7 +362,7 @@ def left_out(params: Wait) -> list[int | str]:
     return [-1 - len(params.without), *map("\0".join, params.without)]
 
 
-@lru_cache(SETS)
+@lru_cache(CACHED_QUEUE_SETS)
 def _digest(queues: tuple[str, ...]) -> str:
     """Return the digest that identifies a set of queues."""
     return hashlib.blake2b(msgspec.json.encode(sorted(set(queues))), digest_size=16).hexdigest()

@@ -27,11 +27,11 @@ from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.keys import WAKE
 
-LONGEST = 1.0
+POLL_INTERVAL = 1.0
 """Seconds after which a waiting worker polls even without a token."""
-SHORTEST = 0.002
+MIN_BLOCK_TIMEOUT = 0.002
 """The minimum BLPOP timeout in seconds. 0.000 blocks indefinitely, and Redis 6.2.6 rounds 0.001 down to that."""
-RESTED = 0.05
+IDLE_BEFORE_DIRECT_CLAIM = 0.05
 """Seconds of waiting after which a token leads to a claim without a poll."""
 
 Look = Callable[[], tuple[bool, float | None]]
@@ -75,16 +75,16 @@ class Wakeup:
                 work, due = look()
                 if work:
                     return True
-                left = min(deadline - time.monotonic(), LONGEST if due is None else min(LONGEST, due))
+                left = min(deadline - time.monotonic(), POLL_INTERVAL if due is None else min(POLL_INTERVAL, due))
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
-                left = max(SHORTEST, left)
+                left = max(MIN_BLOCK_TIMEOUT, left)
                 lists = lists or [self._own, *map(self.list_of, queues)]
                 began = time.monotonic()
                 token = self._runner.block(("BLPOP", *lists, f"{left:.3f}"), left)
                 if self._wakes != wakes or self._runner.closed:
                     return False
-                if token is not None and not choosy and time.monotonic() - began > RESTED:
+                if token is not None and not choosy and time.monotonic() - began > IDLE_BEFORE_DIRECT_CLAIM:
                     return True
         finally:
             with self._mutex:

@@ -22,11 +22,11 @@ from taskmq.transport.redis.client.pipeline import exchange
 from taskmq.transport.redis.client.runner import Runner
 
 CONNECTIONS = 32
-FIRST_LOOK, LAST_LOOK = 0.01, 0.25
+MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.01, 0.25
 """The first and the longest poll interval in seconds."""
-LONGEST = 1.0
+TRACKING_POLL_INTERVAL = 1.0
 """Seconds after which a watch with tracking also polls, in case the store was closed."""
-DISTRUST = 30.0
+TRACKING_RETRY_DELAY = 30.0
 """Seconds for which tracking is not used after it has failed."""
 
 Ended = Callable[[bytes], bool]
@@ -42,7 +42,7 @@ class Watching:
 
     def _start_anew(self) -> None:
         self._pid = os.getpid()
-        self._places = threading.Semaphore(CONNECTIONS)
+        self._slots = threading.Semaphore(CONNECTIONS)
         self._again_at = 0.0
 
     def watch(self, key: bytes, timeout: float, ended: Ended) -> bool:
@@ -52,13 +52,13 @@ class Watching:
         now = time.monotonic()
         if ended(self._runner.command("GETRANGE", key, 0, 0)):
             return True
-        if timeout > FIRST_LOOK and now >= self._again_at and self._places.acquire(blocking=False):
+        if timeout > MIN_POLL_INTERVAL and now >= self._again_at and self._slots.acquire(blocking=False):
             try:
                 return self._listen(key, now + timeout, ended)
             except (ConfigError, TransportError):  # polling may still work
-                self._again_at = time.monotonic() + DISTRUST
+                self._again_at = time.monotonic() + TRACKING_RETRY_DELAY
             finally:
-                self._places.release()
+                self._slots.release()
         return self._look(key, now + timeout, ended)
 
     def _listen(self, key: bytes, deadline: float, ended: Ended) -> bool:
@@ -69,19 +69,19 @@ class Watching:
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return False
-                server.heard(connection, min(left, LONGEST))
+                server.heard(connection, min(left, TRACKING_POLL_INTERVAL))
                 if self._runner.closed:
                     raise TransportError("this store is closed")
         return True
 
     def _look(self, key: bytes, deadline: float, ended: Ended) -> bool:
-        pause = FIRST_LOOK
+        pause = MIN_POLL_INTERVAL
         while True:
             left = deadline - time.monotonic()
             if left <= 0:
                 return False
             time.sleep(min(pause, left))
-            pause = min(pause * 1.5, LAST_LOOK)
+            pause = min(pause * 1.5, MAX_POLL_INTERVAL)
             if ended(self._runner.command("GETRANGE", key, 0, 0)):
                 return True
 

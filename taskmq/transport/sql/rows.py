@@ -68,7 +68,7 @@ class Entrance(NamedTuple):
     handler_id: int
 
 
-class FlowRow(msgspec.Struct, array_like=True):
+class PartitionRow(msgspec.Struct, array_like=True):
     """A partition's row, followed by the transaction's working state. ``live`` is the column ``elig``."""
 
     flow_id: int
@@ -430,7 +430,7 @@ RARELY_SET = NewTask.__struct_fields__.index("pmax")
 """The index of the first NewTask column that most tasks leave at its default."""
 
 
-class FlowValues(msgspec.Struct):
+class PartitionValues(msgspec.Struct):
     """A partition's row as it is stored. The serving order is ``h1, k2, k3``."""
 
     flow_id: int
@@ -457,11 +457,11 @@ class FlowValues(msgspec.Struct):
     pseq: int | None
 
 
-def flow_values(flow: FlowRow, queue_id: int, aging: bool) -> FlowValues:
+def partition_values(flow: PartitionRow, queue_id: int, aging: bool) -> PartitionValues:
     """Return the stored form of a partition."""
     h1, h2, hseq, hhandler = flow.head or (None, None, None, None)
     p1, p2, pseq = (None, None, None) if flow.parked is None else flow.parked[:3]
-    return FlowValues(
+    return PartitionValues(
         flow_id=flow.flow_id,
         queue_id=queue_id,
         code=flow.code,

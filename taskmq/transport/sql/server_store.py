@@ -65,7 +65,7 @@ Answers = tuple[list[list[StepResult]], list[Promise[Reserved]]]
 TRIES = 3
 
 
-class _Moved(Exception):
+class _Conflict(Exception):
     """An optimistic assumption failed. Roll back and retry."""
 
 
@@ -106,7 +106,7 @@ class SqlServing(SqlInspect):
         queues: set[str] = set()
         try:
             results, reserved = self._engine.write(lambda s: self._steps(s, queues).start(calls, claims))
-        except _Moved:
+        except _Conflict:
             results, reserved = self._engine.write(lambda s: self._steps(s, queues).run(calls, claims))
         if any(not isinstance(step, Begin) for _, steps in calls for step in steps):
             self._engine.signal(queues)
@@ -119,7 +119,7 @@ class SqlServing(SqlInspect):
         if not items:
             return []
         for _ in range(TRIES):
-            with suppress(_Moved):
+            with suppress(_Conflict):
                 return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), vital=True)
         raise TransportUnavailable("could not renew leases because the tasks kept changing owner; try again")
 
@@ -215,7 +215,7 @@ class _Steps:
         held = self._held(rows, {owner for owner, _ in calls})
         self._now = self._session.now()
         if any(row.run_lane is not None or self._too_late(row) for row in held):
-            raise _Moved
+            raise _Conflict
         endings = Endings(self._session, self._now, ())
         results = [[self._step(endings, owner, step) for step in steps] for owner, steps in calls]
         self._session.renew(self._renewals, self._now)
@@ -376,7 +376,7 @@ def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, lon
         for task in (row for row in rows.values() if row.seq in renewals):
             now_held = kept.get(task.seq)
             if now_held is None or (now_held.state, now_held.epoch, now_held.worker) != (RUNNING, task.epoch, owner):
-                raise _Moved
+                raise _Conflict
     return results
 
 

@@ -30,10 +30,10 @@ from taskmq.transport.sql.rows import (
     Ending,
     Entrance,
     Entry,
-    FlowRow,
     KeyRow,
     NewTask,
     ParkedRow,
+    PartitionRow,
     Position,
     QueueRow,
     QuotaRow,
@@ -64,7 +64,7 @@ class Session(Protocol):
     """Enqueueing of plain tasks without the queue lock, if the engine benefits from it."""
     fast: FastSession | None
     """Claiming and settling in one round trip, if the engine has round trips."""
-    guest: Guest | None
+    guest: CallerTransaction | None
     """Statements for enqueueing, if this is the caller's transaction on a database server."""
 
     # ── the store's clock ──
@@ -132,23 +132,23 @@ class Session(Protocol):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
+    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
         """Return the existing partitions with these codes."""
         ...
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[FlowRow]:
+    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
         """Return the partitions with these ids."""
         ...
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[FlowRow]:
+    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
         """Return eligible partitions in serving order, optionally only those whose head has this handler."""
         ...
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[FlowRow]:
+    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         """Return partitions whose block has ended, ordered by (blocked_until, blocked_seq)."""
         ...
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[FlowRow]) -> None:
+    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
         """Insert, update or delete by each row's ``new`` and ``gone``."""
         ...
 
@@ -537,7 +537,7 @@ class Session(Protocol):
         ...
 
 
-class Own(Protocol):
+class OwnTransactions(Protocol):
     """Runs the store's own transactions alongside the caller's."""
 
     def look(self, work: Callable[[Session], T]) -> T:
@@ -549,10 +549,10 @@ class Own(Protocol):
         ...
 
 
-class Guest(Unlocked, Protocol):
+class CallerTransaction(Unlocked, Protocol):
     """The statements that run in the caller's transaction (see operations/publish_in_transaction.py)."""
 
-    own: Own
+    own: OwnTransactions
 
     def lock_later(self, names: Sequence[str]) -> None:
         """Lock these queues, before the next statement."""

@@ -43,9 +43,9 @@ from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import control, leases, workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
-from taskmq.transport.sql.operations.many_queues import Spare, opening
+from taskmq.transport.sql.operations.many_queues import ExtraQueues, opening
 from taskmq.transport.sql.operations.publish import publish
-from taskmq.transport.sql.operations.publish_in_transaction import publish_as_guest
+from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import locked_queues
 from taskmq.transport.sql.operations.quotas import of_submits
 from taskmq.transport.sql.operations.reserve import reserve
@@ -55,7 +55,7 @@ from taskmq.transport.sql.operations.settle import settle
 from taskmq.transport.sql.operations.workflows import Opened
 from taskmq.transport.sql.server_store import SqlServing
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.queue_ranking import Crowd
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 
 
 def _nothing() -> Reserved:
@@ -71,8 +71,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         super().__init__(engine)
         self._fast_path = FastPath()
         self._rated = set()
-        self._tidied = ""
-        self._spare = Spare()
+        self._maintenance_cursor = ""
+        self._spare = ExtraQueues()
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
 
     def beside(self, namespace: str) -> SqlTransport:
@@ -122,7 +122,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         def work(session: Session) -> list[Receipt]:
             try:
                 if session.guest is not None:
-                    return publish_as_guest(session.guest, messages)
+                    return publish_in_caller_transaction(session.guest, messages)
                 return publish(session, messages)
             except IdempotencyConflict as conflict:  # the key's holder may be uncommitted
                 rows = session.tasks_by_id(sorted(set(conflict.holders.values())))
@@ -132,24 +132,24 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return self._engine.within(connection, queues, work)
 
     def reserve(self, params: Reserve) -> Reserved:
-        return self._both((), params)[1]
+        return self._settle_then_reserve((), params)[1]
 
     def settle(self, params: Settle) -> list[bool]:
-        results = self._both(params.items, None)[0]
+        results = self._settle_then_reserve(params.items, None)[0]
         self._engine.signal(_queues(params.items))
         return results
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
         """Settle and claim in one transaction, which saves a commit."""
-        results, reserved = self._both(settle.items, reserve)
+        results, reserved = self._settle_then_reserve(settle.items, reserve)
         if settle.items:
             queues = _queues(settle.items)
-            self._engine.signal(queues if _leaves_some(settle, reserve, reserved, queues) else ())
+            self._engine.signal(queues if _may_leave_work(settle, reserve, reserved, queues) else ())
         return results, reserved
 
-    def _both(self, items: Sequence[Settlement], claim: Reserve | None) -> tuple[list[bool], Reserved]:
+    def _settle_then_reserve(self, items: Sequence[Settlement], claim: Reserve | None) -> tuple[list[bool], Reserved]:
         """Settle and then claim. With a large set of queues, lock only those that may have work."""
-        if claim is None or len(claim.queues) < Crowd.many:
+        if claim is None or len(claim.queues) < QueueRanker.many:
             return self._settle_and_claim(items, claim)
         results: list[bool] = []
         if any(is_step(item.delivery.id) or isinstance(item.outcome, Await) for item in items):
@@ -180,7 +180,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         self, items: Sequence[Settlement], claim: Reserve | None, rival: Line | None
     ) -> tuple[list[bool], Reserved]:
         results, reserved, opened = self._engine.write(lambda session: self._exchange(session, items, claim, rival))
-        self._go_on(opened)
+        self._release_remaining_steps(opened)
         return results, reserved()
 
     def _exchange(
@@ -241,10 +241,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return self._engine.read(lambda queries: queries.stages_between(workflow, first, last))
 
     def unblock_stages(self, workflow: str, firsts: Sequence[int]) -> None:
-        self._go_on(self._opening(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
+        self._release_remaining_steps(self._opening(partial(workflows.unblock, workflow=workflow, firsts=firsts)))
 
     def wake_root(self, workflow: str) -> None:
-        self._go_on(self._opening(partial(workflows.open_left, workflow=workflow, wake_root=True)))
+        self._release_remaining_steps(self._opening(partial(workflows.open_left, workflow=workflow, wake_root=True)))
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         self._engine.write(lambda session: session.look_sooner(workflow, session.now() + delay))
@@ -276,7 +276,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
     def forget_workflow(self, workflow: str) -> None:
         self._engine.write(lambda session: session.forget_workflow(workflow))
 
-    def _go_on(self, opened: Opened) -> None:
+    def _release_remaining_steps(self, opened: Opened) -> None:
         """After a commit, notify workers of the steps that it released, and release any remaining steps."""
         if opened.queues:
             self._engine.signal(opened.queues)
@@ -290,12 +290,12 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         limit = params.limit or self._engine.batch
         promoted = reaped = 0
         more = False
-        due = self._engine.read(lambda queries: queries.due(self._clock.now(), self._tidied))
+        due = self._engine.read(lambda queries: queries.due(self._clock.now(), self._maintenance_cursor))
         for queue in due.queues:
-            done = self._engine.write(partial(leases.tidy_queue, queue=queue, limit=limit))
+            done = self._engine.write(partial(leases.maintain_queue, queue=queue, limit=limit))
             promoted, reaped, more = promoted + done.promoted, reaped + done.reaped, more or done.more
         if not more:
-            self._tidied = due.last
+            self._maintenance_cursor = due.last
         deleted = 0
         if due.records:
             deleted, left = self._engine.write(lambda session: delete_old(session, limit))
@@ -400,7 +400,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         self._engine.close()
 
 
-def _leaves_some(settled: Settle, claim: Reserve, reserved: Reserved, queues: set[str]) -> bool:
+def _may_leave_work(settled: Settle, claim: Reserve, reserved: Reserved, queues: set[str]) -> bool:
     """Return whether settling and claiming in one transaction may have left new work for other workers.
 
     Each settlement makes at most one task claimable: the next in its partition, one in the freed slot, or the task

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from taskmq.web.context import Look, Page, leads_back
+from taskmq.web.context import Page, PageContext, return_url
 from taskmq.web.formatting import count, short_id
 from taskmq.web.http import Refused
 from taskmq.web.pages.task import find
@@ -18,7 +18,7 @@ class Question(NamedTuple):
     happens: tuple[str, ...]
 
 
-def confirm(look: Look, action: str) -> Page:
+def confirm(look: PageContext, action: str) -> Page:
     """Ask for confirmation before cancelling or deleting a task, skipping a head, or deleting a queue."""
     asked = look.asked("queue", "code", "task", "back")
     if action in ("cancel_task", "delete_task"):
@@ -31,11 +31,11 @@ def confirm(look: Look, action: str) -> Page:
     else:
         raise Refused(404, f"there is no action {action}")
     back = asked.pop("back", "/")
-    words = {"question": question, "action": action, "to": back, "leave": leads_back(look.request, back), "on": asked}
+    words = {"question": question, "action": action, "to": back, "leave": return_url(look.request, back), "on": asked}
     return Page("confirm.html", question.title, words, here)
 
 
-def _task(look: Look, action: str, task_id: str) -> Question:
+def _task(look: PageContext, action: str, task_id: str) -> Question:
     task = find(look, task_id)
     what = f"{task.handler} {short_id(task.id)}"
     if action == "delete_task":
@@ -45,7 +45,7 @@ def _task(look: Look, action: str, task_id: str) -> Question:
     return Question(f"Cancel {what}", "Cancel task", ("The task will not start.", runs))
 
 
-def _head(look: Look, queue: str, code: str) -> tuple[Question, str]:
+def _head(look: PageContext, queue: str, code: str) -> tuple[Question, str]:
     found = next(iter(look.store.partitions(look.queue(queue).name, [code])), None)
     if found is None or found.head is None:
         raise Refused(404, f"there is no longer a task at the head of {code or 'this partition'}")
@@ -57,7 +57,7 @@ def _head(look: Look, queue: str, code: str) -> tuple[Question, str]:
     return Question(f"Skip {head.handler} {short_id(head.id)}", "Skip task", happens), head.id
 
 
-def _queue(look: Look, name: str) -> Question:
+def _queue(look: PageContext, name: str) -> Question:
     queue = look.queue(name)
     left = queue.ready + queue.scheduled + queue.retrying + queue.running
     if left:

@@ -8,7 +8,7 @@ from collections import Counter
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import QueueStats
 from taskmq.web.bulk import VERBS
-from taskmq.web.context import Look, Page, number_of
+from taskmq.web.context import Page, PageContext, number_of
 from taskmq.web.failures import Group
 from taskmq.web.formatting import DAY, HOUR, MINUTE, clock, count, number, span
 from taskmq.web.http import Refused
@@ -17,7 +17,7 @@ from taskmq.web.selection import BATCH, LATEST, Selection
 
 SINCE = {"an hour ago": HOUR, "a day ago": DAY}
 PACE = 50
-MOST_PACE = 10_000
+MAX_PACE = 10_000
 FIRST = 10
 """Number of tasks that are retried before the rest."""
 SHOWN = 100
@@ -25,7 +25,7 @@ SHOWN = 100
 WHICH = ("queue", "handler", "error", "message", "until")
 
 
-def failures(look: Look) -> Page:
+def failures(look: PageContext) -> Page:
     """Show the failure groups of one queue or all queues."""
     asked = look.asked("queue", "since")
     queue = look.queue(asked["queue"]).name if "queue" in asked else None
@@ -54,14 +54,14 @@ def _bars(group: Group, now: int) -> list[tuple[int, int]]:
     return [(min(place, 29), math.ceil(number / most * 20)) for place, number in sorted(places.items())]
 
 
-def preview(look: Look, what: str) -> Page:
+def preview(look: PageContext, what: str) -> Page:
     """Preview a bulk action: the number of tasks, three examples, and the consequences."""
     verb = VERBS.get(what)
     if verb is None:
         raise Refused(404, f"there is no action {what}")
     selection = Selection.of(look.asked(*WHICH), look.now)
     queue = look.queue(selection.queue)
-    examples, tasks, about = _meant(look, selection, queue, what)
+    examples, tasks, about = _selected(look, selection, queue, what)
     told = f"{'about ' if about else ''}{count(tasks, 'task')}"
     words = {
         "what": what,
@@ -74,12 +74,14 @@ def preview(look: Look, what: str) -> Page:
         "pace": PACE,
         "first": FIRST,
         "ids": verb.batch(look.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
-        "happens": list(_happens(look, queue, examples, tasks)) if what == "retry" else [],
+        "happens": list(_retry_effects(look, queue, examples, tasks)) if what == "retry" else [],
     }
     return Page("preview.html", f"{verb.does} {told} of {selection.handler or selection.queue}", words, "/failures")
 
 
-def _meant(look: Look, selection: Selection, queue: QueueStats, what: str) -> tuple[list[TaskInfo], int, bool]:
+def _selected(
+    look: PageContext, selection: Selection, queue: QueueStats, what: str
+) -> tuple[list[TaskInfo], int, bool]:
     """Return example tasks, the number of selected tasks, and whether that number is an estimate."""
     if what == "cancel":
         waiting = VERBS[what].batch(look.store, selection, None, 3).ids
@@ -93,7 +95,7 @@ def _meant(look: Look, selection: Selection, queue: QueueStats, what: str) -> tu
     return examples, sum(group.tasks for group in groups), any(group.about for group in groups)
 
 
-def _happens(look: Look, queue: QueueStats, examples: list[TaskInfo], tasks: int) -> list[str]:
+def _retry_effects(look: PageContext, queue: QueueStats, examples: list[TaskInfo], tasks: int) -> list[str]:
     """Describe the effect of retrying this many tasks on the queue."""
     rate = look.history.rates().get(queue.name)
     pace = None if rate is None or rate.succeeded < 1 else rate.succeeded
@@ -112,7 +114,7 @@ def _happens(look: Look, queue: QueueStats, examples: list[TaskInfo], tasks: int
     return effects
 
 
-def first(look: Look) -> Page:
+def first(look: PageContext) -> Page:
     """Show the outcomes of the first retried tasks, and the form for the rest."""
     asked = look.asked(*WHICH, "ids", "pace", "at")
     selection = Selection.of(asked, look.now)
@@ -128,19 +130,19 @@ def first(look: Look) -> Page:
         "open": len(tried) - good - bad,
         "rest": sum(group.tasks for group in left),
         "about": any(group.about for group in left),
-        "pace": number_of(asked.get("pace") or str(PACE), "pace", 1, MOST_PACE),
+        "pace": number_of(asked.get("pace") or str(PACE), "pace", 1, MAX_PACE),
     }
     again = f"{number(bad) if bad else 'none'} failed again"
     return Page("first.html", f"{good} of {len(tried)} succeeded, {again}", words, "/failures")
 
 
-def rest(look: Look, what: str) -> Page:
+def rest(look: PageContext, what: str) -> Page:
     """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
     asked = look.asked(*WHICH, "after", "pace", "sofar")
     verb = VERBS.get(what)
     if verb is None:
         raise Refused(404, f"there is no action {what}")
-    pace = number_of(asked.get("pace") or str(PACE), "pace", 1, MOST_PACE)
+    pace = number_of(asked.get("pace") or str(PACE), "pace", 1, MAX_PACE)
     sofar = number_of(asked.get("sofar", "0"), "sofar", 0, LATEST)
     words = {
         "what": what,

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from taskmq._diagnostics.explain import Reason
 from taskmq._utils.validation import covers
 from taskmq.state import TaskInfo
-from taskmq.web.context import Look, queue_path
+from taskmq.web.context import PageContext, queue_path
 
 
 class Remedy(NamedTuple):
@@ -20,7 +20,7 @@ class Remedy(NamedTuple):
     command: str | None = None
 
 
-def remedies(look: Look, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
+def remedies(look: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
     """Return a suggestion for each blocking rule that an operator can resolve."""
     holding = [rule.rule for rule in rules if rule.rule is not None]
     queue = look.url(queue_path(task.queue))
@@ -43,7 +43,7 @@ def remedies(look: Look, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy
     return [known[rule] for rule in holding if rule in known]
 
 
-def _outranked(look: Look, task: TaskInfo) -> Iterator[Remedy]:
+def _outranked(look: PageContext, task: TaskInfo) -> Iterator[Remedy]:
     """Suggest aging for the largest queue whose higher-priority tasks use the same workers."""
     workers = look.snapshot.serving(task.queue)
     for queue in sorted(look.snapshot.queues, key=lambda queue: -queue.ready):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from taskmq.transport.base import Finding, QueueStats
 from taskmq.web.charts import Chart, chart
-from taskmq.web.context import Look, Page, queue_path
+from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.formatting import HOUR, MINUTE, number
 from taskmq.web.history import HOURS, Point, Ring, Sample, series
 from taskmq.web.http import Refused
@@ -28,7 +28,7 @@ WHERE = {
 """The doctor checks that have a page with more detail."""
 
 
-def overview(look: Look) -> Page:
+def overview(look: PageContext) -> Page:
     """Show the overview."""
     asked = look.asked("sort")
     sort = asked.get("sort", "turn")
@@ -68,7 +68,7 @@ def overview(look: Look) -> Page:
     )
 
 
-def _where(look: Look, finding: Finding) -> tuple[str, str] | None:
+def _where(look: PageContext, finding: Finding) -> tuple[str, str] | None:
     """Return the text and URL of a link with details of a finding."""
     if finding.check in WHERE:
         text, path = WHERE[finding.check]
@@ -96,13 +96,13 @@ def _sorted(served: list[Served], sort: str) -> list[Served]:
     return served
 
 
-def _change(samples: Sequence[Sample], look: Look) -> int | None:
+def _change(samples: Sequence[Sample], look: PageContext) -> int | None:
     """Return the change in the number of ready tasks over the last ten minutes."""
     before = [one for one in samples if look.now - 11 * MINUTE < one.at <= look.now - 10 * MINUTE]
     return sum(queue.ready for queue in look.snapshot.queues) - before[-1].total().ready if before else None
 
 
-def _longest(look: Look) -> tuple[int, str, int] | None:
+def _longest(look: PageContext) -> tuple[int, str, int] | None:
     """Return the longest wait with its queue and priority. Paused queues are excluded."""
     waits = [
         (age, queue.name, priority)

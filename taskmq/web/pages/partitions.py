@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.transport.base import PartitionInfo
-from taskmq.web.context import Look, Page
+from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import clock
 
 SHOWN = 50
@@ -19,7 +19,7 @@ class State(NamedTuple):
     looks: str
 
 
-def _state(one: PartitionInfo, look: Look) -> State:
+def _state(one: PartitionInfo, look: PageContext) -> State:
     if one.held_by is not None:
         return State("Dead head", "bad")
     if one.paused:
@@ -31,7 +31,7 @@ def _state(one: PartitionInfo, look: Look) -> State:
     return State(f"Retry at {clock(one.blocked_until, look.zone, look.now)}", "")
 
 
-def partitions(look: Look) -> Page:
+def partitions(look: PageContext) -> Page:
     """Show the partitions of one queue."""
     asked = look.asked("queue", "code", "after", "turn")
     names = [queue.name for queue in look.snapshot.queues if queue.partitions]

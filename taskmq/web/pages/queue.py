@@ -12,7 +12,7 @@ from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
 from taskmq.transport.base import WAITS, Found, Line, QueueStats
-from taskmq.web.context import Look, Page, queue_in
+from taskmq.web.context import Page, PageContext, queue_in
 from taskmq.web.formatting import MINUTE, sentence
 from taskmq.web.history import HOURS, WEEK, Point
 from taskmq.web.http import Refused
@@ -31,7 +31,7 @@ PAGE = 50
 SPANS = {"hours": HOURS, "week": WEEK}
 
 
-def queue(look: Look, part: str) -> Page:
+def queue(look: PageContext, part: str) -> Page:
     """Show one queue."""
     name = queue_in(part)
     asked = look.asked("state", "handler", "after", "span")
@@ -80,7 +80,7 @@ def _forecast(stats: QueueStats, rate: Point | None) -> tuple[int, float] | None
     return round(stats.ready / rate.succeeded * MINUTE), rate.succeeded
 
 
-def _waits(look: Look, stats: QueueStats) -> list[tuple[int, int, int | None, int | None, int | None, int]]:
+def _waits(look: PageContext, stats: QueueStats) -> list[tuple[int, int, int | None, int | None, int | None, int]]:
     """Return, per priority: ready tasks, the longest current wait, the p50 and p95 of first waits, and their count."""
     started: dict[int, list[int]] = {}
     for worker in look.snapshot.workers:
@@ -125,7 +125,7 @@ LABELS = {
 CHOICES = {"order": ("strict", "aging"), "on_dead": ("continue", "hold")}
 
 
-def settings(look: Look, part: str) -> Page:
+def settings(look: PageContext, part: str) -> Page:
     """Show the form for a queue's settings."""
     look.asked()
     queue = look.queue(queue_in(part))
@@ -133,7 +133,7 @@ def settings(look: Look, part: str) -> Page:
 
 
 def settings_form(
-    look: Look, queue: QueueStats, config: QueueConfig, typed: Mapping[str, str], error: str | None
+    look: PageContext, queue: QueueStats, config: QueueConfig, typed: Mapping[str, str], error: str | None
 ) -> Page:
     """Show the settings form with the stored values, the user's input and an error."""
     stored = {name: as_text(getattr(config, name)) for name in SETTINGS}

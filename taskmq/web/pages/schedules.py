@@ -9,7 +9,7 @@ from taskmq.errors import ConfigError
 from taskmq.policy.schedule import Cron, Decision, Interval, Once
 from taskmq.schedules import ScheduleInfo, list_schedules
 from taskmq.state import TaskInfo, TaskState
-from taskmq.web.context import Look, Page
+from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import clock, span
 
 SHOWN = 100
@@ -26,7 +26,7 @@ class Row(NamedTuple):
     last: TaskInfo | None
 
 
-def schedules(look: Look) -> Page:
+def schedules(look: PageContext) -> Page:
     """Show the schedules."""
     asked = look.asked("after")
     try:
@@ -46,13 +46,13 @@ def schedules(look: Look) -> Page:
     return Page("schedules.html", "Schedules", words, "/schedules")
 
 
-def _tasks(look: Look, infos: Sequence[ScheduleInfo]) -> Mapping[str, TaskInfo]:
+def _tasks(look: PageContext, infos: Sequence[ScheduleInfo]) -> Mapping[str, TaskInfo]:
     ids = [one.task for info in infos for one in info.decisions[-LAST:] if one.task is not None]
     found = [task for at in range(0, len(ids), LAST * LAST) for task in look.store.get(ids[at : at + LAST * LAST])]
     return {task.id: task for task in found if task is not None}
 
 
-def _row(look: Look, info: ScheduleInfo, tasks: Mapping[str, TaskInfo]) -> Row:
+def _row(look: PageContext, info: ScheduleInfo, tasks: Mapping[str, TaskInfo]) -> Row:
     fired = [one.task for one in info.decisions if one.task is not None]
     runs = "".join(_run(one, tasks) for one in info.decisions[-LAST:])
     return Row(info, when(info.version.definition.trigger, look), runs, tasks.get(fired[-1]) if fired else None)
@@ -65,7 +65,7 @@ def _run(decision: Decision, tasks: Mapping[str, TaskInfo]) -> str:
     return "y" if task.state is TaskState.SUCCEEDED else "x"
 
 
-def when(trigger: Cron | Interval | Once, look: Look) -> str:
+def when(trigger: Cron | Interval | Once, look: PageContext) -> str:
     """Describe a trigger briefly."""
     if isinstance(trigger, Interval):
         return f"every {span(trigger.every)}"

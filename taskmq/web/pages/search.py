@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from taskmq._utils.text import counted
-from taskmq.web.context import Look, Page, queue_path
+from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.formatting import plain
 from taskmq.web.http import Response, redirect
 
@@ -13,7 +13,7 @@ SHOWN = 100
 _ID = re.compile(r"[0-9a-f]{32}")
 
 
-def search(look: Look) -> Page | Response:
+def search(look: PageContext) -> Page | Response:
     """Redirect to the only match, or list the matches."""
     text = look.asked("q").get("q", "").strip()
     if _ID.fullmatch(task_id := text.lower().replace("-", "")):

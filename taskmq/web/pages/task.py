@@ -10,7 +10,7 @@ from taskmq._diagnostics.explain import reasons
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._utils.validation import check_id
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.web.context import Look, Page
+from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import Group, kind_of
 from taskmq.web.formatting import clock, count, sentence
 from taskmq.web.http import Refused, Response
@@ -31,7 +31,7 @@ class Stretch(NamedTuple):
     width: float
 
 
-def task(look: Look, task_id: str) -> Page:
+def task(look: PageContext, task_id: str) -> Page:
     """Show one task."""
     look.asked()
     found = find(look, task_id)
@@ -65,7 +65,7 @@ def task(look: Look, task_id: str) -> Page:
     )
 
 
-def _alike(look: Look, found: TaskInfo) -> Group | None:
+def _alike(look: PageContext, found: TaskInfo) -> Group | None:
     """Return the group of other tasks that failed in the same way, from the shared cache."""
     kind = kind_of(found)
     with look.part("similar failures"):
@@ -84,7 +84,7 @@ _ENDS = {
 }
 
 
-def _ended(found: TaskInfo, look: Look) -> str:
+def _ended(found: TaskInfo, look: PageContext) -> str:
     if not found.state.terminal:  # its rules could not be read
         return f"It is {found.state.lower()}."
     tries = f", after {count(found.attempt, 'attempt')}" if found.state is TaskState.FAILED else ""
@@ -93,7 +93,7 @@ def _ended(found: TaskInfo, look: Look) -> str:
     return f"{_ENDS[found.state]} at {at}{tries}{error}"
 
 
-def find(look: Look, task_id: str) -> TaskInfo:
+def find(look: PageContext, task_id: str) -> TaskInfo:
     """Return the task with this id. Raise Refused if it does not exist."""
     found = look.store.get([check_id(task_id)])[0]
     if found is None:
@@ -101,7 +101,7 @@ def find(look: Look, task_id: str) -> TaskInfo:
     return found
 
 
-def part(look: Look, task_id: str, name: str) -> Response:
+def part(look: PageContext, task_id: str, name: str) -> Response:
     """Return a task's complete arguments or result as a text download."""
     found = find(look, task_id)
     value = {"args": look.args(found), "kwargs": found.kwargs} if name == "arguments" else found.result

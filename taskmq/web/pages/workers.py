@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from taskmq.web.context import Look, Page
+from taskmq.web.context import Page, PageContext
 from taskmq.web.queue_order import order
 
 LATE = 15_000_000
 """Microseconds without a heartbeat after which a worker is marked as silent."""
 
 
-def workers(look: Look) -> Page:
+def workers(look: PageContext) -> Page:
     """Show the workers."""
     look.asked()
     snapshot = look.snapshot

@@ -12,14 +12,14 @@ from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
 from taskmq.transport.base import Line
-from taskmq.web.context import Look, Page
+from taskmq.web.context import Page, PageContext
 from taskmq.web.http import Refused
 from taskmq.web.pages.task import find
 
 SHOWN = 50
-MOST_LOOKS = 40
+MAX_LISTINGS = 40
 """Maximum number of listings per page: one per queue with unfinished workflows, and one per queue with failures."""
-MOST_STAGES = 60
+MAX_STAGES = 60
 """Maximum number of stages that are drawn, because a larger graph is unreadable."""
 COUNTED = 1000
 """Maximum number of steps per stage that are read to count their states."""
@@ -50,21 +50,21 @@ class Graph(NamedTuple):
     height: int
 
 
-def workflows(look: Look) -> Page:
+def workflows(look: PageContext) -> Page:
     """List the unfinished and failed workflows."""
     look.asked()
     places = [(queue.name, TaskState.WAITING) for queue in look.snapshot.queues if ROOT in queue.by_handler]
     places += [(queue.name, TaskState.FAILED) for queue in look.snapshot.queues if queue.dead]
     found = [
         look.store.line(Line(queue=queue, state=state, handler=ROOT, limit=SHOWN, look=COUNTED, brief=True))
-        for queue, state in places[:MOST_LOOKS]
+        for queue, state in places[:MAX_LISTINGS]
     ]
     roots = sorted((task for page in found for task in page.tasks), key=lambda task: task.created_at, reverse=True)
-    more = len(places) > MOST_LOOKS or len(roots) > SHOWN or any(page.cursor is not None for page in found)
+    more = len(places) > MAX_LISTINGS or len(roots) > SHOWN or any(page.cursor is not None for page in found)
     return Page("workflows.html", "Workflows", {"roots": roots[:SHOWN], "more": more}, "/workflows")
 
 
-def workflow(look: Look, task_id: str) -> Page:
+def workflow(look: PageContext, task_id: str) -> Page:
     """Show one workflow, given the id of its root, one of its steps, or a task whose handler returned steps."""
     look.asked()
     try:
@@ -72,14 +72,14 @@ def workflow(look: Look, task_id: str) -> Page:
         if root.returned is None:
             raise Refused(404, "this task is not part of a workflow")
         stages = workflows_in(look.store).stages(root.returned.workflow)[1:]
-        boxes = [_box(look, root.returned.workflow, stage) for stage in stages[:MOST_STAGES]]
+        boxes = [_box(look, root.returned.workflow, stage) for stage in stages[:MAX_STAGES]]
     except (TaskNotFound, ConfigError) as error:
         raise Refused(404, str(error)) from None
-    words = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MOST_STAGES)}
+    words = {"root": root, "graph": arranged(boxes), "more": max(0, len(stages) - MAX_STAGES)}
     return Page("workflow.html", f"Workflow {root.key or root.id}", words, "/workflows")
 
 
-def _box(look: Look, workflow: str, stage: Stage) -> Box:
+def _box(look: PageContext, workflow: str, stage: Stage) -> Box:
     numbers = range(stage.first, min(stage.last + 1, stage.first + COUNTED))
     steps = list(tasks_of(look.store, workflow, numbers))
     states = Counter(step.state for step in steps)

@@ -36,11 +36,11 @@ from taskmq.worker.pools.threads import run
 
 if TYPE_CHECKING:
     from taskmq.worker.loop import LoopThread
-    from taskmq.worker.threads import Services
+    from taskmq.worker.threads import ThreadSupervisor
 
 log = logging.getLogger("taskmq.worker")
 
-SLICE = 0.002
+TIME_SLICE = 0.002
 """Seconds that jobs which never wait may run before the runner yields to the loop."""
 
 Found = tuple[int, Job]
@@ -54,14 +54,14 @@ class AsyncioPool(Pool):
         super().__init__(queue, executor)
         self._thread = loop
         self._free = list(reversed(range(len(queue.running))))
-        self._looking = False
+        self._has_runner = False
         self._mail: Mailbox[tuple[int, Job | None]] = Mailbox(self._wake)
         """Messages of a slot and the job to continue with, or of a slot and None if it is free again."""
         self._runners: set[asyncio.Task[None]] = set()  # the loop keeps only weak references to tasks
 
-    def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the loop's thread and begin taking jobs."""
-        self._functions = _Functions(services, self._run_function)
+        self._functions = _SyncThreads(services, self._run_function)
         self._loop = self._thread()
         self._mail.ring()
 
@@ -81,13 +81,13 @@ class AsyncioPool(Pool):
 
     def _on_mail(self) -> None:
         self._mail.opened()
-        self._go_on()
+        self._ensure_runner()
 
-    def _go_on(self) -> None:
+    def _ensure_runner(self) -> None:
         """Start a runner if there is none and a job may be able to start."""
         open_ = self._free and not self._mail.parked and not self._queue.closed
-        if not self._looking and (self._mail.letters or open_):
-            self._looking = True
+        if not self._has_runner and (self._mail.letters or open_):
+            self._has_runner = True
             runner = self._loop.create_task(self._run())
             self._runners.add(runner)
             runner.add_done_callback(self._runners.discard)
@@ -97,19 +97,19 @@ class AsyncioPool(Pool):
         try:
             waiting = await self._run_short_ones()
         finally:
-            self._looking = False
-            self._go_on()
+            self._has_runner = False
+            self._ensure_runner()
         if waiting is None:
             return
         place, job, drive = waiting
         self._end(place, job, await drive.rest())
-        self._go_on()
+        self._ensure_runner()
 
     async def _run_short_ones(self) -> tuple[int, Job, Drive] | None:
         """Run jobs until none is left or one has to wait. Return the waiting one, if any."""
         this = asyncio.current_task()
         assert this is not None
-        until = monotonic() + SLICE
+        until = monotonic() + TIME_SLICE
         while (found := self._next()) is not None:
             place, job = found
             drive = self._begin(place, job)
@@ -119,7 +119,7 @@ class AsyncioPool(Pool):
                 return None
             if job.ended > until:
                 await asyncio.sleep(0)
-                until = monotonic() + SLICE
+                until = monotonic() + TIME_SLICE
         return None
 
     def _next(self) -> Found | None:
@@ -177,10 +177,10 @@ class AsyncioPool(Pool):
         self._mail.put((place, None))
 
 
-class _Functions:
+class _SyncThreads:
     """The threads for synchronous handlers. The pool grows to the peak number that have run at once."""
 
-    def __init__(self, services: Services, target: Callable[[int, Job], None]) -> None:
+    def __init__(self, services: ThreadSupervisor, target: Callable[[int, Job], None]) -> None:
         self._services = services
         self._target = target
         self._jobs: SimpleQueue[Found | None] = SimpleQueue()

@@ -14,7 +14,7 @@ from taskmq.worker.local_queue import LocalQueue
 if TYPE_CHECKING:
     from taskmq._handlers.hooks import Rest
     from taskmq.worker.executor import Executor
-    from taskmq.worker.threads import Services
+    from taskmq.worker.threads import ThreadSupervisor
 
 
 class FetchLoop(Protocol):
@@ -36,7 +36,7 @@ class Pool:
         self._queue = queue
         self._executor = executor
 
-    def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the pool's threads, if any, under the worker's supervision.
 
         A pool thread that runs the fetch loop on behalf of the fetch thread calls ``ended`` if the loop ends there.

@@ -55,18 +55,18 @@ class Drive:
 
     def begin(self, delivery: Delivery) -> Outcome | None:
         """Run the first step. Return the outcome if the attempt finished, or None if ``rest`` must be awaited."""
-        return self._go_on(self._context.run(self._executor.start, delivery))
+        return self._advance(self._context.run(self._executor.start, delivery))
 
     async def rest(self) -> Outcome:
         """Run the attempt from its first wait to its outcome. The current task now belongs to this attempt."""
         self._task = asyncio.current_task()
         ended = None
         while ended is None:
-            timer = self._watch_over(self._pause)
+            timer = self._schedule_timeout(self._pause)
             value, error = await _Rest(self._context, self._coroutine, self._future)
             if timer is not None:
                 timer.cancel()
-            ended = self._go_on(self._after(self._pause, value, error))
+            ended = self._advance(self._after(self._pause, value, error))
         self._task = None
         return ended
 
@@ -77,13 +77,13 @@ class Drive:
         except RuntimeError:  # the loop is closed
             pass
 
-    def _go_on(self, step: Outcome | Pause) -> Outcome | None:
+    def _advance(self, step: Outcome | Pause) -> Outcome | None:
         """Resume pauses until the attempt has an outcome, or return None if it has to wait."""
         run = self._context.run
         while type(step) is Pause:
             try:
                 if step.handler:
-                    self._take_charge(step)
+                    self._make_cancellable(step)
                 awaitable = run(step.begin)
                 self._coroutine = awaitable if type(awaitable) is CoroutineType else _awaited(awaitable)
                 self._future = run(self._coroutine.send, None)
@@ -103,7 +103,7 @@ class Drive:
             assert pause.attempt is not None
             pause.attempt.coroutine = None
             if isinstance(error, asyncio.CancelledError):
-                error = self._meaning(pause, error)
+                error = self._translate_cancel(pause, error)
             elif error is None and self._expired:  # the handler caught our CancelledError and returned
                 value, error = None, timed_out(pause.attempt.timeout or 0.0, "the handler stopped early")
             elif error is None and self._cancelled:
@@ -112,7 +112,7 @@ class Drive:
 
     # ── timeouts and cancels ──
 
-    def _take_charge(self, pause: Pause) -> None:
+    def _make_cancellable(self, pause: Pause) -> None:
         """Make the handler cancellable. Raise CancelledError if it must not start."""
         assert pause.attempt is not None
         pause.attempt.coroutine = self
@@ -121,7 +121,7 @@ class Drive:
             pause.drop()
             raise asyncio.CancelledError
 
-    def _watch_over(self, pause: Pause) -> asyncio.TimerHandle | None:
+    def _schedule_timeout(self, pause: Pause) -> asyncio.TimerHandle | None:
         """Schedule the timeout of a waiting handler, and cancel it if that was requested during its first step."""
         attempt = pause.attempt
         if not pause.handler or attempt is None:
@@ -140,7 +140,7 @@ class Drive:
         if self._task is not None:
             self._task.cancel()
 
-    def _meaning(self, pause: Pause, error: asyncio.CancelledError) -> BaseException:
+    def _translate_cancel(self, pause: Pause, error: asyncio.CancelledError) -> BaseException:
         """Convert a cancellation by this driver to a timeout or interruption. Return any other one unchanged."""
         assert pause.attempt is not None
         if self._expired and pause.attempt.timeout is not None:

@@ -17,13 +17,13 @@ from taskmq.worker.jobs import Job
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.threads import run
-from taskmq.worker.prefetch import COMPANY
+from taskmq.worker.prefetch import BATCH_WINDOW
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import Executor
-    from taskmq.worker.threads import Services
+    from taskmq.worker.threads import ThreadSupervisor
 
-LONG = 0.010
+LONG_RUN = 0.010
 """Seconds after which a running handler counts as long. This is also the deputy's poll interval."""
 QUIET_POLLS = 100
 """The number of idle polls after which the deputy blocks until it is woken."""
@@ -40,9 +40,9 @@ class SoloPool(Pool):
         self._over = False
         self._event = AutoResetEvent()
 
-    def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the deputy."""
-        services.start("deputy", lambda: self._deputise(fetch, ended))
+        services.start("deputy", lambda: self._run_deputy(fetch, ended))
 
     def serve(self, fetch: FetchLoop) -> None:
         """Alternate between stepping the fetch loop and running the jobs that it claims."""
@@ -70,7 +70,7 @@ class SoloPool(Pool):
             run(job, self._queue, self._executor, 0)
             self._served += 1
             if until is None:
-                until = job.ended + COMPANY
+                until = job.ended + BATCH_WINDOW
             elif job.ended > until:
                 return
 
@@ -86,16 +86,16 @@ class SoloPool(Pool):
 
     # ── the deputy's thread ──
 
-    def _deputise(self, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def _run_deputy(self, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         quiet = served = 0
         while not self._over:
             if quiet >= QUIET_POLLS:
                 self._sleep()
                 quiet = 0
-            self._event.wait(LONG)
+            self._event.wait(LONG_RUN)
             job = self._queue.running[0]
-            if job is not None and monotonic() - job.started >= LONG:
-                self._stand_in(fetch, job)
+            if job is not None and monotonic() - job.started >= LONG_RUN:
+                self._take_over_loop(fetch, job)
                 if fetch.over:  # the loop ended here, and the fetch thread is stuck in an abandoned handler
                     ended()
                     return
@@ -109,7 +109,7 @@ class SoloPool(Pool):
             self._event.wait()
         self._asleep = False
 
-    def _stand_in(self, fetch: FetchLoop, job: Job) -> None:
+    def _take_over_loop(self, fetch: FetchLoop, job: Job) -> None:
         """Run the fetch loop while this job is running."""
 
         def has_ended() -> bool:

@@ -15,13 +15,13 @@ from taskmq.worker.pools.base import FetchLoop, Pool
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import Executor
-    from taskmq.worker.threads import Services
+    from taskmq.worker.threads import ThreadSupervisor
 
 
 class ThreadsPool(Pool):
     """The pool with one handler thread for each worker slot."""
 
-    def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the handler threads."""
         for place in range(len(self._queue.running)):
             services.start(f"handler-{place}", partial(self._handle, place))

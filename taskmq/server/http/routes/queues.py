@@ -26,7 +26,7 @@ from taskmq.server.http.requests import ChangeRate, NewQueue, PartitionAction, c
 from taskmq.server.http.serializers import partition_object, queue_object, state_of, stored_states
 from taskmq.server.permissions import MATRIX
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import MOST_COUNTED, MOST_SHOWN, PartitionInfo
+from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo
 from taskmq.transport.server_store import Search, ServingStore
 
 ANY = tuple(MATRIX["GET /v1/queues"])
@@ -297,8 +297,8 @@ async def partitions(call: Call) -> Reply:
 
 def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[PartitionInfo]:
     """Lazily yield the partitions whose code sorts after ``after``, each with an exact count of waiting tasks."""
-    while found := store.partitions(queue, after=after, limit=MOST_SHOWN):
-        long = [info.code for info in found if info.waiting >= MOST_COUNTED]
+    while found := store.partitions(queue, after=after, limit=MAX_PAGE_SIZE):
+        long = [info.code for info in found if info.waiting >= MAX_COUNTED]
         counted = {info.code: info for info in store.partitions(queue, long)} if long else {}
         yield from (counted.get(info.code, info) for info in found)
         after = found[-1].code

@@ -17,7 +17,7 @@ from taskmq.server.errors import ApiError
 from taskmq.server.http.digest import digest_for
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.requests import Submit
-from taskmq.server.http.submissions import Prepared, check_header_key, check_twins, prepare
+from taskmq.server.http.submissions import Prepared, check_header_key, check_submission, prepare
 from taskmq.state import TaskInfo
 from taskmq.transport import idempotency
 from taskmq.transport.base import Publish
@@ -37,7 +37,7 @@ async def submit(call: Call) -> Reply:
     """Submit one task."""
     body: Submit = call.body
     key = check_header_key(call.header(b"idempotency-key"))
-    check_twins(body)
+    check_submission(body)
     queue = await queue_of(call, body, SUBMIT)
     try:
         return await call.submit(1, _submit, call, queue, key)

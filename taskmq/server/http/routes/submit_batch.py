@@ -20,7 +20,7 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.requests import BatchItem, convert
 from taskmq.server.http.routes.submit import conflict, handlers_of, queue_of, same_content
 from taskmq.server.http.serializers import task_object
-from taskmq.server.http.submissions import Prepared, accepted, check_batch_key, check_twins, prepare
+from taskmq.server.http.submissions import Prepared, accepted, check_batch_key, check_submission, prepare
 from taskmq.server.resources import Lookup
 from taskmq.transport.base import Publish
 from taskmq.transport.server_store import Keyed, QuotaReached, ServingStore
@@ -44,7 +44,7 @@ async def submit_batch(call: Call) -> Reply:
                 queues[named] = await queue_of(call, body, SUBMIT)
             wanted[index] = (body, queues[named])
         except ApiError as error:
-            answers[index] = _refused(error.at(f"items[{index}]"))
+            answers[index] = _error_item(error.at(f"items[{index}]"))
     if wanted:
         await call.submit(len(wanted), _submit, call, wanted, answers)
     for answer in answers:
@@ -60,10 +60,10 @@ def _validate(items: list[Any], answers: Answers) -> dict[int, BatchItem]:
         try:
             body: BatchItem = convert(fields, BatchItem)
             check_batch_key(body.idempotency_key)
-            check_twins(body)
+            check_submission(body)
             valid[index] = body
         except ApiError as error:
-            answers[index] = _refused(error.at(f"items[{index}]"))
+            answers[index] = _error_item(error.at(f"items[{index}]"))
     return valid
 
 
@@ -75,7 +75,7 @@ def _submit(call: Call, wanted: dict[int, tuple[BatchItem, QueueRecord]], answer
         try:
             prepared[index] = prepare(body, call.body.items[index], queue, body.idempotency_key, now, most)
         except ApiError as error:
-            answers[index] = _refused(error.at(f"items[{index}]"))
+            answers[index] = _error_item(error.at(f"items[{index}]"))
     ids = _publish(store, prepared, answers)
     for index in prepared.keys() - ids.keys():  # drop the cached queue, which may have been deleted
         node.forget(wanted[index][1])
@@ -128,7 +128,7 @@ def _publish(store: ServingStore, prepared: dict[int, Prepared], answers: Answer
             gone = error.queue if isinstance(error, QueueFull) else None
             for index in _open(prepared, answers, ids):
                 if gone in (None, prepared[index].message.queue):
-                    answers[index] = _refused(api_error)
+                    answers[index] = _error_item(api_error)
             continue
         for index, receipt in zip(first.values(), receipts, strict=True):
             ids[index] = (receipt.id, receipt.duplicate)
@@ -138,7 +138,7 @@ def _publish(store: ServingStore, prepared: dict[int, Prepared], answers: Answer
             task_id, other = ids[leader][0], prepared[leader].message
             if set(other.digests()).isdisjoint(message.digests()):
                 api_error = as_api_error(conflict(message, task_id, other))
-                answers[index] = _refused(api_error.at(f"items[{index}]"))
+                answers[index] = _error_item(api_error.at(f"items[{index}]"))
             else:
                 ids[index] = (task_id, True)
         return ids
@@ -176,9 +176,9 @@ def _sort_out(
                     raise item.too_late
                 first[at] = index
         except (ApiError, IdempotencyConflict) as error:
-            answers[index] = _refused(as_api_error(error).at(f"items[{index}]"))
+            answers[index] = _error_item(as_api_error(error).at(f"items[{index}]"))
     return first
 
 
-def _refused(error: ApiError) -> dict[str, Any]:
+def _error_item(error: ApiError) -> dict[str, Any]:
     return {"status": error.status, "error": error.body()}

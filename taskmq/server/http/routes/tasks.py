@@ -23,12 +23,12 @@ from taskmq.server.http.explain import holds
 from taskmq.server.http.params import ID
 from taskmq.server.http.routes.submit import queue_of
 from taskmq.server.http.serializers import reserved, state_of, stored_states
-from taskmq.server.task_waiters import FIRST_LOOK, LAST_LOOK, wait_for
+from taskmq.server.task_waiters import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, wait_for
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Found
 from taskmq.transport.server_store import Revival, Search, ServingStore
 
-LOOK, PATIENCE = 5000, 2.0
+SCAN_LIMIT, SCAN_TIMEOUT = 5000, 2.0
 """Number of tasks that one read of a listing scans, and seconds after which an empty page with a cursor is returned."""
 REPLAYABLE = (TaskState.FAILED, TaskState.EXPIRED, TaskState.CANCELLED)
 Look = Callable[[ServingStore, str], TaskInfo | None]
@@ -72,7 +72,7 @@ async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
     node, store = call.node, call.node.store_of(call.identity)
     until = time.monotonic() + seconds
     event = node.changes.listen(info.id)
-    pause = FIRST_LOOK
+    pause = MIN_POLL_INTERVAL
     try:
         while not node.closing:
             found = (await call.on_thread(store.get, [info.id]))[0]
@@ -84,7 +84,7 @@ async def _ended(call: Call, info: TaskInfo, seconds: float) -> TaskInfo:
             if info.state.terminal or left <= 0:
                 return info
             if not await wait_for(event, min(pause, left)):
-                pause = min(LAST_LOOK, pause * 1.5)
+                pause = min(MAX_POLL_INTERVAL, pause * 1.5)
         return info
     finally:
         node.changes.forget(info.id, event)
@@ -117,7 +117,7 @@ async def list_tasks(call: Call) -> Reply:
         oldest_first=query["order"] == "asc",
         after=after,
         limit=query["limit"],
-        look=LOOK,
+        look=SCAN_LIMIT,
     )
 
     def work() -> Reply:
@@ -129,7 +129,7 @@ async def list_tasks(call: Call) -> Reply:
 
 def _page(store: ServingStore, search: Search) -> Found:
     """Return a page, which may be short. It is empty only at the end, or if nothing was found before the timeout."""
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + SCAN_TIMEOUT
     while True:
         found = store.search(search)
         if found.tasks or found.cursor is None or time.monotonic() > until:

@@ -54,11 +54,11 @@ from taskmq.transport.redis.client.scripts import Call
 from taskmq.transport.redis.client.settings import Address, Settings
 
 SLOTS = 16384
-PATIENCE = 5.0
+RETRY_TIMEOUT = 5.0
 """Seconds after which a command that finds no master fails."""
 TRIES = 16
 FIRST_PAUSE, LONGEST_PAUSE = 0.01, 0.5
-FRESH = 1.0
+TABLE_MAX_AGE = 1.0
 """Age in seconds up to which a MOVED reply patches one slot of the table instead of reloading it."""
 
 REDIRECTIONS = (AskError, TryAgainError, ClusterDownError)
@@ -73,17 +73,17 @@ class Bundle(NamedTuple):
     packed: bytes | None
 
 
-Wish = Call | Bundle
+Request = Call | Bundle
 
 _OF_MANY_KEYS = frozenset(("MGET", "UNLINK"))
 _OF_NO_KEY = frozenset(("PING", "TIME", "INFO"))
 
 
-class Pauses:
+class Backoff:
     """Exponential backoff with jitter, bounded by ``RETRY_TIMEOUT``."""
 
     def __init__(self) -> None:
-        self._end = time.monotonic() + PATIENCE
+        self._end = time.monotonic() + RETRY_TIMEOUT
         self._tries = 0
         self._sent_on = False
 
@@ -165,7 +165,7 @@ class Cluster:
         self._servers: dict[Address, Server] = {}
         self._masters: list[Address | None] = []
         self._loaded_at = 0.0
-        self._teller: Address | None = None
+        self._table_source: Address | None = None
         self._doubted = False
         """The node that supplied the slot table, and whether the table proved wrong, so that another node is asked."""
         self._closed = False
@@ -179,7 +179,7 @@ class Cluster:
         """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
         return list(all_or_error(self.each(calls, again=again)))
 
-    def each(self, wishes: Sequence[Wish], *, again: bool = False, hasty: int = 0) -> list[Any]:
+    def each(self, wishes: Sequence[Request], *, again: bool = False, hasty: int = 0) -> list[Any]:
         """Run scripts and bundles. A failure is returned in place of its reply, because the others have run.
 
         The last ``hasty`` requests are not retried with backoff if other requests have a reply.
@@ -241,12 +241,12 @@ class Cluster:
     # ── routing and retries ──
 
     def _run(self, steps: Sequence[Step], again: bool, hasty: Sequence[Step] = ()) -> list[Any]:
-        pauses, waiting = Pauses(), list(steps)
+        pauses, waiting = Backoff(), list(steps)
         while waiting:
             self._answer(waiting, again)
             wait, left = False, []
             for step in waiting:
-                if isinstance(step.reply, Exception) and (backs_off := self._goes_on(step, again)) is not None:
+                if isinstance(step.reply, Exception) and (backs_off := self._should_retry(step, again)) is not None:
                     left.append(step)
                     wait = wait or backs_off
             waiting = left
@@ -261,7 +261,7 @@ class Cluster:
         """Get a reply for each step."""
         self._round(steps)
 
-    def _goes_on(self, step: Step, again: bool) -> bool | None:
+    def _should_retry(self, step: Step, again: bool) -> bool | None:
         """After an error, return True to retry with backoff, False to retry immediately, or None to give up."""
         reply = step.reply
         if isinstance(reply, REDIRECTIONS):
@@ -286,7 +286,7 @@ class Cluster:
             if not isinstance(reply, MovedError):
                 step.asked = address
                 return False
-            if time.monotonic() - self._loaded_at > FRESH:
+            if time.monotonic() - self._loaded_at > TABLE_MAX_AGE:
                 self._forget_table()
             elif step.slot is not None:
                 with self._mutex:
@@ -336,7 +336,7 @@ class Cluster:
         pieces: list[Piece] = []
         count = sum([step.send_into(pieces, server) for step in group])
         if self.settings.min_replicas:
-            confirmations = self._questions(group)
+            confirmations = self._confirmation_commands(group)
             pieces += confirmations
             count += len(confirmations)
         connection = server.take()
@@ -360,7 +360,7 @@ class Cluster:
         if self.settings.min_replicas and (left := list(answers)):
             self._check_confirmed(server, group, left)
 
-    def _questions(self, group: Sequence[Step]) -> list[Command]:
+    def _confirmation_commands(self, group: Sequence[Step]) -> list[Command]:
         """Return the commands that confirm replication: a trace in each slot that may have changed, then WAIT."""
         traces = {step.slot: step.trace for step in group if step.trace is not None}
         return [*traces.values(), wait_command(self.settings)] if traces else []
@@ -430,7 +430,7 @@ class Cluster:
             return table
         errors: list[str] = []
         tables: list[tuple[int, Address, list[Address | None]]] = []
-        for address in self._tellers():
+        for address in self._table_sources():
             try:
                 shards = self.server(address).command("CLUSTER", "SLOTS")
             except (TransportUnavailable, OutcomeUnknown) as error:
@@ -442,14 +442,14 @@ class Cluster:
                 break
         if not tables:
             raise TransportUnavailable(f"{self.settings.shown}: none of its nodes answers: {'; '.join(errors)}")
-        _, self._teller, table = max(tables, key=itemgetter(0))
+        _, self._table_source, table = max(tables, key=itemgetter(0))
         self._masters, self._loaded_at, self._doubted = table, time.monotonic(), False
         return table
 
-    def _tellers(self) -> list[Address]:
+    def _table_sources(self) -> list[Address]:
         """Return the nodes to ask for the table, starting with the last source, or the next if that was wrong."""
         known = list(dict.fromkeys((*self.settings.nodes, *list(self._servers))))
-        first = known.index(self._teller) + self._doubted if self._teller in known else 0
+        first = known.index(self._table_source) + self._doubted if self._table_source in known else 0
         return known[first:] + known[:first]
 
 

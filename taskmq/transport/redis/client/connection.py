@@ -36,7 +36,7 @@ from redis.retry import Retry
 
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import Mendable, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
 from taskmq.transport.redis.client.direct import direct
 from taskmq.transport.redis.client.errors import error_for
 from taskmq.transport.redis.client.permission import rehearsal
@@ -46,17 +46,17 @@ from taskmq.transport.redis.client.scripts import LIBRARY, Call, library
 from taskmq.transport.redis.client.sentinels import Sentinels
 from taskmq.transport.redis.client.settings import Settings
 
-RESTED = 1.0
+IDLE_BEFORE_CHECK = 1.0
 """Seconds of idleness after which a connection is checked before use."""
-LIFE = 60.0
+MAX_CONNECTION_AGE = 60.0
 """Seconds after which a connection is replaced, including time during which the machine was suspended."""
-OLDEST = (6, 2)
-OLDEST_CLUSTER = (7, 0)
+MIN_VERSION = (6, 2)
+MIN_CLUSTER_VERSION = (7, 0)
 """Older servers let a script write keys of another slot on the wrong node."""
-LESSONS = 5
+MAX_SCRIPT_LOADS = 5
 """Maximum number of times that one call reloads the scripts, in case another client keeps flushing them."""
 
-OTHERS = 4
+MAX_OTHER_LIBRARIES = 4
 """Maximum number of other versions' libraries to leave on the server. Each takes over half a megabyte."""
 
 Way = Literal["library", "plain", "whole"]
@@ -78,7 +78,7 @@ class Server:
         self._since = 0.0  # connections opened before this time are not reused
         self._checked = False
         self._functions = True
-        self._told: set[str] = set()  # the EVALSHA scripts that the server has cached
+        self._cached_scripts: set[str] = set()  # the EVALSHA scripts that the server has cached
         self._permitted = False
 
     # ── commands and scripts ──
@@ -97,7 +97,11 @@ class Server:
 
     def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
         """Run scripts in one round trip and return their replies, loading any that the server does not know."""
-        if not self._functions and len(calls) > 1 and not self._told.issuperset(call.script.name for call in calls):
+        if (
+            not self._functions
+            and len(calls) > 1
+            and not self._cached_scripts.issuperset(call.script.name for call in calls)
+        ):
             return [self.scripts([call], again=again)[0] for call in calls]  # keeps order if one must be resent
         writes, commands = False, []
         for call in calls:
@@ -108,9 +112,9 @@ class Server:
         replies = self._exchange(commands, again, writes)
         for at, reply in enumerate(replies):
             if isinstance(reply, Exception):
-                replies[at] = self._taught(calls[at], reply, again, writes)
+                replies[at] = self._retry_unknown_script(calls[at], reply, again, writes)
         if not self._functions:
-            self._told.update(call.script.name for call in calls)
+            self._cached_scripts.update(call.script.name for call in calls)
         return replies
 
     def packed(self, command: bytes) -> Any:
@@ -120,9 +124,9 @@ class Server:
         """
         return self._exchange([command], False, True)[0] if self._functions and self._permitted else None
 
-    def _taught(self, call: Call, reply: Any, again: bool, writes: bool) -> Any:
+    def _retry_unknown_script(self, call: Call, reply: Any, again: bool, writes: bool) -> Any:
         """Resend a script that the server did not know, and return its reply. Raise any other error."""
-        for _ in range(LESSONS):
+        for _ in range(MAX_SCRIPT_LOADS):
             way = self.next_way(reply)
             if way is None:
                 break
@@ -146,9 +150,9 @@ class Server:
             return "whole"
         if not _is_unknown(reply):
             return None
-        return "library" if self._teach(reply) else "plain"
+        return "library" if self._load_library(reply) else "plain"
 
-    def _teach(self, refusal: Exception) -> bool:
+    def _load_library(self, refusal: Exception) -> bool:
         """Load the library. Return False if that is impossible, so that EVALSHA is used for now or permanently."""
         if "Function not found" not in str(refusal):
             self._functions = False
@@ -161,17 +165,17 @@ class Server:
             if not isinstance(error, StoreFull):  # a full server rejects the library, but tasks must still drain
                 raise error
         else:
-            self._clear_up()
+            self._delete_old_libraries()
         return not isinstance(reply, Exception)
 
-    def _clear_up(self) -> None:
+    def _delete_old_libraries(self) -> None:
         """Delete other versions' libraries if there are too many. A client that needs one loads it again."""
         (known,) = self._exchange([("FUNCTION", "LIST", "LIBRARYNAME", f"{LIBRARY}*")], True)
         if isinstance(known, Exception):
             return
         names = {dict(zip(one[::2], one[1::2], strict=True))[b"library_name"] for one in known}
         others = names - {library().name.encode()}
-        if len(others) > OTHERS:
+        if len(others) > MAX_OTHER_LIBRARIES:
             self._exchange([("FUNCTION", "DELETE", name) for name in others], True)
 
     def ask_permission(self) -> None:
@@ -222,7 +226,7 @@ class Server:
         if isinstance(reply, Exception):
             if not is_woken(reply):
                 raise self.error(reply)
-            self._begin_anew()
+            self._discard_connections()
             return None
         return reply
 
@@ -290,8 +294,8 @@ class Server:
         except IndexError:
             return self._connect()
         now = monotonic()
-        if now - connection.born < LIFE:
-            if now - used < RESTED:
+        if now - connection.born < MAX_CONNECTION_AGE:
+            if now - used < IDLE_BEFORE_CHECK:
                 return connection
             if not self._gone(connection):
                 connection._sock.settimeout(self.settings.kwargs["socket_timeout"])  # replace the connect timeout
@@ -331,7 +335,7 @@ class Server:
             if not isinstance(error, (RedisError, OSError)):
                 raise
             if isinstance(error, (ResponseError, AuthenticationError)) and not (self._checked or self.sentinels):
-                self._ask_stranger(options)
+                self._probe_for_sentinel(options)
             mapped = self.error(error, shown)
             if isinstance(mapped, TransportError) and not (self._checked or self.sentinels):
                 settings.refuse_strangers()
@@ -356,9 +360,9 @@ class Server:
         """Close a connection after an error. If the server or network failed, discard all other connections too."""
         connection.disconnect()
         if isinstance(error, (OutcomeUnknown, TransportUnavailable)):
-            self._begin_anew()
+            self._discard_connections()
 
-    def _begin_anew(self) -> None:
+    def _discard_connections(self) -> None:
         """Discard all existing connections, and recheck permissions and server features on next use."""
         self._since = monotonic()
         self._permitted, self._functions = False, True
@@ -397,7 +401,7 @@ class Server:
             raise ServerAway(f"{shown} is a replica; a failover is in progress, or the sentinel is out of date")
         version = info.get("redis_version", "")
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdigit())
-        if numbers and numbers < OLDEST:
+        if numbers and numbers < MIN_VERSION:
             raise ConfigError(f"{shown} is Redis {version}; taskmq needs Redis 6.2 or newer, or Valkey")
         clustered = info.get("cluster_enabled") == "1"
         if clustered and not self.settings.cluster:
@@ -407,16 +411,16 @@ class Server:
             )
         if self.settings.cluster and not clustered:
             raise ConfigError(f"{shown} is a plain server, not a cluster: remove cluster=1 from the URL")
-        if clustered and numbers and numbers < OLDEST_CLUSTER:
+        if clustered and numbers and numbers < MIN_CLUSTER_VERSION:
             raise ConfigError(f"{shown} is Redis {version}; a cluster needs Redis 7.0 or newer, or Valkey")
         policy = info.get("maxmemory_policy", "noeviction")
         if drops_tasks(policy) and not self.settings.allow_eviction:
-            raise Mendable(
+            raise RecoverableConfigError(
                 f"{shown} drops keys when its memory is full (maxmemory-policy {policy}), and tasks with them: "
                 "set maxmemory-policy noeviction, or accept it with ?allow_eviction=1"
             )
 
-    def _ask_stranger(self, options: dict[str, Any]) -> None:
+    def _probe_for_sentinel(self, options: dict[str, Any]) -> None:
         """Raise ConfigError if the server that rejected the login is a sentinel. Probe without credentials or db."""
         plain = {name: value for name, value in options.items() if name not in ("username", "password", "db")}
         connection = self.settings.connection_class(**plain, retry=Retry(NoBackoff(), 0))
@@ -448,7 +452,7 @@ class Server:
         """
         mapped = error_for(shown or self.settings.shown, error)
         if isinstance(mapped, ConfigError):
-            self._begin_anew()
+            self._discard_connections()
         return mapped
 
 

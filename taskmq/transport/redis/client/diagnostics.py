@@ -11,7 +11,7 @@ from taskmq.transport.redis.client.connection import Server, drops_tasks
 from taskmq.transport.redis.client.sentinels import Sentinels
 
 NEARLY_FULL = 0.9
-MOST_APART = 1.0
+MAX_CLOCK_SKEW = 1.0
 """Maximum clock skew between a cluster's nodes, in seconds."""
 
 
@@ -130,7 +130,7 @@ def checkup_cluster(
                     fix="add a replica: redis-cli --cluster add-node … --cluster-slave",
                 )
             )
-    if clocks and (skew := max(clocks.values()) - min(clocks.values())) > MOST_APART:
+    if clocks and (skew := max(clocks.values()) - min(clocks.values())) > MAX_CLOCK_SKEW:
         ahead = max(clocks, key=lambda node: clocks[node])
         found.append(
             Finding(

@@ -22,7 +22,7 @@ try:
 except ImportError:  # installed by the redis extra; everything is slower without it
     hiredis = None  # type: ignore[assignment]
 
-_MOST = 65536
+_READ_SIZE = 65536
 """Number of bytes read at once."""
 _PARTIAL = object()
 
@@ -65,7 +65,7 @@ class Direct:
         """Return the next reply, or raise it if it is an error."""
         reply = self._next()
         while reply is _PARTIAL:
-            data = self._receive(_MOST)
+            data = self._receive(_READ_SIZE)
             if not data:
                 raise ConnectionLost("Connection closed by server.")
             self._feed(data)

@@ -7,7 +7,7 @@ from redis.exceptions import ConnectionError as ConnectionLost
 from redis.exceptions import TimeoutError as TimedOut
 
 from taskmq.errors import ConfigError, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import Mendable, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
 _NO_MASTER = (
@@ -18,30 +18,38 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
     ("command not allowed when used memory", StoreFull, "has no memory left (maxmemory): nothing was stored"),
     (
         "certificate is not valid for",
-        Mendable,
+        RecoverableConfigError,
         "has a certificate for another host: use that host name in the URL, or add ?ssl_check_hostname=off",
     ),
-    ("certificate has expired", Mendable, "has a certificate that has expired: renew it"),
+    ("certificate has expired", RecoverableConfigError, "has a certificate that has expired: renew it"),
     (
         "CERTIFICATE_VERIFY_FAILED",
-        Mendable,
+        RecoverableConfigError,
         "has a certificate that is not trusted: specify its certificate authority with ?ssl_ca_certs=FILE",
     ),
-    ("WRONGPASS", Mendable, "refuses the user name or password of the URL"),
-    ("invalid username-password", Mendable, "refuses the user name or password of the URL"),
-    ("invalid password", Mendable, "refuses the password of the URL"),
-    ("NOAUTH", Mendable, "asks for a password: add it to the URL, redis://:password@host"),
-    ("Authentication required", Mendable, "asks for a password: add it to the URL, redis://:password@host"),
+    ("WRONGPASS", RecoverableConfigError, "refuses the user name or password of the URL"),
+    ("invalid username-password", RecoverableConfigError, "refuses the user name or password of the URL"),
+    ("invalid password", RecoverableConfigError, "refuses the password of the URL"),
+    ("NOAUTH", RecoverableConfigError, "asks for a password: add it to the URL, redis://:password@host"),
+    (
+        "Authentication required",
+        RecoverableConfigError,
+        "asks for a password: add it to the URL, redis://:password@host",
+    ),
     (
         "the 'evalsha' command",
-        Mendable,
+        RecoverableConfigError,
         "does not let this user run scripts: permit it (ACL SETUSER … +@scripting), or add ?lua=off to the URL",
     ),
     ("unknown command 'EVALSHA'", ConfigError, "does not know scripts: add ?lua=off to the URL"),
-    ("NOPERM", Mendable, "does not let this user do what taskmq needs; see its ACL"),
-    ("can't run this command", Mendable, "does not let this user do what taskmq needs; see its ACL"),
-    ("can't access at least one of the keys", Mendable, "does not let this user touch taskmq's keys; see its ACL"),
-    ("no permissions", Mendable, "does not let this user do what taskmq needs; see its ACL"),
+    ("NOPERM", RecoverableConfigError, "does not let this user do what taskmq needs; see its ACL"),
+    ("can't run this command", RecoverableConfigError, "does not let this user do what taskmq needs; see its ACL"),
+    (
+        "can't access at least one of the keys",
+        RecoverableConfigError,
+        "does not let this user touch taskmq's keys; see its ACL",
+    ),
+    ("no permissions", RecoverableConfigError, "does not let this user do what taskmq needs; see its ACL"),
     ("READONLY", ServerAway, _REPLICA),
     ("read only replica", ServerAway, _REPLICA),
     ("NOREPLICAS", ServerAway, "has too few replicas (min-replicas-to-write) and therefore rejects writes"),
@@ -92,7 +100,7 @@ def error_for(shown: str, error: Exception) -> Exception:
             break
     else:
         if isinstance(error, AuthenticationError):
-            mapped = Mendable(f"{shown} refuses the user name or password of the URL ({detail})")
+            mapped = RecoverableConfigError(f"{shown} refuses the user name or password of the URL ({detail})")
         elif isinstance(error, (ConnectionLost, TimedOut, OSError)):
             mapped = ServerAway(f"{shown} cannot be reached: {detail}")
         else:

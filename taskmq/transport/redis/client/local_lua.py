@@ -40,10 +40,10 @@ from taskmq.transport.redis.client.scripts import Call, library
 from taskmq.transport.redis.client.settings import Settings
 
 TRIES = 200
-PATIENT = 3
+ATTEMPTS_BEFORE_HALVING = 3
 """A claim halves its limit after this many attempts, because a large claim keeps losing to short enqueues."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.0005, 0.05
-REMEMBERED = 64
+MAX_PREFETCH = 64
 """Maximum number of prefetched reads, and of queue sets for which they are remembered."""
 
 Read = tuple[bytes, ...]
@@ -112,7 +112,12 @@ class Engine:
         doubt: OutcomeUnknown | None = None
         reduced = False
         for attempt in range(TRIES):
-            if name == "reserve" and not call.keys and attempt % PATIENT == PATIENT - 1 and args[2] != b"1":
+            if (
+                name == "reserve"
+                and not call.keys
+                and attempt % ATTEMPTS_BEFORE_HALVING == ATTEMPTS_BEFORE_HALVING - 1
+                and args[2] != b"1"
+            ):
                 args, reduced = [*args[:2], b"%d" % (int(args[2]) // 2), *args[3:]], True
             transaction = Transaction(server, trace_of(server.settings, call))
             try:
@@ -140,7 +145,7 @@ class Engine:
                 if doubt is not None:  # only this attempt is known to have done nothing
                     raise OutcomeUnknown(f"{doubt}; and then: {error}") from error
                 raise
-            if len(self._ahead) > REMEMBERED:
+            if len(self._ahead) > MAX_PREFETCH:
                 self._ahead.clear()
             self._ahead[topic] = transaction.steady(len(start))
             if done:
@@ -310,7 +315,7 @@ class Transaction:
     def steady(self, prefix: int) -> tuple[Read, ...]:
         """Return the reads of this run that the next run is likely to repeat."""
         known = (read for read in self._used if len(read) > 1 and read[1][prefix:].partition(b":")[0] in _STEADY)
-        steady = tuple(read for read, _ in zip(known, range(REMEMBERED), strict=False))
+        steady = tuple(read for read, _ in zip(known, range(MAX_PREFETCH), strict=False))
         strings = tuple(key for what, key in (read[:2] for read in steady) if what == b"GET")
         others = tuple(read for read in steady if read[0] != b"GET")
         return ((b"MGET", *strings), *others) if strings else others

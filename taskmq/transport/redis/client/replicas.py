@@ -19,7 +19,7 @@ from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import Call
 from taskmq.transport.redis.client.settings import Settings
 
-CONFIRM = 1.0
+CONFIRM_TIMEOUT = 1.0
 """Seconds to wait for ``min_replicas``."""
 
 
@@ -41,12 +41,12 @@ def trace(key: bytes) -> Command:
 
 def wait_command(settings: Settings) -> Command:
     """Return the command that waits for replicas to confirm this connection's writes."""
-    return ("WAIT", settings.min_replicas, int(1000 * _patience(settings)))
+    return ("WAIT", settings.min_replicas, int(1000 * _confirm_timeout(settings)))
 
 
-def _patience(settings: Settings) -> float:
+def _confirm_timeout(settings: Settings) -> float:
     """Return the seconds to wait for replicas. This is below ``socket_timeout``, so that the reply is not lost."""
-    return min(CONFIRM, (settings.kwargs["socket_timeout"] or 2 * CONFIRM) / 2)
+    return min(CONFIRM_TIMEOUT, (settings.kwargs["socket_timeout"] or 2 * CONFIRM_TIMEOUT) / 2)
 
 
 def doubt(settings: Settings, answers: Sequence[Any]) -> UnconfirmedError | None:
@@ -62,5 +62,5 @@ def doubt(settings: Settings, answers: Sequence[Any]) -> UnconfirmedError | None
         return None
     return UnconfirmedError(
         f"{settings.shown} has stored it, but of the {settings.min_replicas} replicas that "
-        f"min_replicas asks for only {confirmed} confirmed it within {_patience(settings):g} s"
+        f"min_replicas asks for only {confirmed} confirmed it within {_confirm_timeout(settings):g} s"
     )

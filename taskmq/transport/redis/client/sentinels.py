@@ -17,7 +17,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, RedisError
 from redis.retry import Retry
 
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import Mendable, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
 from taskmq.transport.redis.client.errors import error_for
 from taskmq.transport.redis.client.pipeline import exchange
 from taskmq.transport.redis.client.settings import Address, Settings
@@ -29,7 +29,7 @@ class Sentinels:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._addresses = settings.nodes
-        self._met = False
+        self._has_responded = False
 
     def primary(self) -> Address:
         """Return the primary's address.
@@ -45,20 +45,22 @@ class Sentinels:
             except (ConfigError, TransportError) as error:
                 failures.append(error)
                 continue
-            self._met = True
+            self._has_responded = True
             if found is not None:
                 self._addresses = [address, *(other for other in self._addresses if other != address)]
                 return found
         shown = self._settings.shown
         if others is not None:
             there = ", ".join(map(repr, others)) or "none at all"
-            raise Mendable(f"{shown}: the sentinels know no master {self._settings.primary!r}; they know {there}")
+            raise RecoverableConfigError(
+                f"{shown}: the sentinels know no master {self._settings.primary!r}; they know {there}"
+            )
         for failure in failures:
             if isinstance(failure, ConfigError):
                 raise failure
-        if not self._met:
+        if not self._has_responded:
             self._settings.refuse_strangers()
-        kind = ServerAway if self._met else TransportUnavailable
+        kind = ServerAway if self._has_responded else TransportUnavailable
         raise kind(f"{shown}: no sentinel answers: {'; '.join(map(str, failures))}")
 
     def doubt(self) -> None:
@@ -92,20 +94,20 @@ class Sentinels:
             connection.connect()
             (reply,) = exchange(shown, connection, [command])
         except (RedisError, OSError) as error:
-            raise _meant(shown, error) from error
+            raise _translate(shown, error) from error
         finally:
             connection.disconnect()
         if isinstance(reply, Exception):
-            raise _meant(shown, reply) from reply
+            raise _translate(shown, reply) from reply
         return reply
 
 
-def _meant(shown: str, error: Exception) -> Exception:
+def _translate(shown: str, error: Exception) -> Exception:
     if "unknown command" in str(error):
         return ConfigError(f"{shown} is a server, not a sentinel: list the sentinels' addresses, or use redis://")
     mapped = error_for(shown, error)
     if isinstance(mapped, ConfigError) and isinstance(error, (AuthenticationError, NoPermissionError)):
-        return Mendable(
+        return RecoverableConfigError(
             f"the sentinel {shown} refuses this client ({error}): see sentinel_username and sentinel_password"
         )
     return mapped

@@ -23,7 +23,7 @@ CLUSTER_REPLY_TIMEOUT = 5.0
 """The read timeout in a cluster, where an unresponsive node may have been replaced."""
 SENTINEL_CONNECT_TIMEOUT, SENTINEL_REPLY_TIMEOUT = 2.0, 3.0
 """The timeouts for a primary behind sentinels, chosen so that work resumes within 5 s of a promotion."""
-ASK_TIMEOUT = 1.0
+SENTINEL_QUERY_TIMEOUT = 1.0
 """The connect and read timeout for a sentinel. It is short because other sentinels can be tried."""
 _FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _DRIVER_OPTIONS = frozenset(
@@ -113,7 +113,7 @@ class Settings:
         self.sentinel: dict[str, Any] = {
             **{name: value for name, value in kwargs.items() if name.startswith("ssl_")},
             **{name.removeprefix("sentinel_"): given[name] for name in _OF_SENTINELS if name in given},
-            **dict.fromkeys(("socket_connect_timeout", "socket_timeout"), ASK_TIMEOUT),
+            **dict.fromkeys(("socket_connect_timeout", "socket_timeout"), SENTINEL_QUERY_TIMEOUT),
             "protocol": 2,
         }
 

@@ -23,53 +23,53 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from taskmq._utils.clock import Clock
-from taskmq.transport.redis.client.cluster import Bundle, Wish, slot_of
+from taskmq.transport.redis.client.cluster import Bundle, Request, slot_of
 from taskmq.transport.redis.client.pipeline import Command, packed_ahead
 from taskmq.transport.redis.cluster.selection import Peeked
 from taskmq.transport.redis.keys import Keys
 
-CLOCK_LASTS = 1_000_000
+CLOCK_MAX_AGE = 1_000_000
 """Microseconds for which a reading of a server's clock is reused."""
 
 
 _NEVER = (0, 0)
-KNOWN = 10_000
+MAX_CACHED_PEEKS = 10_000
 """Maximum number of cached, prepacked peeks at simple queues."""
 
 
-class Look(NamedTuple):
+class Peek(NamedTuple):
     """The request that peeks at one queue. ``lines`` is the number of ready lists read, or 0 if it is a script."""
 
     queue: str
-    wish: Wish
+    wish: Request
     lines: int
 
 
-class Looks:
+class Peeks:
     """The peeks of one store object. Remembers which queues are simple, and their servers' clock offsets."""
 
     def __init__(self, at: Callable[[str], Keys], clock: Clock | None) -> None:
         self._at = at
         self._clock = clock
         self._lines: dict[str, int] = {}
-        self._known: dict[tuple[str, int, int, bool], Look] = {}
+        self._known: dict[tuple[str, int, int, bool], Peek] = {}
         self._ahead: dict[str, tuple[int, int]] = {}
         """For each queue, how far its server's clock is ahead of the local one, and when that was measured."""
 
-    def simple(self, queue: str, n: int) -> Look | None:
+    def simple(self, queue: str, n: int) -> Peek | None:
         """Return a peek without a script if the queue was simple last time, and None otherwise."""
         lines = self._lines.get(queue, 0)
         if not lines:
             return None
-        late = self._clock is None and _now() - self._ahead.get(queue, _NEVER)[1] > CLOCK_LASTS
+        late = self._clock is None and _now() - self._ahead.get(queue, _NEVER)[1] > CLOCK_MAX_AGE
         look = self._known.get((queue, n, lines, late))
         if look is None:
-            if len(self._known) >= KNOWN:
+            if len(self._known) >= MAX_CACHED_PEEKS:
                 self._known.clear()
             look = self._known[queue, n, lines, late] = self._look_at_lines(queue, n, lines, with_clock=late)
         return look
 
-    def _look_at_lines(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Look:
+    def _look_at_lines(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Peek:
         keys = self._at(queue)
         in_line = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
         commands: list[Command] = [
@@ -77,7 +77,7 @@ class Looks:
             *(("ZRANGE", key, 0, n - 1, "WITHSCORES") for key in in_line),
             *([("TIME",)] if with_clock else ()),
         ]
-        return Look(queue, Bundle(slot_of(keys.declared), commands, packed_ahead(commands)), lines)
+        return Peek(queue, Bundle(slot_of(keys.declared), commands, packed_ahead(commands)), lines)
 
     def of_script(self, queue: str, answer: Sequence[bytes]) -> list[Peeked]:
         """Parse what the script would claim. Return nothing if it must process more due timers first."""
@@ -87,7 +87,7 @@ class Looks:
         self._lines[queue] = int(lines)
         return [Peeked(queue, served, int(weight), bands, followers, parks=parks == b"1")]
 
-    def of_lines(self, look: Look, answers: Sequence[Any], n: int) -> Peeked | None:
+    def of_lines(self, look: Peek, answers: Sequence[Any], n: int) -> Peeked | None:
         """Parse the first ready tasks. Return None if the queue is no longer simple and the script must be used."""
         conf, state, service = answers[0]
         lines = answers[1 : 1 + look.lines]
@@ -107,8 +107,8 @@ class Looks:
         served = service.partition(b",")[0] if service else b"0"
         return Peeked(look.queue, served, weight, bands, b"", parks=False)
 
-    def _is_simple(self, look: Look, state: bytes) -> bool:
-        lines, due = _standing(state)
+    def _is_simple(self, look: Peek, state: bytes) -> bool:
+        lines, due = _parse_state(state)
         if lines != look.lines:
             return False
         return not due or due > (_now() + self._ahead[look.queue][0] if self._clock is None else self._clock.now())
@@ -124,7 +124,7 @@ def _settings(conf: bytes) -> tuple[int, bool, bool]:
 
 
 @lru_cache(maxsize=4096)
-def _standing(state: bytes) -> tuple[int, int]:
+def _parse_state(state: bytes) -> tuple[int, int]:
     """Return a queue's number of ready lists (0 with partitions or limits), and its next due time (0 if none)."""
     _, _, _, _, flows, limited, _, due, specs = state.split(b",")
     return len(specs) if flows == limited == b"0" else 0, int(due or 0)

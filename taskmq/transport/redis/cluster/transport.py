@@ -71,9 +71,9 @@ from taskmq.transport.base import (
 from taskmq.transport.group_commit import Call as Wish
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.cluster import Cluster, all_or_error
-from taskmq.transport.redis.client.cluster import Wish as Asked
+from taskmq.transport.redis.client.cluster import Request as Asked
 from taskmq.transport.redis.client.scripts import Call, script
-from taskmq.transport.redis.cluster.peek import Look, Looks
+from taskmq.transport.redis.cluster.peek import Peek, Peeks
 from taskmq.transport.redis.cluster.selection import Peeked, choose_from, plans
 from taskmq.transport.redis.cluster.workflows import ClusterWorkflows
 from taskmq.transport.redis.inspect import REPLAY
@@ -99,9 +99,9 @@ from taskmq.transport.transfer import BATCH
 T = TypeVar("T")
 
 DEPART, ARRIVE = script("depart"), script("arrive")
-ROUNDS = 3
+MAX_CLAIM_ROUNDS = 3
 """Maximum number of rounds in one claim, if other workers take the chosen tasks first."""
-REMEMBERED = 50_000
+REMEMBERED_TASKS = 50_000
 """The queues of at least this many recent tasks, and at most twice as many, are remembered."""
 UNFINISHED_MOVE = 60_000_000
 """Microseconds after which a schedule that is still moving to another slot is checked."""
@@ -143,8 +143,8 @@ class RedisClusterTransport(ClusterWorkflows):
         self._cluster = runner
         self._counted = {}
         self._keys_of: dict[str, Keys] = {}
-        self._looks = Looks(self._at, clock)
-        self._enlisted: set[str] = set()
+        self._looks = Peeks(self._at, clock)
+        self._indexed: set[str] = set()
         """Queues that this object has found in the index of queues or added to it."""
         self._queue_of: dict[str, str] = {}
         self._before: dict[str, str] = {}
@@ -201,7 +201,7 @@ class RedisClusterTransport(ClusterWorkflows):
     def _remember(self, queue: str, task_ids: Iterable[str]) -> None:
         recent = self._queue_of
         recent.update(dict.fromkeys(task_ids, queue))
-        if len(recent) > REMEMBERED:
+        if len(recent) > REMEMBERED_TASKS:
             self._before, self._queue_of = recent, {}
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
@@ -223,7 +223,7 @@ class RedisClusterTransport(ClusterWorkflows):
             for request in requests
             if isinstance(request, Call) and request.script.writes and request.script is not RESERVE
         }
-        self._enlist(makes - self._enlisted)
+        self._add_to_index(makes - self._indexed)
         answers = self._cluster.each(requests, again=again, hasty=hasty)
         begun: set[str] = set()
         woken: dict[str, int] = {}
@@ -235,19 +235,19 @@ class RedisClusterTransport(ClusterWorkflows):
                 if new:
                     begun.add(request.home)
         if begun:
-            self._enlist(begun)
+            self._add_to_index(begun)
         if woken:
             self._push(woken)
         return answers
 
-    def _enlist(self, queues: set[str]) -> None:
+    def _add_to_index(self, queues: set[str]) -> None:
         """Add queues to the index, before their first use and again if they have been deleted since."""
         names = sorted(name for name in queues if not name.startswith("*"))
         if names:
             now = self.now()
             scores = (word for name in names for word in (now, name))
             self._cluster.keep(("ZADD", self._keys.queues, "NX", *scores), self._keys.index)
-            self._enlisted.update(names)
+            self._indexed.update(names)
 
     def _push(self, woken: Mapping[str, int]) -> None:
         commands: list[Any] = []
@@ -283,7 +283,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 stored.append(queue)
                 self._remember(queue, (receipt.id for receipt in mine))
             if errors:
-                call.error = _with_news(errors, stored)
+                call.error = _partial_batch_error(errors, stored)
             else:
                 call.answer([found[i] for i in range(len(call.wish))])
 
@@ -314,7 +314,7 @@ class RedisClusterTransport(ClusterWorkflows):
         if reserve.limit > self._claim_limit:
             reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
         looks = [self._look(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
-        asked = _wishes(looks)
+        asked = _requests(looks)
         replies = iter(self._each([*calls, *notes.values(), *asked], hasty=len(asked) if len(queues) > 1 else 0))
         answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
         self._bring_found(notes, [*islice(replies, len(notes))])
@@ -331,33 +331,33 @@ class RedisClusterTransport(ClusterWorkflows):
             for queue, part in parts.items()
         ]
 
-    def _look(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Look:
+    def _look(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
         """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
             look = self._looks.simple(self._home(queue), n)
             if look is not None:
                 return look
-        return Look(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
+        return Peek(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
 
     def _claim_call(self, params: Reserve, queue: str, n: int, plan: str, batch: str = "") -> Call:
         args = [*self._claim_args(params, n, plan=plan, batch=batch), queue]
         return self._call(RESERVE, *args, home=self._home(queue))
 
-    def _claim(self, params: Reserve, looks: Sequence[Look], replies: Sequence[Any]) -> Reserved:
+    def _claim(self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any]) -> Reserved:
         if len(looks) == 1:
             return reserved(all_or_error(replies)[0])
         deliveries: list[Any] = []
         errors: list[Exception] = []
         batch = secrets.token_hex(6)  # shared by all queues, because reaping considers tasks claimed together
         more, due, left, hasty = False, None, params.limit, True
-        for _ in range(ROUNDS):
+        for _ in range(MAX_CLAIM_ROUNDS):
             peeked, more, due, errors = self._read(params, looks, replies, left, hasty=hasty)
             picks = choose_from(peeked, left, runs=params.runs)
             queue_plans = plans(peeked, picks, left)
             if not queue_plans and (any(look.lines for look in looks) or (errors and hasty)):
                 hasty = False  # nothing is ready: check the timers, and wait for nodes that did not reply
                 looks = [self._look(params, look.queue, left, simple=False) for look in looks]
-                replies = self._each(_wishes(looks))
+                replies = self._each(_requests(looks))
                 continue
             if not queue_plans:
                 break
@@ -376,7 +376,7 @@ class RedisClusterTransport(ClusterWorkflows):
             if len(found) == len(picks) or errors:
                 break
             looks = [self._look(params, look.queue, left) for look in looks]
-            asked = _wishes(looks)
+            asked = _requests(looks)
             replies = self._each(asked, hasty=len(asked) if hasty else 0)
         else:
             more = True
@@ -385,12 +385,12 @@ class RedisClusterTransport(ClusterWorkflows):
         return Reserved(deliveries=deliveries, more=more, next_due=None if deliveries else due)
 
     def _read(
-        self, params: Reserve, looks: Sequence[Look], replies: Sequence[Any], n: int, *, hasty: bool
+        self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any], n: int, *, hasty: bool
     ) -> tuple[list[Peeked], bool, int | None, list[Exception]]:
         """Return the peeked queues, whether they have more to process, the next due time, and any errors."""
         peeked: list[Peeked] = []
         errors: list[Exception] = []
-        again: list[Look] = []
+        again: list[Peek] = []
         script_replies: list[Sequence[bytes]] = []
         for look, answer in zip(looks, replies, strict=True):
             if isinstance(answer, Exception):
@@ -403,7 +403,7 @@ class RedisClusterTransport(ClusterWorkflows):
             else:
                 again.append(self._look(params, look.queue, n, simple=False))
         if again:
-            asked = _wishes(again)
+            asked = _requests(again)
             for look, answer in zip(again, self._each(asked, hasty=len(asked) if hasty else 0), strict=True):
                 if isinstance(answer, Exception):
                     errors.append(answer)
@@ -523,18 +523,18 @@ class RedisClusterTransport(ClusterWorkflows):
         """Delete a queue that has no unfinished tasks."""
         gone = super().delete_queue(queue)
         if gone:
-            self._enlisted.discard(queue)
+            self._indexed.discard(queue)
             self._runner.command("ZREM", self._keys.queues, queue)
             at = self._at(queue)
             if self._runner.command("GETRANGE", at.of_queue("state", queue), 0, 0) or self._runner.command(
                 "EXISTS", at.schedules
             ):
-                self._enlist({queue})  # the queue was reused before it left the index, or soon will be
+                self._add_to_index({queue})  # the queue was reused before it left the index, or soon will be
         return gone
 
     def flush(self) -> None:
         """Delete everything of this namespace, on all masters, and nothing else."""
-        self._enlisted.clear()
+        self._indexed.clear()
         self._queue_of, self._before = {}, {}
         for address in self._cluster.masters():
             cursor = b"0"
@@ -561,7 +561,7 @@ def _spread(parts: Mapping[str, Sequence[int]], replies: Iterable[Iterable[T]]) 
     return [found[i] for i in range(len(found))]
 
 
-def _wishes(looks: Sequence[Look]) -> list[Asked]:
+def _requests(looks: Sequence[Peek]) -> list[Asked]:
     return [look.wish for look in looks]
 
 
@@ -569,7 +569,7 @@ def _is_answer(reply: Any) -> bool:
     return not isinstance(reply, Exception)
 
 
-def _with_news(errors: Sequence[Exception], stored: Sequence[str]) -> Exception:
+def _partial_batch_error(errors: Sequence[Exception], stored: Sequence[str]) -> Exception:
     """Return a batch's error, naming the queues that stored their part. TransportUnavailable would imply none."""
     error = next((error for error in errors if isinstance(error, OutcomeUnknown)), errors[0])
     if stored:

@@ -19,27 +19,32 @@ from taskmq.transport.sql.mysql.drivers import MysqlConnection
 from taskmq.transport.sql.mysql.errors import (
     READ_ONLY,
     from_server,
+    is_retryable,
     lost,
     map_errors,
-    may_run_again,
     number,
     refused,
     translate,
-    translate_for_guest,
+    translate_for_caller,
 )
 from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
-from taskmq.transport.sql.mysql.shortlist import MysqlCrowd
-from taskmq.transport.sql.mysql.user_transaction import GuestSession, within
+from taskmq.transport.sql.mysql.shortlist import MysqlRanker
+from taskmq.transport.sql.mysql.user_transaction import CallerSession, within
 from taskmq.transport.sql.networked.engine import ServerEngine
-from taskmq.transport.sql.networked.timeouts import HEARD, Lookout, stands_still, waits
+from taskmq.transport.sql.networked.timeouts import (
+    PROBE_TIMEOUT,
+    FailoverDetector,
+    idle_transaction_timeout,
+    lock_timeout_seconds,
+)
 from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
 
 T = TypeVar("T")
-POLLED = 0.04
+POLL_INTERVAL = 0.04
 VERSION = "SELECT max(version) FROM taskmq_schema"
 BEGIN = "START TRANSACTION"
 SETUP = (
@@ -66,7 +71,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.settings = settings
         self.driver = settings.driver
         self.error = self.driver.error
-        self._lookout = Lookout(self._is_silent)
+        self._lookout = FailoverDetector(self._is_silent)
         super().__init__(settings.where, namespace, settings.pool, settings.patience, settings.answer, clock)
 
     def _connect(self) -> MysqlConnection:
@@ -78,7 +83,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         """Probe the server with a complete login, because MySQL blocks hosts that abort too many handshakes."""
         try:
             self.driver.connect(
-                {**self.settings.parameters, "connect_timeout": HEARD}, self.settings.tls, HEARD
+                {**self.settings.parameters, "connect_timeout": PROBE_TIMEOUT}, self.settings.tls, PROBE_TIMEOUT
             ).close()
         except self.error as error:
             return not from_server(error)
@@ -117,7 +122,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return lost(error) or number(error) in READ_ONLY
 
     def _may_run_again(self, error: Exception) -> bool:
-        return may_run_again(error)
+        return is_retryable(error)
 
     def _translate(self, error: Exception) -> TaskMQError:
         return translate(error)
@@ -125,11 +130,11 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _schema_version(self) -> int:
         return int(self._look(lambda connection: self._rows(connection, VERSION, {}))[0][0] or 0)
 
-    def _new_crowd(self, namespace: str) -> MysqlCrowd:
-        return MysqlCrowd(namespace)
+    def _new_crowd(self, namespace: str) -> MysqlRanker:
+        return MysqlRanker(namespace)
 
     def _pause(self) -> float:
-        return POLLED
+        return POLL_INTERVAL
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         """Run ``work`` in the caller's transaction. Workers see the tasks at their first poll after the commit."""
@@ -138,8 +143,8 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         user = driver_connection(connection, driver.connection, driver.named, driver.twin)
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")
-        with map_errors(driver.error, translate_for_guest), within(driver.cursor(user), self.settings):
-            session = GuestSession(driver.cursor(user), self.namespace, own_beside(user, self))
+        with map_errors(driver.error, translate_for_caller), within(driver.cursor(user), self.settings):
+            session = CallerSession(driver.cursor(user), self.namespace, own_beside(user, self))
             session.keep_queues(queues)
             result = work(session)
             session.send()
@@ -165,7 +170,7 @@ def connect(settings: Settings, answer: float | None = None) -> MysqlConnection:
 
     connection = settings.door.enter(enter)
     with map_errors(driver.error), driver.cursor(connection) as cursor:
-        limits = {"waits": waits(settings.answer), "still": stands_still(settings.answer)}
+        limits = {"waits": lock_timeout_seconds(settings.answer), "still": idle_transaction_timeout(settings.answer)}
         for statement in (*SETUP, MARIADB if is_mariadb(connection) else MYSQL):
             cursor.execute(statement.format(**limits))
     return connection

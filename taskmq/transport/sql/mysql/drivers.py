@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, Protocol
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import keep_alive
-from taskmq.transport.sql.networked.timeouts import HUSH, Lookout
+from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, FailoverDetector
 from taskmq.transport.sql.networked.user_connection import Awaited
 
 Parameters = Sequence[Any] | Mapping[str, Any]
@@ -119,7 +119,7 @@ class Driver(Protocol):
         """Change the read timeout, if the driver allows it."""
         ...
 
-    def watch(self, connection: Any, lookout: Lookout) -> None:
+    def watch(self, connection: Any, lookout: FailoverDetector) -> None:
         """Consult ``lookout`` while a response is overdue, if the driver allows it."""
         ...
 
@@ -136,10 +136,10 @@ class Driver(Protocol):
         ...
 
 
-class _Answers(io.RawIOBase):
+class _ProbingReader(io.RawIOBase):
     """A socket reader for PyMySQL that probes for a failover at each socket timeout, for up to ``limit`` seconds."""
 
-    def __init__(self, line: socket.socket, limit: float, lookout: Lookout) -> None:
+    def __init__(self, line: socket.socket, limit: float, lookout: FailoverDetector) -> None:
         self._line = line
         self.limit = limit
         self._lookout = lookout
@@ -241,15 +241,15 @@ class PyMysql:
     def allow(self, connection: Any, answer: float) -> None:
         """Change the read timeout, which the driver applies before each read."""
         reader = getattr(connection._rfile, "raw", None)
-        if isinstance(reader, _Answers):
-            reader.limit, answer = answer, min(answer, HUSH)
+        if isinstance(reader, _ProbingReader):
+            reader.limit, answer = answer, min(answer, PROBE_INTERVAL)
         connection._read_timeout = answer
 
-    def watch(self, connection: Any, lookout: Lookout) -> None:
+    def watch(self, connection: Any, lookout: FailoverDetector) -> None:
         """Install the probing reader, for TCP only. A Unix socket is closed when its server exits."""
         if not connection.unix_socket:
             connection._rfile.close()
-            connection._rfile = io.BufferedReader(_Answers(connection._sock, connection._read_timeout, lookout))
+            connection._rfile = io.BufferedReader(_ProbingReader(connection._sock, connection._read_timeout, lookout))
 
     def socket(self, connection: Any) -> int:
         """Return the file descriptor of the connection's socket."""
@@ -329,7 +329,7 @@ class MysqlClient:
     def allow(self, connection: Any, answer: float) -> None:
         """Do nothing, because the timeout is fixed when the connection is opened."""
 
-    def watch(self, connection: Any, lookout: Lookout) -> None:
+    def watch(self, connection: Any, lookout: FailoverDetector) -> None:
         """Do nothing, because the driver waits inside its C library."""
 
     def socket(self, connection: Any) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from taskmq.errors import InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import Mendable, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
 
 CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, lock timeout and changed record. The transaction is rolled back and can be retried."""
@@ -35,7 +35,7 @@ def lost(error: BaseException) -> bool:
     return type(error).__name__ in _OF_CONNECTIONS and number(error) in _GONE
 
 
-def may_run_again(error: BaseException) -> bool:
+def is_retryable(error: BaseException) -> bool:
     """Return whether the transaction was aborted by a conflict and can be retried."""
     if number(error) == 1062:  # a task was resent during its first insert, or a key was just taken
         return "ix_taskmq_tasks_id" in str(error) or "PRIMARY" in str(error)
@@ -51,9 +51,9 @@ def map_errors(kind: type[Exception], say: Callable[[Exception], TaskMQError] | 
         raise (say or translate)(error) from error
 
 
-def translate_for_guest(error: Exception) -> TaskMQError:
+def translate_for_caller(error: Exception) -> TaskMQError:
     """Like ``translate``, for an error in the caller's transaction, which the store cannot retry."""
-    code, detail = number(error), _said(error)
+    code, detail = number(error), _server_message(error)
     if code in (1213, 1020):
         return TransportUnavailable(
             f"your transaction conflicted with another one ({detail}), and was rolled back: run that transaction again"
@@ -70,13 +70,15 @@ def translate_for_guest(error: Exception) -> TaskMQError:
 
 def translate(error: Exception) -> TaskMQError:
     """Return the taskmq error for a driver error."""
-    code, detail = number(error), _said(error)
+    code, detail = number(error), _server_message(error)
     if code in _RIGHTS:
         return TransportError(f"the database user may not do this: {detail}; grant it, or use the user that migrated")
     if code in (1146, 1305):
-        return Mendable(f"the database has no taskmq schema ({detail}): run taskmq migrate up")
+        return RecoverableConfigError(f"the database has no taskmq schema ({detail}): run taskmq migrate up")
     if code == 1054:
-        return Mendable(f"the database has another taskmq version's schema ({detail}): run taskmq migrate up")
+        return RecoverableConfigError(
+            f"the database has another taskmq version's schema ({detail}): run taskmq migrate up"
+        )
     if code in READ_ONLY:
         return TransportError(f"the server is read-only and may be a replica ({detail}); point the URL to the primary")
     if code in _FULL:
@@ -96,21 +98,21 @@ def translate(error: Exception) -> TaskMQError:
 
 def refused(error: Exception, where: str) -> TaskMQError:
     """Return the taskmq error for a failed connection attempt. ``where`` describes the server without secrets."""
-    code, detail = number(error), _said(error)
+    code, detail = number(error), _server_message(error)
     if code in (1045, 1698):
-        return Mendable(f"{where}: the server refuses this user: {detail}; check user, password and host")
+        return RecoverableConfigError(f"{where}: the server refuses this user: {detail}; check user, password and host")
     if code == 1044:
-        return Mendable(f"{where}: {detail}; grant the user its rights on the database")
+        return RecoverableConfigError(f"{where}: {detail}; grant the user its rights on the database")
     if code == 1049:
-        return Mendable(f"{where}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
+        return RecoverableConfigError(f"{where}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
     if code == 2026 or "CERTIFICATE_VERIFY_FAILED" in detail:
-        return Mendable(
+        return RecoverableConfigError(
             f"{where}: no connection with TLS: {detail}; ssl_ca=FILE names the CA of the server's certificate, and "
             "ssl_verify_identity=off accepts a certificate for another host"
         )
     return ServerAway(f"{where}: no connection: {detail}")
 
 
-def _said(error: BaseException) -> str:
+def _server_message(error: BaseException) -> str:
     text = str(error.args[1]) if len(error.args) > 1 else str(error)
     return " ".join(text.split()) or type(error).__name__

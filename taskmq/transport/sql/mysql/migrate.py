@@ -55,18 +55,18 @@ class MysqlBackend:
     def together(self, statements: Sequence[str]) -> None:
         """Run statements one by one, retrying each that cannot get its locks quickly."""
         for statement in statements:
-            self._patiently(statement)
+            self._execute_with_retries(statement)
 
     def alone(self, statement: str) -> None:
         """Run a statement with retries. An online index build still locks the table at its start and end."""
-        self._patiently(statement)
+        self._execute_with_retries(statement)
 
     def fill(self, fill: Fill) -> None:
         """Run a backfill. The server detects deadlocks immediately, and the statement is then retried."""
         for rows in fill.pages(self.ask):
-            self._patiently(f"UPDATE {fill.table} SET {fill.assignments} WHERE {rows}")
+            self._execute_with_retries(f"UPDATE {fill.table} SET {fill.assignments} WHERE {rows}")
 
-    def _patiently(self, statement: str) -> None:
+    def _execute_with_retries(self, statement: str) -> None:
         for _ in range(TRIES):
             try:
                 self._cursor.execute(statement)

@@ -40,30 +40,30 @@ from taskmq.transport.sql.rows import (
     DueTask,
     Ending,
     Entry,
-    FlowRow,
     KeyRow,
     NewTask,
     ParkedRow,
+    PartitionRow,
     QueueRow,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
-    flow_values,
+    partition_values,
 )
-from taskmq.transport.sql.session import Guest
+from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.schedules import NEW_MYSQL
-from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL, Rare
+from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL, SharedStatements
 
 SLOTS = 16
 LONG_SLOTS = range(SLOTS, 1 << 15)
-LIMITS, BIRTHS = "", "*"
+LIMITS, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
 
 
-class MysqlSession(ServerTime, Rare):
+class MysqlSession(ServerTime, SharedStatements):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -87,7 +87,7 @@ class MysqlSession(ServerTime, Rare):
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
         self.fast: FastSession | None = None
-        self.guest: Guest | None = None
+        self.guest: CallerTransaction | None = None
         self.slots: Sequence[int] = range(SLOTS)
         self._cursor = cursor
         self._pending = [Sent(statement) for statement in begin]
@@ -157,7 +157,7 @@ class MysqlSession(ServerTime, Rare):
         rows = self._read_queues(parameters, seqs)
         if new and len(rows) < len(wanted):
             known = {row.name for row in rows}
-            self.add_guards([BIRTHS, *(name for name in wanted if name not in known)])
+            self.add_guards([NEW_QUEUES_GUARD, *(name for name in wanted if name not in known)])
             for name in wanted:
                 if name not in known:
                     self._later(statements.NEW_QUEUE, (self.namespace, name))
@@ -231,7 +231,7 @@ class MysqlSession(ServerTime, Rare):
         self.add_deltas([CountRow(*at, n) for at, n in sorted(totals.items())])
 
     def guard_names(self, names: Sequence[str]) -> None:
-        self._later(statements.GUARD, (self.namespace, sorted({*names, BIRTHS})))
+        self._later(statements.GUARD, (self.namespace, sorted({*names, NEW_QUEUES_GUARD})))
 
     def guards(self, names: Iterable[str]) -> set[str]:
         """Return those of these names that have a guard row."""
@@ -244,27 +244,27 @@ class MysqlSession(ServerTime, Rare):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
+    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_BY_CODE, (queue_id, list(codes))) if codes else []
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[FlowRow]:
+    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_BY_ID.format(numbers(flow_ids))) if flow_ids else []
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[FlowRow]:
+    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
         if handler is not None:
             return self._flows(statements.FLOWS_OF_HANDLER, (handler, limit, offset))
         return self._flows(statements.FLOWS_IN_TURN, (queue_id, limit, offset))
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[FlowRow]:
+    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_DUE, (queue_id, now, limit))
 
-    def _flows(self, statement: str, parameters: Parameters = ()) -> list[FlowRow]:
-        return [FlowRow(*row) for row in self._rows(statement, parameters)]
+    def _flows(self, statement: str, parameters: Parameters = ()) -> list[PartitionRow]:
+        return [PartitionRow(*row) for row in self._rows(statement, parameters)]
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[FlowRow]) -> None:
+    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
         gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
-        old = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
-        new = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
+        old = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
+        new = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
         if gone:  # delete first, because a partition may have been recreated with the same code
             self._later(statements.DELETE_FLOWS.format(listed(gone)))
         if old:

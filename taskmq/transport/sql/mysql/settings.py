@@ -7,11 +7,11 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport.server_probe import MYSQL, Door
+from taskmq.transport.server_probe import MYSQL, ServerProbe
 from taskmq.transport.sql.mysql.drivers import Tls, driver_of
-from taskmq.transport.sql.networked.timeouts import ANSWER, CONNECT, OPTIONS
+from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
 
-POOL, PATIENCE = 4, 30.0
+POOL, POOL_TIMEOUT = 4, 30.0
 _FILES = ("ssl_ca", "ssl_cert", "ssl_key")
 _KNOWN = ("pool", "timeout", "read_timeout", "connect_timeout", "unix_socket", *_FILES, "ssl_verify_identity")
 
@@ -43,9 +43,9 @@ class Settings:
             raise ConfigError(f"{shown!r} names no database: write mysql://user:password@host/database")
         try:
             self.pool = int(options.pop("pool", POOL))
-            self.patience = float(options.pop("timeout", PATIENCE))
-            self.answer = float(options.pop("read_timeout", ANSWER))
-            wait = int(options.pop("connect_timeout", CONNECT))
+            self.patience = float(options.pop("timeout", POOL_TIMEOUT))
+            self.answer = float(options.pop("read_timeout", READ_TIMEOUT))
+            wait = int(options.pop("connect_timeout", CONNECT_TIMEOUT))
         except ValueError:
             self.pool = wait = 0
             self.patience = self.answer = 0.0
@@ -72,4 +72,4 @@ class Settings:
         place = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
         self.where = f"database {self.database} on {place}"
         address = (self.parameters["host"], self.parameters["port"])
-        self.door = Door(self.where, MYSQL, [] if "unix_socket" in options else [address])
+        self.door = ServerProbe(self.where, MYSQL, [] if "unix_socket" in options else [address])

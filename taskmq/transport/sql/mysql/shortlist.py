@@ -6,10 +6,10 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
-from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistedCrowd
+from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.queue_ranking import SURE, Ask, Numbers
-from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, QUEUE, STRANGER, Statements
+from taskmq.transport.sql.statements.queue_ranking import SURE, Ask, SubscriptionIds
+from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, NOT_SUBSCRIBED, QUEUE, Statements
 
 
 def _having(given: str, table: str, condition: str) -> str:
@@ -31,18 +31,19 @@ STATEMENTS = Statements(
     having=_having,
 )
 FRONT = f"""SELECT {QUEUE} FROM taskmq_queues ALONG PRIMARY
-WHERE {BETWEEN} AND CASE ascii(substr(_binary :marks, queue_id-:queue_id_above, 1)) WHEN {ord(STRANGER)} THEN false
+WHERE {BETWEEN} AND CASE ascii(substr(_binary :marks, queue_id-:queue_id_above, 1))
+  WHEN {ord(NOT_SUBSCRIBED)} THEN false
   WHEN {ord(IN_BAND)} THEN paused=0 OR NOT ({SURE}) ELSE NOT ({SURE}) END
 ORDER BY CASE WHEN NOT ({SURE}) THEN -{NEVER} WHEN served/weight>:top THEN -served/weight
   ELSE greatest(served/weight, :top-{CATCH_UP}) END, name LIMIT :most"""
 
 
-class MysqlCrowd(ShortlistedCrowd):
+class MysqlRanker(ShortlistRanker):
     """A ranker that lets the server sort the queue rows."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
 
-    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
+    def _front(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
         rows = self._ask(ask, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=most)
         return [*map(Rank._make, rows)]

@@ -14,7 +14,7 @@ import msgspec
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.mysql.dialect import COUNTS
-from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, FlowValues, NewTask, TaskUpdate
+from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, NewTask, PartitionValues, TaskUpdate
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, counted, first
 
 
@@ -106,7 +106,7 @@ FLOWS_DUE = f"""
 SELECT {_FLOW} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_due)
 WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s ORDER BY blocked_until, blocked_seq LIMIT %s
 """
-FLOW_NAMES = FlowValues.__struct_fields__
+FLOW_NAMES = PartitionValues.__struct_fields__
 INSERT_FLOWS = f"INSERT INTO taskmq_flows({_columns(*FLOW_NAMES)}) VALUES {{}}"
 UPDATE_FLOWS = f"""
 UPDATE {{}} STRAIGHT_JOIN taskmq_flows f FORCE INDEX (PRIMARY) ON f.flow_id=r.flow_id

@@ -21,10 +21,10 @@ from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import numbers
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.packet import Sent
-from taskmq.transport.sql.mysql.session import BIRTHS, LONG_SLOTS, MysqlSession
+from taskmq.transport.sql.mysql.session import LONG_SLOTS, NEW_QUEUES_GUARD, MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.rows import KeyRow, NewTask
-from taskmq.transport.sql.session import Own, Session
+from taskmq.transport.sql.session import OwnTransactions, Session
 
 _HARMLESS = frozenset((*MODE.split(","), "STRICT_TRANS_TABLES", "ONLY_FULL_GROUP_BY", "NO_AUTO_CREATE_USER", ""))
 _SET_MODE = "SET SESSION sql_mode=%s"
@@ -56,10 +56,10 @@ def within(cursor: MysqlCursor, settings: Settings) -> Iterator[None]:
         cursor.execute("RELEASE SAVEPOINT taskmq")
 
 
-class GuestSession(MysqlSession):
+class CallerSession(MysqlSession):
     """A session that enqueues in the caller's transaction."""
 
-    def __init__(self, cursor: MysqlCursor, namespace: str, own: Own) -> None:
+    def __init__(self, cursor: MysqlCursor, namespace: str, own: OwnTransactions) -> None:
         super().__init__(cursor, namespace, (), None)
         self.own = own
         self.guest = self
@@ -70,12 +70,12 @@ class GuestSession(MysqlSession):
 
     def keep_queues(self, names: Sequence[str]) -> None:
         """Take shared locks on these queues' guards, using the common guard for queues newer than the snapshot."""
-        wanted = {*names, BIRTHS}
+        wanted = {*names, NEW_QUEUES_GUARD}
         missing = wanted - self.own.look(lambda session: _ours(session).guards(wanted))
         if missing:
             self.own.write(lambda session: _ours(session).add_guards(missing))
         seen = {row[0] for row in self._one_by_one(statements.GUARD_SEEN, wanted)}
-        self._one_by_one(statements.GUARD_KEPT, {name if name in seen else BIRTHS for name in names})
+        self._one_by_one(statements.GUARD_KEPT, {name if name in seen else NEW_QUEUES_GUARD for name in names})
 
     def _one_by_one(self, statement: str, names: Collection[str]) -> list[tuple[Any, ...]]:
         """Select each guard separately. With IN, a small table is scanned and all its rows are locked."""

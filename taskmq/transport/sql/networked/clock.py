@@ -14,29 +14,29 @@ from typing import Any, ClassVar, Protocol
 
 from taskmq.transport.sql.rows import QueueRow
 
-EVERY = 5.0
+SYNC_INTERVAL = 5.0
 """Seconds between readings of the server's clock. A change of that clock is noticed within this time."""
-QUICK, TRIES = 20_000_000, 3
+FAST_ROUND_TRIP, TRIES = 20_000_000, 3
 """The round-trip time in nanoseconds that gives an accurate enough reading, and the number of attempts."""
 
-Told = tuple[int, int, int]
+ClockReading = tuple[int, int, int]
 """The server's time in microseconds, and the local monotonic time in nanoseconds before and after the query."""
 
 
 class ServerClock:
     """An estimate of the server's time, accurate to half of the fastest round trip. ``ask`` takes one reading."""
 
-    def __init__(self, ask: Callable[[], Told]) -> None:
+    def __init__(self, ask: Callable[[], ClockReading]) -> None:
         self._ask = ask
         self._offset = 0
         self._asked = float("-inf")
 
     def now(self) -> int:
         """Return microseconds since the epoch. If the last reading is old, this queries the server and may raise."""
-        if time.monotonic() - self._asked > EVERY:
+        if time.monotonic() - self._asked > SYNC_INTERVAL:
             reading, before, after = self._ask()
             for _ in range(TRIES - 1):
-                if after - before <= QUICK:
+                if after - before <= FAST_ROUND_TRIP:
                     break
                 reading, before, after = min((reading, before, after), self._ask(), key=_length)
             self._offset = reading - (before + after) // 2000
@@ -44,7 +44,7 @@ class ServerClock:
         return time.monotonic_ns() // 1000 + self._offset
 
 
-def _length(reading: Told) -> int:
+def _length(reading: ClockReading) -> int:
     return reading[2] - reading[1]
 
 

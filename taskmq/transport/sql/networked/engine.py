@@ -22,13 +22,13 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 from taskmq._utils.clock import Clock
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
 from taskmq.transport.base import Capabilities, Finding
-from taskmq.transport.reconnect import RESTART, Mendable, until_back
+from taskmq.transport.reconnect import RESTART_TIMEOUT, RecoverableConfigError, retry_while_unreachable
 from taskmq.transport.sql.constants import SHARED_BATCH
-from taskmq.transport.sql.networked.clock import ServerClock, Told
+from taskmq.transport.sql.networked.clock import ClockReading, ServerClock
 from taskmq.transport.sql.networked.pool import Closable, Pool
-from taskmq.transport.sql.networked.shortlist import ShortlistedCrowd
-from taskmq.transport.sql.networked.timeouts import ASKED, LONG, RESTED
-from taskmq.transport.sql.networked.wakeup import FOUND, Bells
+from taskmq.transport.sql.networked.shortlist import ShortlistRanker
+from taskmq.transport.sql.networked.timeouts import IDLE_BEFORE_PING, LONG_TIMEOUT_FACTOR, PING_TIMEOUT
+from taskmq.transport.sql.networked.wakeup import FOUND, Waiters
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.session import Session
@@ -39,9 +39,9 @@ from taskmq.transport.sql.statements.queries import Queries
 T = TypeVar("T")
 C = TypeVar("C", bound=Closable)
 
-TRIES = 8
+MAX_ATTEMPTS = 8
 """Maximum number of attempts for a transaction that conflicts."""
-PAUSE = 0.002
+RETRY_DELAY = 0.002
 """Seconds before the second attempt. The delay has jitter and doubles with each attempt."""
 READERS = 4
 
@@ -84,12 +84,12 @@ class ServerEngine(ABC, Generic[C]):
     ) -> None:
         self.namespace = namespace
         self._test_clock = clock
-        self.clock: Clock = clock or ServerClock(self._tell_time)
+        self.clock: Clock = clock or ServerClock(self._read_server_clock)
         self._where = where
         self._size = size
         self._patience = patience
         self._answer = answer
-        self.restart = min(patience, RESTART)
+        self.restart = min(patience, RESTART_TIMEOUT)
         self._closed = False
         self._claimable = self.dialect.text(claimable(self.dialect.counts))
         self._unfinished = self.dialect.text(UNFINISHED)
@@ -98,7 +98,7 @@ class ServerEngine(ABC, Generic[C]):
         try:
             version = self._schema_version()
             if is_older(where, version):
-                raise Mendable(f"{where} has schema {version}, which is older: run taskmq migrate up")
+                raise RecoverableConfigError(f"{where} has schema {version}, which is older: run taskmq migrate up")
         except BaseException:
             self.close()
             raise
@@ -157,7 +157,7 @@ class ServerEngine(ABC, Generic[C]):
         """Return an idle worker's poll interval in seconds."""
 
     @abstractmethod
-    def _new_crowd(self, namespace: str) -> ShortlistedCrowd:
+    def _new_crowd(self, namespace: str) -> ShortlistRanker:
         """Return a queue ranker for this namespace."""
 
     def _open_ears(self) -> None:
@@ -173,12 +173,12 @@ class ServerEngine(ABC, Generic[C]):
         self._writers, self._vital, self._readers = (
             Pool(self._connect, self._usable, self._answers, size, self._patience) for size in (self._size, 1, READERS)
         )
-        self._bells = Bells()
+        self._bells = Waiters()
 
     def beside(self, namespace: str) -> Self:
         self._check()
         other = copy(self)
-        other.namespace, other._bells, other._crowd = namespace, Bells(), self._new_crowd(namespace)
+        other.namespace, other._bells, other._crowd = namespace, Waiters(), self._new_crowd(namespace)
         other._writers, other._vital, other._readers = (pool.beside() for pool in self._pools())
         other._take_channel()
         return other
@@ -204,10 +204,10 @@ class ServerEngine(ABC, Generic[C]):
 
     def _answers(self, connection: C, idle_seconds: float) -> bool:
         """Ping a connection that was idle for long. Servers and firewalls may drop idle connections silently."""
-        if idle_seconds < RESTED:
+        if idle_seconds < IDLE_BEFORE_PING:
             return True
         try:
-            self._allow(connection, min(ASKED, self._answer))
+            self._allow(connection, min(PING_TIMEOUT, self._answer))
             return bool(self._rows(connection, "SELECT 1", {}))
         except self.error:
             return False
@@ -216,15 +216,15 @@ class ServerEngine(ABC, Generic[C]):
     def _reader(self) -> Iterator[C]:
         """Yield a connection for diagnostic queries about the server."""
         with self._readers.connection() as connection, self._mapped():
-            self._allow(connection, self._answer * LONG)
+            self._allow(connection, self._answer * LONG_TIMEOUT_FACTOR)
             try:
                 yield connection
             except self.error:
                 self._undo(connection)
                 raise
 
-    def _tell_time(self) -> Told:
-        def ask(connection: C) -> Told:  # the time to connect is not part of the round trip
+    def _read_server_clock(self) -> ClockReading:
+        def ask(connection: C) -> ClockReading:  # the time to connect is not part of the round trip
             before = time.monotonic_ns()
             server_time = int(self._rows(connection, self.clock_text, {})[0][0])
             return server_time, before, time.monotonic_ns()
@@ -241,18 +241,18 @@ class ServerEngine(ABC, Generic[C]):
         self._check()
         pool = self._vital if vital else self._writers
         end = time.monotonic() + self._patience
-        for attempt in range(TRIES):
+        for attempt in range(MAX_ATTEMPTS):
             try:
                 return self._attempt(pool, work, long)
-            except _AgainError as again:
-                if attempt == TRIES - 1 or time.monotonic() > end:
+            except _RetryableError as again:
+                if attempt == MAX_ATTEMPTS - 1 or time.monotonic() > end:
                     raise self._translate(again.error) from again.error
-            time.sleep(PAUSE * 2**attempt * random.uniform(0.5, 1.5))
+            time.sleep(RETRY_DELAY * 2**attempt * random.uniform(0.5, 1.5))
         raise AssertionError("unreachable")
 
     def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:
         with pool.connection() as connection:
-            self._allow(connection, self._answer * (LONG if long else 1))
+            self._allow(connection, self._answer * (LONG_TIMEOUT_FACTOR if long else 1))
             session = self._transaction(connection)
             try:
                 result = work(session)
@@ -268,9 +268,9 @@ class ServerEngine(ABC, Generic[C]):
                         raise OutcomeUnknown(
                             f"{self._where}: the connection was lost during COMMIT; it may or may not have taken effect"
                         ) from error
-                    raise _AgainError(error) from error
+                    raise _RetryableError(error) from error
                 if self._may_run_again(error):
-                    raise _AgainError(error) from error
+                    raise _RetryableError(error) from error
                 raise self._translate(error) from error
             except BaseException:
                 self._undo(connection)
@@ -297,7 +297,7 @@ class ServerEngine(ABC, Generic[C]):
         self._check()
         for last in (False, True):
             with self._readers.connection() as connection:
-                self._allow(connection, self._answer * (LONG if long else 1))
+                self._allow(connection, self._answer * (LONG_TIMEOUT_FACTOR if long else 1))
                 try:
                     return ask(connection)
                 except self.error as error:
@@ -348,7 +348,7 @@ class ServerEngine(ABC, Generic[C]):
         def ended(connection: C) -> bool:
             return not self._rows(connection, self._unfinished, parameters)
 
-        return self._bells.watch(lambda: until_back(partial(self._look, ended), self.restart), timeout)
+        return self._bells.watch(lambda: retry_while_unreachable(partial(self._look, ended), self.restart), timeout)
 
     def wake(self) -> None:
         self._bells.wake()
@@ -371,7 +371,7 @@ class ServerEngine(ABC, Generic[C]):
         """Stop listening for notifications."""
 
 
-class _AgainError(Exception):
+class _RetryableError(Exception):
     """The transaction was rolled back and can be retried."""
 
     def __init__(self, error: Exception) -> None:

@@ -71,7 +71,7 @@ class Pool(Generic[C]):
         """Lend a connection to one caller. Raise TransportUnavailable if none becomes free in time."""
         self._take_turn()
         try:
-            connection = self._rested() or self._connect()
+            connection = self._take_idle() or self._connect()
             cleared = self._idle.cleared
             try:
                 yield connection
@@ -86,7 +86,7 @@ class Pool(Generic[C]):
         finally:
             self._end_turn()
 
-    def _rested(self) -> C | None:
+    def _take_idle(self) -> C | None:
         """Return the most recently used idle connection. If that one is dead, discard the older ones too."""
         try:
             connection, since = self._idle.pop()

@@ -27,22 +27,29 @@ from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.queue_ranking import (
     PAGE,
-    REST,
+    RANKINGS_WITHOUT_SCAN,
     Ask,
-    Crowd,
-    Numbers,
+    QueueRanker,
     Row,
+    SubscriptionIds,
     found,
     given_lines,
     newest_of,
     only_heads,
     standing,
 )
-from taskmq.transport.sql.statements.shortlist import AWAY, DUE_AT_ONCE, IN_BAND, STRANGER, Statements, count_unsure
+from taskmq.transport.sql.statements.shortlist import (
+    IN_BAND,
+    MAX_DUE,
+    NOT_IN_BAND,
+    NOT_SUBSCRIBED,
+    Statements,
+    count_unsure,
+)
 
-FEWEST = 200
+MIN_QUEUES = 200
 """Minimum number of queues for a shortlist. With fewer, the cross-queue indexes may cost more than they save."""
-SPREAD = 25
+MAX_ID_SPREAD = 25
 """Maximum ratio of a subscription's range of queue ids, all of whose rows are read, to its number of queues."""
 TRIES, GROWTH = 4, 4
 """How often a ranking may correct its guess, and the factor by which the extra rows grow each time."""
@@ -81,7 +88,7 @@ class Guess:
     has_held: bool = False
 
 
-class ShortlistedCrowd(Crowd, ABC):
+class ShortlistRanker(QueueRanker, ABC):
     """A queue ranker that builds shortlists for claims that accept every task."""
 
     def __init__(self, dialect: Dialect, namespace: str, statements: Statements) -> None:
@@ -90,12 +97,12 @@ class ShortlistedCrowd(Crowd, ABC):
         self._listed = standing(dialect, given_lines(dialect), first_only=False)
         self._heads = only_heads(dialect, given_lines(dialect))
         self._unsure = count_unsure(dialect)
-        self._guesses: WeakKeyDictionary[Numbers, Guess] = WeakKeyDictionary()
-        self._rests: WeakKeyDictionary[Numbers, int] = WeakKeyDictionary()
+        self._guesses: WeakKeyDictionary[SubscriptionIds, Guess] = WeakKeyDictionary()
+        self._rests: WeakKeyDictionary[SubscriptionIds, int] = WeakKeyDictionary()
         """The number of rankings to run without a shortlist after one failed on first use."""
 
     @abstractmethod
-    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
+    def _front(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
         """Return the first ``most`` queue rows in shortlist order.
 
         Queues with limits come first. They are followed by the level's unpaused queues: those above the guessed top by
@@ -109,7 +116,7 @@ class ShortlistedCrowd(Crowd, ABC):
         if guess is not None and (some := self._shortlist(ask, known, guess, most, now)) is not None:
             return some
         if guess is not None and not guess.has_held:
-            self._rests[known] = REST
+            self._rests[known] = RANKINGS_WITHOUT_SCAN
         self._guesses.pop(known, None)
         some = self.look(ask, names, most, sure=True)
         known = self._numbers(ask, names)
@@ -119,26 +126,26 @@ class ShortlistedCrowd(Crowd, ABC):
             if guess := self._first_guess(ask, known, some.first[-1]):
                 self._guesses[known] = guess
             else:
-                self._rests[known] = REST
+                self._rests[known] = RANKINGS_WITHOUT_SCAN
         return some
 
-    def _first_guess(self, ask: Ask, known: Numbers, last: Line) -> Guess | None:
+    def _first_guess(self, ask: Ask, known: SubscriptionIds, last: Line) -> Guess | None:
         """Return a guess for the level of ``last``, or None if a shortlist is impossible or not worthwhile."""
-        if len(known.queues) < FEWEST or _span(known) > SPREAD * len(known.queues):
+        if len(known.queues) < MIN_QUEUES or _span(known) > MAX_ID_SPREAD * len(known.queues):
             return None
         ((indexes,),) = self._ask(ask, self._statements.indexed)
         ((unsure,),) = self._ask(ask, self._unsure, queues=known.given["queues"])
         if indexes < len(SHORTLIST_INDEXES) or unsure > known.few:
             return None
-        empty = _Band(last.band, frozenset(), STRANGER * _span(known), {})
+        empty = _Band(last.band, frozenset(), NOT_SUBSCRIBED * _span(known), {})
         return Guess(self._regroup(known, empty, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
 
-    def _shortlist(self, ask: Ask, known: Numbers, guess: Guess, most: int, now: int) -> Found | None:
+    def _shortlist(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int, now: int) -> Found | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
         changes = self._ask(ask, self._statements.news, **known.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
-        if self._caught_up(ask, known, newest_of(changes)) is not known or sum(due.values()) >= DUE_AT_ONCE:
+        if self._caught_up(ask, known, newest_of(changes)) is not known or sum(due.values()) >= MAX_DUE:
             return None
         urgent = self._urgent(ask, known, above, most) if any(row[0] == "urgent" for row in changes) else set()
         if urgent is None:
@@ -151,7 +158,7 @@ class ShortlistedCrowd(Crowd, ABC):
                 return some if len(some.first) == most else None
         return None
 
-    def _urgent(self, ask: Ask, known: Numbers, above: range, most: int) -> set[int] | None:
+    def _urgent(self, ask: Ask, known: SubscriptionIds, above: range, most: int) -> set[int] | None:
         """Return the queues with tasks whose sort keys begin with a value in ``above``, or None if too many."""
         seen: set[int] = set()
         pages = [(above, known.bounds)]
@@ -170,7 +177,7 @@ class ShortlistedCrowd(Crowd, ABC):
                 return seen
         return None
 
-    def _with_arrivals(self, ask: Ask, known: Numbers, band: _Band) -> _Band:
+    def _with_arrivals(self, ask: Ask, known: SubscriptionIds, band: _Band) -> _Band:
         """Return the level, updated for queues that were assumed empty and now have tasks in it."""
         if not band.away:
             return band
@@ -178,18 +185,18 @@ class ShortlistedCrowd(Crowd, ABC):
         rows = self._ask(ask, statement, **known.bounds, **band.given, head=MAX_PRIORITY - band.priority)
         return self._regroup(known, band, band.away - {known.handlers[-n] if n < 0 else n for (n,) in rows})
 
-    def _regroup(self, known: Numbers, band: _Band, away: frozenset[int]) -> _Band:
+    def _regroup(self, known: SubscriptionIds, band: _Band, away: frozenset[int]) -> _Band:
         if away == band.away:
             return band
         marks, first = bytearray(band.marks, "ascii"), known.bounds["queue_id_above"] + 1
         for queue in away ^ band.away:
-            marks[queue - first] = ord(AWAY if queue in away else IN_BAND)
+            marks[queue - first] = ord(NOT_IN_BAND if queue in away else IN_BAND)
         lanes = [-handler for queue in away for handler in known.queues[queue]]
         given = {"queues": self._dialect.pack_given(away), "lanes": self._dialect.pack_given(lanes)}
         return _Band(band.priority, away, marks.decode(), given)
 
     def _try(
-        self, ask: Ask, known: Numbers, guess: Guess, urgent: set[int], due: set[int], most: int
+        self, ask: Ask, known: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], most: int
     ) -> tuple[Found | None, Guess]:
         """Return the ranking at and above the level, or None if the guess was too far off, and a better guess."""
         band, wanted = guess.band, most + guess.spare
@@ -210,7 +217,7 @@ class ShortlistedCrowd(Crowd, ABC):
             return some, better
         return None, replace(better, spare=GROWTH * better.spare)
 
-    def _corrected(self, known: Numbers, guess: Guess, read: Sequence[Rank], lines: Sequence[Line]) -> Guess:
+    def _corrected(self, known: SubscriptionIds, guess: Guess, read: Sequence[Rank], lines: Sequence[Line]) -> Guess:
         """Return an updated guess, given the rows read and the ready lists found."""
         band, busy = guess.band, {line.name for line in lines}
         if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
@@ -235,5 +242,5 @@ def _is_conclusive(line: Line, last: Rank, guess: Guess) -> bool:
     return has_leader and same_order and is_ahead
 
 
-def _span(known: Numbers) -> int:
+def _span(known: SubscriptionIds) -> int:
     return known.bounds["queue_id_last"] - known.bounds["queue_id_above"]

@@ -13,23 +13,23 @@ from math import inf
 from threading import Lock
 from time import monotonic
 
-ANSWER = 15.0
+READ_TIMEOUT = 15.0
 """The default read timeout in seconds."""
-CONNECT = 3
+CONNECT_TIMEOUT = 3
 """The connect timeout in seconds. A longer wait for a dead host would delay noticing a failover."""
-HUSH, HEARD = 1.0, 1.5
+PROBE_INTERVAL, PROBE_TIMEOUT = 1.0, 1.5
 """Seconds of waiting for a response before the server is probed with a new connection, and the probe's timeout.
 
 A server that is merely slow responds to the probe immediately.
 """
 OPTIONS = "pool is a number of connections from 1 to 1000; timeout and read_timeout are seconds above 0"
-LONG = 20
+LONG_TIMEOUT_FACTOR = 20
 """The factor by which the read timeout is extended for operator queries and bulk deletes."""
-RESTED, ASKED = 10.0, 3.0
+IDLE_BEFORE_PING, PING_TIMEOUT = 10.0, 3.0
 """Seconds of idleness after which a connection is pinged before use, and the ping's timeout."""
 
 
-def stands_still(answer: float) -> int:
+def idle_transaction_timeout(answer: float) -> int:
     """Return the seconds after which the server ends a session that is idle in a transaction.
 
     Such a session's process was stopped or its host is down, and other sessions may be waiting for its locks.
@@ -37,12 +37,12 @@ def stands_still(answer: float) -> int:
     return max(1, round(answer / 3))
 
 
-def waits(answer: float) -> int:
+def lock_timeout_seconds(answer: float) -> int:
     """Return the lock timeout in seconds."""
     return max(1, round(answer * 2 / 3))
 
 
-class Lookout:
+class FailoverDetector:
     """Probes a URL's only address while responses are overdue. ``is_silent`` probes with a new connection.
 
     While the address is silent there is no alternative, and a frozen server may still respond. If it then responds on a
@@ -57,8 +57,10 @@ class Lookout:
     def gone(self, since: float) -> bool:
         """Return whether to abandon a connection that has waited ``since`` then. Called every ``PROBE_INTERVAL``."""
         if since <= self._silent < self._heard:
-            return monotonic() - self._heard >= HUSH / 2
-        if monotonic() - self._heard >= HUSH and self._asking.acquire(blocking=False):  # one thread probes for all
+            return monotonic() - self._heard >= PROBE_INTERVAL / 2
+        if monotonic() - self._heard >= PROBE_INTERVAL and self._asking.acquire(
+            blocking=False
+        ):  # one thread probes for all
             try:
                 if self._is_silent():
                     self._silent = monotonic()

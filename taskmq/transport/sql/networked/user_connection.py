@@ -14,7 +14,7 @@ from inspect import isawaitable
 from typing import Any, TypeVar, cast
 
 from taskmq.errors import InvalidArgument
-from taskmq.transport.sql.session import Own, Session
+from taskmq.transport.sql.session import OwnTransactions, Session
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -116,10 +116,10 @@ class Awaited:
         self.close()
 
 
-class Apart:
+class ThreadedTransactions:
     """Runs the store's own transactions in threads, so that they do not block the caller's event loop."""
 
-    def __init__(self, own: Own, run: Run) -> None:
+    def __init__(self, own: OwnTransactions, run: Run) -> None:
         self._own = own
         self._run = run
 
@@ -137,9 +137,9 @@ class Apart:
         return cast(T, self._run(lambda _: asyncio.to_thread(verb, work)))
 
 
-def own_beside(connection: object, own: Own) -> Own:
+def own_beside(connection: object, own: OwnTransactions) -> OwnTransactions:
     """Return the runner of the store's own transactions that suits the caller's connection."""
-    return Apart(own, connection._run) if isinstance(connection, Awaited) else own
+    return ThreadedTransactions(own, connection._run) if isinstance(connection, Awaited) else own
 
 
 def no_transaction(what: str) -> InvalidArgument:

@@ -15,7 +15,7 @@ from taskmq.transport.sql.statements.fragments import NEVER
 
 FOUND = -1
 """The result of a poll that found work."""
-FIRST_WATCH, LAST_WATCH = 0.010, 0.250
+MIN_WATCH_INTERVAL, MAX_WATCH_INTERVAL = 0.010, 0.250
 """The first and the longest interval, in seconds, between polls of an awaited task (defaults.md)."""
 
 
@@ -24,18 +24,18 @@ class _Sleeper:
 
     def __init__(self, queues: Collection[str] | None) -> None:
         self.queues = queues
-        self._bell = threading.Lock()
-        self._bell.acquire()
+        self._event = threading.Lock()
+        self._event.acquire()
 
     def ring(self) -> None:
         with suppress(RuntimeError):  # already set
-            self._bell.release()
+            self._event.release()
 
     def sleep(self, timeout: float) -> None:
-        self._bell.acquire(timeout=max(0.0, timeout))
+        self._event.acquire(timeout=max(0.0, timeout))
 
 
-class Bells:
+class Waiters:
     """The waiters in this process."""
 
     def __init__(self) -> None:
@@ -74,11 +74,11 @@ class Bells:
 
     def watch(self, look: Callable[[], bool], timeout: float) -> bool:
         """Call ``look`` immediately and then at growing intervals, until it returns True or the timeout expires."""
-        step = FIRST_WATCH / 2
+        step = MIN_WATCH_INTERVAL / 2
 
         def seconds(_: int) -> float:
             nonlocal step
-            step = min(LAST_WATCH, 2 * step)
+            step = min(MAX_WATCH_INTERVAL, 2 * step)
             return step
 
         return self._until(lambda: FOUND if look() else NEVER, None, timeout, seconds)

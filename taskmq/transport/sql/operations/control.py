@@ -13,15 +13,15 @@ from taskmq.state import TaskState
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.queue_config import StoredConfig, change
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING
-from taskmq.transport.sql.operations.idempotency import holders_of, left_behind
+from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
 from taskmq.transport.sql.operations.leases import drop
 from taskmq.transport.sql.operations.limit_state import LimitState
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.retention import forget
 from taskmq.transport.sql.operations.workflows import count_again
-from taskmq.transport.sql.rows import DeadLetter, FlowRow, KeyRow, Position, QueueRow, TaskRow
+from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, QueueRow, TaskRow
 from taskmq.transport.sql.session import Session
-from taskmq.transport.transfer import MOVED, WHERE
+from taskmq.transport.transfer import MOVED, MOVED_ERROR
 
 
 def cancel(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]:
@@ -51,7 +51,7 @@ def let_go(session: Session, task_ids: Sequence[str]) -> int:
     found = session.unfinished(task_ids)
     with locked_queues(session, {queue for _, queue in found.values()}, new=False) as queue_states:
         tasks = session.tasks_by_seq([seq for seq, _ in found.values()])
-        return len(_drop_waiting(session, queue_states, tasks, reason=MOVED, error=WHERE))
+        return len(_drop_waiting(session, queue_states, tasks, reason=MOVED, error=MOVED_ERROR))
 
 
 def _drop_waiting(
@@ -117,7 +117,7 @@ def take_key(session: Session, queue_state: QueueState, task_id: str, dead: Dead
     at = (queue_state.row.queue_id, dead.idem_key)
     found = session.find_keys([at])
     if not holders_of(found, now):
-        session.free_keys(left_behind(found, now))
+        session.free_keys(expired_keys(found, now))
         session.write_keys([KeyRow(*at, task_id, dead.digest or "", None)])
 
 
@@ -214,7 +214,7 @@ def _lock(session: Session, queues: Iterable[str]) -> None:
         session.lock_queues(names)
 
 
-def _flow(queue_state: QueueState, code: str) -> FlowRow | None:
+def _flow(queue_state: QueueState, code: str) -> PartitionRow | None:
     """Return the partition, or None if it does not exist."""
     queue_state.load_codes([code])
     flow = queue_state.by_code.get(code)

@@ -42,7 +42,7 @@ from taskmq.transport.sql.operations.workflows import counts_of
 from taskmq.transport.sql.rows import PlainClaim, PlainSuccess
 from taskmq.transport.sql.session import Session
 
-REFUSED = 0.25
+FALLBACK_PERIOD = 0.25
 """Seconds for which a queue skips the fast path after falling back twice within that time."""
 
 Write = Callable[[Callable[[Session], Promise[bool]]], Promise[bool]]
@@ -55,13 +55,13 @@ class FastPath:
     """Decides which operations of one store use the fast path."""
 
     def __init__(self) -> None:
-        self._refused: dict[str, float] = {}
+        self._skip_until: dict[str, float] = {}
         """The time until which to skip the fast path, keyed by queue name for claims and by "publish <name>"."""
 
     def publish(self, write: Write, messages: Sequence[Message]) -> bool:
         """Store plain tasks. Return False, with nothing stored, if the fast path does not apply."""
         keys = [f"publish {name}" for name in {message.queue for message in messages}]
-        if any(map(self._is_refused, keys)) or not are_plain(messages):
+        if any(map(self._is_skipped, keys)) or not are_plain(messages):
             return False
 
         def store(session: Session) -> Promise[bool]:
@@ -70,7 +70,7 @@ class FastPath:
 
         stored = write(store)()
         if not stored:
-            self._refuse(keys)
+            self._record_fallback(keys)
         return stored
 
     def fits(self, items: Sequence[Settlement], claim: Reserve | None) -> bool:
@@ -78,7 +78,7 @@ class FastPath:
         if claim is not None:
             if not claim.takes_all or claim.reservation or len(claim.queues) != 1 or claim.limit < 1:
                 return False
-            if self._is_refused(claim.queues[0]):
+            if self._is_skipped(claim.queues[0]):
                 return False
         return all(_is_plain(item) for item in items) and counts_of(_steps(items)) is not None
 
@@ -106,21 +106,21 @@ class FastPath:
 
         return done
 
-    def _is_refused(self, what: str) -> bool:
-        return bool(self._refused) and self._refused.get(what, 0.0) > time.monotonic()
+    def _is_skipped(self, what: str) -> bool:
+        return bool(self._skip_until) and self._skip_until.get(what, 0.0) > time.monotonic()
 
-    def _refuse(self, what: Sequence[str]) -> None:
+    def _record_fallback(self, what: Sequence[str]) -> None:
         """Record a fallback. A single one is ignored, as it may be due to a queue's first task or a due timer."""
         now = time.monotonic()
-        noted = {key: end for key, end in self._refused.items() if end > now - REFUSED}
+        noted = {key: end for key, end in self._skip_until.items() if end > now - FALLBACK_PERIOD}
         for key in what:
-            noted[key] = now + REFUSED if key in noted else now
-        self._refused = noted
+            noted[key] = now + FALLBACK_PERIOD if key in noted else now
+        self._skip_until = noted
 
     def _reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
         name = claim.queues[0]
         if claimed is None:
-            self._refuse([name])
+            self._record_fallback([name])
             return None
         now, lease = claimed.now, claimed.lease_us or claim.lease
         deliveries = [delivery(task, name, bool(claimed.aging_us), now + lease, lease) for task in claimed.tasks]

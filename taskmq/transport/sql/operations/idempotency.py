@@ -16,7 +16,7 @@ Holders = dict[At, tuple[str, Collection[str]]]
 """For each key, the id of the task that holds it and the digests that count as the same content."""
 
 
-class Sorted(NamedTuple):
+class CheckedBatch(NamedTuple):
     """A checked batch: the messages to store, a receipt for every message in order, and the keys to take."""
 
     accepted: list[Message]
@@ -31,27 +31,27 @@ def wanted_keys(messages: Iterable[Message], queue_ids: Mapping[str, int]) -> li
 
 def holders_of(rows: Iterable[KeyRow], now: int) -> Holders:
     """Return the holders of the unexpired keys among these rows."""
-    return {(row.queue_id, row.idem_key): (row.task_id, (row.digest,)) for row in rows if not _is_over(row, now)}
+    return {(row.queue_id, row.idem_key): (row.task_id, (row.digest,)) for row in rows if not _is_expired(row, now)}
 
 
-def left_behind(rows: Iterable[KeyRow], now: int) -> list[tuple[int, str, str]]:
+def expired_keys(rows: Iterable[KeyRow], now: int) -> list[tuple[int, str, str]]:
     """Return the expired keys among these rows, which must be deleted before they can be taken again."""
-    return [(row.queue_id, row.idem_key, row.task_id) for row in rows if _is_over(row, now)]
+    return [(row.queue_id, row.idem_key, row.task_id) for row in rows if _is_expired(row, now)]
 
 
-def _is_over(row: KeyRow, now: int) -> bool:
+def _is_expired(row: KeyRow, now: int) -> bool:
     return row.expires_at is not None and row.expires_at <= now
 
 
-def sort_out(
+def check_batch(
     messages: Sequence[Message], queue_ids: Mapping[str, int], known: Collection[str], holders: Holders, now: int
-) -> Sorted:
+) -> CheckedBatch:
     """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
 
     ``known`` has the task ids that already exist, because a batch may be resent.
     """
     known, holders = set(known), dict(holders)
-    batch, taken = Sorted([], [], []), []
+    batch, taken = CheckedBatch([], [], []), []
     for message in messages:
         if message.id in known:
             batch.receipts.append(Receipt(message.id, duplicate=True))

@@ -23,7 +23,7 @@ from taskmq.transport.sql.constants import (
 )
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.settle import Endings, held_tasks
-from taskmq.transport.sql.rows import FlowRow, Renewal, TaskRow
+from taskmq.transport.sql.rows import PartitionRow, Renewal, TaskRow
 from taskmq.transport.sql.session import Session
 
 
@@ -138,7 +138,7 @@ def drop(
     for task in tasks:
         if task.lane:
             flow = queue_state.lane(task.lane)
-            _out_of_line(queue_state, flow, task)
+            _remove_waiting(queue_state, flow, task)
             reheaded[flow.flow_id] = flow
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
@@ -147,7 +147,7 @@ def drop(
     queue_state.reread_heads([flow for flow in reheaded.values() if not (flow.ordered and flow.n_run)])
 
 
-def _out_of_line(queue_state: QueueState, flow: FlowRow, task: TaskRow) -> None:
+def _remove_waiting(queue_state: QueueState, flow: PartitionRow, task: TaskRow) -> None:
     """Permanently remove a waiting task from whichever list holds it."""
     limit = task.limit
     if task.state == DUE:
@@ -190,7 +190,7 @@ def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
     return max(moved, opened)
 
 
-def tidy_queue(session: Session, queue: str, limit: int) -> Maintained:
+def maintain_queue(session: Session, queue: str, limit: int) -> Maintained:
     """Promote, reap and expire one bounded batch of a queue."""
     with locked_queues(session, [queue], limit) as queue_states:
         queue_state, now = queue_states[queue], session.now()

@@ -12,13 +12,13 @@ from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.statements.fragments import NEVER
 
-SPARE = 8
+EXTRA_QUEUES = 8
 """Extra queues to open, beyond the claim's limit, when other workers are claiming concurrently."""
-WARY = 100
+CLAIMS_WITH_EXTRA_QUEUES = 100
 """Number of claims that open the extra queues after one claim has come up short."""
 
 
-class Opening(NamedTuple):
+class QueueSelection(NamedTuple):
     """A claim restricted to the queues to open.
 
     ``rival`` is the best unopened queue that has work. ``next_due`` is the next due time in the unopened queues.
@@ -40,24 +40,24 @@ class Opening(NamedTuple):
         )
 
 
-class Spare:
+class ExtraQueues:
     """Tracks how many extra queues to open. Opening a queue costs about as much as claiming a task."""
 
     def __init__(self) -> None:
-        self._wary = 0
+        self._claims_left = 0
 
     @property
     def queues(self) -> int:
         """The number of extra queues for the next claim."""
-        return SPARE if self._wary else 0
+        return EXTRA_QUEUES if self._claims_left else 0
 
-    def learn(self, opened: Opening, got: Reserved) -> None:
+    def learn(self, opened: QueueSelection, got: Reserved) -> None:
         """Record whether a claim stopped short because an unopened queue had the next turn."""
         short = opened.rival is not None and len(got.deliveries) < opened.claim.limit
-        self._wary = WARY if short else max(0, self._wary - 1)
+        self._claims_left = CLAIMS_WITH_EXTRA_QUEUES if short else max(0, self._claims_left - 1)
 
 
-def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> Opening:
+def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> QueueSelection:
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     most = claim.limit + spare
     found = engine.standing(claim.queues, most + 1, now, sure=claim.takes_all)
@@ -70,4 +70,4 @@ def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, 
     names.update(line.name for line in found.first[:most])
     rival = found.first[most] if len(found.first) > most else None
     later = [moment for name, moment, _ in found.others if moment < NEVER and name not in names]
-    return Opening(msgspec.structs.replace(claim, queues=sorted(names)), rival, min(later, default=None))
+    return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), rival, min(later, default=None))

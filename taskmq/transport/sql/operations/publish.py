@@ -34,7 +34,7 @@ from taskmq.transport.sql.constants import (
     READY,
 )
 from taskmq.transport.sql.fast_session import Unlocked
-from taskmq.transport.sql.operations.idempotency import holders_of, left_behind, sort_out, wanted_keys
+from taskmq.transport.sql.operations.idempotency import check_batch, expired_keys, holders_of, wanted_keys
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.rows import CountRow, Entrance, NewTask, PlainTask, Position, QueueRow
@@ -279,7 +279,7 @@ def _check(
     if not wanted and not known and len(set(ids)) == len(ids):
         return list(messages), [Receipt(message.id, duplicate=False) for message in messages]
     found = session.find_keys(wanted)
-    batch = sort_out(messages, queue_ids, known, holders_of(found, now), now)
-    session.free_keys(left_behind(found, now))
+    batch = check_batch(messages, queue_ids, known, holders_of(found, now), now)
+    session.free_keys(expired_keys(found, now))
     session.write_keys(batch.keys)
     return batch.accepted, batch.receipts

@@ -21,14 +21,14 @@ from typing import NamedTuple
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.queue_config import check_room
-from taskmq.transport.sql.operations.idempotency import Sorted, holders_of, left_behind, sort_out, wanted_keys
+from taskmq.transport.sql.operations.idempotency import CheckedBatch, check_batch, expired_keys, holders_of, wanted_keys
 from taskmq.transport.sql.operations.publish import add_unlocked, handler_of
 from taskmq.transport.sql.operations.queue_state import known_handlers
 from taskmq.transport.sql.rows import KeyRow, QueueRow
-from taskmq.transport.sql.session import Guest, Session
+from taskmq.transport.sql.session import CallerTransaction, Session
 
 
-class Seen(NamedTuple):
+class CommittedState(NamedTuple):
     """Committed state: the queues by name, the task ids that exist, the holders of the keys, and the time."""
 
     queues: dict[str, QueueRow]
@@ -37,12 +37,12 @@ class Seen(NamedTuple):
     now: int
 
 
-def publish_as_guest(guest: Guest, messages: Sequence[Message]) -> list[Receipt]:
+def publish_in_caller_transaction(guest: CallerTransaction, messages: Sequence[Message]) -> list[Receipt]:
     """Store the messages, all or none."""
-    seen = guest.own.look(lambda session: _look(session, messages))
-    if _lacks(seen, messages):
+    seen = guest.own.look(lambda session: _read_committed(session, messages))
+    if _needs_registration(seen, messages):
         guest.own.write(lambda session: _register(session, messages))
-        seen = guest.own.look(lambda session: _look(session, messages))
+        seen = guest.own.look(lambda session: _read_committed(session, messages))
     bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
     if bounded:
         guest.lock_later(sorted(bounded))
@@ -56,7 +56,7 @@ def publish_as_guest(guest: Guest, messages: Sequence[Message]) -> list[Receipt]
     return batch.receipts
 
 
-def _look(session: Session, messages: Sequence[Message]) -> Seen:
+def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedState:
     assert session.unlocked is not None
     names = {message.queue for message in messages}
     rows, known = session.unlocked.look_at_queues(sorted(names), [message.id for message in messages])
@@ -64,14 +64,14 @@ def _look(session: Session, messages: Sequence[Message]) -> Seen:
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
         session.load_rates([])  # raises before anything is stored if the rates table is missing
     there = [message for message in messages if message.queue in queues]
-    return Seen(queues, known, session.find_keys(wanted_keys(there, _ids(queues))), session.now())
+    return CommittedState(queues, known, session.find_keys(wanted_keys(there, _ids(queues))), session.now())
 
 
 def _ids(queues: dict[str, QueueRow]) -> dict[str, int]:
     return {name: row.queue_id for name, row in queues.items()}
 
 
-def _lacks(seen: Seen, messages: Sequence[Message]) -> bool:
+def _needs_registration(seen: CommittedState, messages: Sequence[Message]) -> bool:
     """Return whether a queue or handler is not registered yet."""
     return any(
         message.queue not in seen.queues
@@ -92,21 +92,21 @@ def _register(session: Session, messages: Sequence[Message]) -> None:
             session.add_handler(row.queue_id, *handler)
 
 
-def _take_keys(guest: Guest, messages: Sequence[Message], seen: Seen) -> Sorted:
+def _take_keys(guest: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> CheckedBatch:
     """Separate new messages from duplicates, and take their keys in the caller's transaction."""
     queue_ids, now = _ids(seen.queues), seen.now
     wanted, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
     holders, taken = holders_of(seen.keys, now), set[tuple[int, str]]()
-    if over := left_behind(seen.keys, now):
+    if over := expired_keys(seen.keys, now):
         guest.own.write(lambda session: session.free_keys(over))
     while True:
-        batch = sort_out(messages, queue_ids, seen.known, holders, now)
+        batch = check_batch(messages, queue_ids, seen.known, holders, now)
         free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in taken]
         if not free or guest.add_keys(free) == len(free):
             return batch
         # Another transaction has taken a key since the read, or this one did in an earlier call.
         rows = guest.find_keys(wanted) + guest.own.look(lambda session: session.find_keys(wanted))
-        guest.free_keys(left_behind(rows, now))
+        guest.free_keys(expired_keys(rows, now))
         found = holders_of(rows, now)
         taken = {at for at, (task_id, _) in found.items() if task_id in own_ids}
         holders |= {at: holder for at, holder in found.items() if at not in taken}

@@ -22,7 +22,7 @@ import msgspec
 
 from taskmq.policy import partition_fairness
 from taskmq.policy.claim import UNPARTITIONED
-from taskmq.policy.limits import LOOK
+from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
@@ -37,7 +37,7 @@ from taskmq.transport.sql.constants import (
     READY,
 )
 from taskmq.transport.sql.operations.limit_state import LimitState
-from taskmq.transport.sql.rows import CountRow, DueTask, Entry, FlowRow, QueueRow, TaskRow
+from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow
 from taskmq.transport.sql.session import Session
 
 _SOME_HEAD: Key = (0, 0, 0, 0)
@@ -91,10 +91,10 @@ class QueueState:
         self.limits = limits
         self._new_handlers: Handlers = {}
         self._counts: dict[tuple[int, int, int], int] = {}
-        self._stopped: list[FlowRow] = []
-        self.by_code: dict[str, FlowRow] = {}
-        self.by_id: dict[int, FlowRow] = {}
-        self.plain = plain = FlowRow(0, UNPARTITIONED)  # no row; one ready list for each handler
+        self._stopped: list[PartitionRow] = []
+        self.by_code: dict[str, PartitionRow] = {}
+        self.by_id: dict[int, PartitionRow] = {}
+        self.plain = plain = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
         plain.tag, plain.live = row.utag, row.ulive
         plain.head = _SOME_HEAD if plain.live else None
         self.promoted = 0
@@ -112,16 +112,16 @@ class QueueState:
         """Load the partitions with these ids."""
         self._keep(self.session.flows_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
 
-    def keep(self, flow: FlowRow) -> FlowRow:
+    def keep(self, flow: PartitionRow) -> PartitionRow:
         """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
         self._keep([flow] if flow.flow_id not in self.by_id else [])
         return self.by_id[flow.flow_id]
 
-    def _keep(self, flows: Sequence[FlowRow]) -> None:
+    def _keep(self, flows: Sequence[PartitionRow]) -> None:
         for flow in flows:
             self.by_id[flow.flow_id] = self.by_code[flow.code] = flow
 
-    def lane(self, lane: int) -> FlowRow:
+    def lane(self, lane: int) -> PartitionRow:
         """Return the loaded partition for a ready-list id."""
         return self.by_id[lane] if lane > 0 else self.plain
 
@@ -159,7 +159,7 @@ class QueueState:
             at = (handler_id, into, priority)
             counts[at] = counts.get(at, 0) + 1
 
-    def lane_of(self, flow: FlowRow, handler_id: int) -> int:
+    def lane_of(self, flow: PartitionRow, handler_id: int) -> int:
         """Return the ready-list id for a task of this handler in this partition."""
         return -handler_id if flow is self.plain else flow.flow_id
 
@@ -170,7 +170,7 @@ class QueueState:
         """Whether the queue has partitions. Without them, no fairness state is maintained."""
         return self.row.flows > 0
 
-    def flow(self, code: str, seq: int) -> FlowRow:
+    def flow(self, code: str, seq: int) -> PartitionRow:
         """Return the partition for a loaded code, creating it with id ``seq`` if necessary.
 
         Once a queue has a partition, its unpartitioned tasks take turns like a partition.
@@ -183,7 +183,7 @@ class QueueState:
                 waiting = self._plain_entered or self.plain_waits()
                 self.plain.live, self.plain.head = int(waiting), _SOME_HEAD if waiting else None
                 self.plain.dirty = True
-            flow = FlowRow(seq, code)
+            flow = PartitionRow(seq, code)
             flow.new = True
             self._keep([flow])
             self.row.flows += 1
@@ -203,7 +203,7 @@ class QueueState:
 
     def enter(
         self,
-        flow: FlowRow,
+        flow: PartitionRow,
         key: Key,
         weight: int | None = None,
         max_running: int | None = None,
@@ -237,14 +237,14 @@ class QueueState:
             for limit in self.session.limits_of([head[2]]).values():
                 self.limits.change(limit).missed(head[3], limit)
 
-    def stand(self, flow: FlowRow, key: Key) -> None:
+    def stand(self, flow: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
         if flow is self.plain and not self.partitioned:
             self._plain_entered = True
         elif flow.head is None or key < flow.head:
             flow.head, flow.dirty = key, True
 
-    def park(self, flow: FlowRow, limit: Limit, key: Key) -> None:
+    def park(self, flow: PartitionRow, limit: Limit, key: Key) -> None:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
         self.limits.park(limit, key, self.lane_of(flow, key[3]), None if self.row.aging_us else flow.weight)
         if flow is not self.plain:
@@ -252,7 +252,7 @@ class QueueState:
             if flow.ordered and (flow.parked is None or key < flow.parked):
                 flow.parked = key
 
-    def unpark(self, flow: FlowRow, limit: Limit, task: TaskRow) -> None:
+    def unpark(self, flow: PartitionRow, limit: Limit, task: TaskRow) -> None:
         """Record that a task is no longer parked. Its row must already be updated."""
         self.limits.unpark(limit, task)
         if flow is not self.plain:
@@ -260,7 +260,7 @@ class QueueState:
             if flow.ordered:
                 flow.parked = self.session.first_parked(flow.flow_id)
 
-    def update_eligibility(self, flow: FlowRow) -> None:
+    def update_eligibility(self, flow: PartitionRow) -> None:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
         if flow is self.plain and not self.partitioned:
             return
@@ -277,7 +277,7 @@ class QueueState:
             self.row.flows -= 1
             self.row.dirty = True
 
-    def reread_heads(self, flows: Sequence[FlowRow]) -> None:
+    def reread_heads(self, flows: Sequence[PartitionRow]) -> None:
         """Reload the heads of partitions whose first task was removed without being claimed."""
         partitions = [flow for flow in flows if flow is not self.plain]
         heads = self.session.heads([flow.flow_id for flow in partitions], 0, 1)
@@ -294,10 +294,10 @@ class QueueState:
         stopped, self._stopped = self._stopped, []
         for flow in stopped:
             if self.row.limited and not flow.live and flow is not self.plain:
-                for handler_id, limit in self.session.limits_in_line(flow.flow_id, LOOK):
+                for handler_id, limit in self.session.limits_in_line(flow.flow_id, MAX_SCANNED):
                     self.limits.change(limit).missed(handler_id, limit)
 
-    def block(self, flow: FlowRow, until: int, seq: int) -> None:
+    def block(self, flow: PartitionRow, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
         if flow.blocked_until is None or flow.blocked_until < until:
             flow.blocked_until, flow.blocked_seq, flow.dirty = until, seq, True
@@ -339,7 +339,7 @@ class QueueState:
                 self._reorder_flow(flow, next(iter(heads.get(flow.flow_id, ())), None))
             session.write_flows(self.row.queue_id, bool(aging_us), flows)
 
-    def _reorder_flow(self, flow: FlowRow, head: Key | None) -> None:
+    def _reorder_flow(self, flow: PartitionRow, head: Key | None) -> None:
         if flow.ordered and flow.live and flow.head and head and flow.head[2] != head[2]:
             self._displaced(flow.head)
         flow.head = None if flow.ordered and flow.n_run else head
@@ -368,12 +368,12 @@ class QueueState:
         self.load_codes([task.code for task in tasks if task.code is not None])
         limits = {task.seq: part(task.limit_key, task.limit_n) for task in tasks if task.limit_key is not None}
         self.limits.load(limits.values())
-        events: list[tuple[int, int, DueTask | FlowRow]] = [(task.due_at, task.seq, task) for task in tasks]
+        events: list[tuple[int, int, DueTask | PartitionRow]] = [(task.due_at, task.seq, task) for task in tasks]
         events += [(flow.blocked_until or 0, flow.blocked_seq or 0, flow) for flow in flows]
         events.sort(key=lambda event: event[:2])
         ready: list[Entry] = []
         for _, seq, what in events[:limit]:
-            if isinstance(what, FlowRow):
+            if isinstance(what, PartitionRow):
                 what.blocked_until, what.blocked_seq, what.dirty = None, None, True
                 self.update_eligibility(what)
             else:

@@ -57,7 +57,7 @@ class Quota:
         """Record ``count`` submitted tasks, or raise QuotaReached if they do not fit."""
         if count:
             if count > self.free(now):
-                raise _refusal(self._allowance, count, now)
+                raise _quota_error(self._allowance, count, now)
             self.take(count, now)
 
 
@@ -77,7 +77,7 @@ def _locked(session: Session, heeded: Collection[str], names: Sequence[str], kin
     return Quota(session, rows, kinds) if rows else None
 
 
-def _refusal(allowance: Allowance, count: int, now: int) -> QuotaReached:
+def _quota_error(allowance: Allowance, count: int, now: int) -> QuotaReached:
     most, rate = allowance.most, allowance.rate
     if most is not None and allowance.current + count > most:
         message = f"the application has {counted(allowance.current, 'task')} waiting and may have {most:,}"

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
-from taskmq.policy.limits import PARK, Parking
+from taskmq.policy.limits import MAX_PARKED, Parking
 from taskmq.policy.order import Key, priority_of
 from taskmq.policy.queue_ranking import Line
 from taskmq.transport.base import Reserve, Reserved
@@ -30,7 +30,7 @@ from taskmq.transport.sql.operations.eligibility import SqlGate
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.queue_config import stored_rate
-from taskmq.transport.sql.rows import ClaimedTask, FlowRow, QueueRow
+from taskmq.transport.sql.rows import ClaimedTask, PartitionRow, QueueRow
 from taskmq.transport.sql.session import Session
 
 Shares = Sequence[tuple[str, int]]
@@ -67,7 +67,7 @@ def reserve(
     for queue_state in queue_states:
         queue_state.look_for_missed()
     for queue_state in queue_states:
-        more |= leases.return_parked(session, queue_state, PARK) >= PARK
+        more |= leases.return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
     parking = Parking()
     limit = params.limit if quota is None else min(params.limit, _free(quota, queue_states, now))
     candidates = [
@@ -176,15 +176,15 @@ def _flow_reader(
     return read
 
 
-def _flows_of(session: Session, queue_id: int, handler: int, offset: int, k: int) -> list[FlowRow]:
+def _flows_of(session: Session, queue_id: int, handler: int, offset: int, k: int) -> list[PartitionRow]:
     return session.flows_in_turn(queue_id, offset, k, handler)
 
 
-def _turn(flow: FlowRow) -> tuple[int, int, int, str]:
+def _turn(flow: PartitionRow) -> tuple[int, int, int, str]:
     return (flow.h1 or 0, flow.tag, 0, flow.code)
 
 
-def _aging_turn(flow: FlowRow) -> tuple[int, int, int, str]:
+def _aging_turn(flow: PartitionRow) -> tuple[int, int, int, str]:
     return (flow.h1 or 0, flow.h2 or 0, flow.hseq or 0, flow.code)
 
 
@@ -205,7 +205,7 @@ def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None
         entries = read(offset, page)
 
 
-def _claim_flow(session: Session, row: FlowRow, gate: SqlGate) -> claim.Flow:
+def _claim_flow(session: Session, row: PartitionRow, gate: SqlGate) -> claim.Flow:
     assert row.head is not None
     keys: list[Key] = [row.head]
     gate.pages.append(keys)
@@ -359,7 +359,7 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
         row.running += candidate.taken
         _count_starts(row, candidate.taken, now)
     for view in _views(candidate):
-        flow: FlowRow = view.ref
+        flow: PartitionRow = view.ref
         if view is not candidate.plain:
             flow.tag, flow.dirty = view.tag, True
             flow.n_run += view.taken
@@ -376,7 +376,7 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
             queue_state.update_eligibility(flow)
 
 
-def _head_behind(session: Session, flow: FlowRow) -> Key | None:
+def _head_behind(session: Session, flow: PartitionRow) -> Key | None:
     return next(iter(session.line(flow.flow_id, 0, 1)), None)
 
 

@@ -20,17 +20,17 @@ from taskmq._utils.ids import number_of, step_id, workflow_of
 from taskmq.policy.workflow import Ledger, Stage, fulfils, next_look
 from taskmq.transport.base import Receipt, Start
 from taskmq.transport.sql.operations.publish import publish
-from taskmq.transport.sql.operations.publish_in_transaction import publish_as_guest
+from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.rows import StageCount, WaitingTask
 from taskmq.transport.sql.session import Session
 
-MOST = 5000
+MAX_OPENED_STEPS = 5000
 """Maximum number of steps that one transaction opens."""
-REMEMBERED = 1000
+MAX_CACHED_STAGES = 1000
 
-_seen: dict[str, Stage] = {}
+_stage_cache: dict[str, Stage] = {}
 """The most recently used stage of each workflow. All members of a group share one stage."""
 
 
@@ -49,7 +49,7 @@ class Opened:
 def start(session: Session, params: Start, quota: Quota | None = None) -> list[Receipt]:
     """Store steps and their new stages."""
     guest, messages = session.guest, params.messages
-    store = partial(publish, session, quota=quota) if guest is None else partial(publish_as_guest, guest)
+    store = partial(publish, session, quota=quota) if guest is None else partial(publish_in_caller_transaction, guest)
     if messages[0].key is not None and messages[1:]:
         if session.shared and guest is None:
             session.lock_queues(sorted({message.queue for message in messages}))
@@ -119,14 +119,14 @@ def _ledger(session: Session, workflow: str, numbers: Sequence[int]) -> Ledger |
     """Lock and return the stages that these steps affect, or None if the workflow has been deleted."""
     firsts = {0}
     for number in numbers:
-        stage = _seen.get(workflow)
+        stage = _stage_cache.get(workflow)
         if stage is None or not stage.first <= number <= stage.last:
             stage = session.stage_of(workflow, number)
             if stage is None:
                 return None
-            if len(_seen) > REMEMBERED:
-                _seen.clear()
-            _seen[workflow] = stage
+            if len(_stage_cache) > MAX_CACHED_STAGES:
+                _stage_cache.clear()
+            _stage_cache[workflow] = stage
         firsts.update((stage.first, *(first for _, first in stage.opens)))
     stages = session.lock_stages(workflow, firsts)
     return Ledger(stages) if len(stages) == len(firsts) else None
@@ -146,7 +146,7 @@ def counts_of(task_ids: Sequence[str]) -> list[StageCount] | None:
         steps.setdefault(workflow_of(task_id), []).append(number_of(task_id))
     counts = []
     for workflow, numbers in sorted(steps.items()):
-        stage, ended = _seen.get(workflow), len(numbers)
+        stage, ended = _stage_cache.get(workflow), len(numbers)
         if stage is None or not stage.first <= min(numbers) <= max(numbers) <= stage.last:
             return None
         if not all(fulfils(when, True) for when, _ in stage.opens):  # a skipped stage may need a review
@@ -193,9 +193,9 @@ def open_left(session: Session, workflow: str, now: int, opened: Opened, *, wake
 
 
 def _open_steps(session: Session, workflow: str, first: int, last: int, now: int, opened: Opened) -> None:
-    tasks = session.waiting_steps(step_id(workflow, first), step_id(workflow, last), MOST)
+    tasks = session.waiting_steps(step_id(workflow, first), step_id(workflow, last), MAX_OPENED_STEPS)
     _open(session, tasks, now, opened)
-    if len(tasks) == MOST and number_of(tasks[-1].id) < last:
+    if len(tasks) == MAX_OPENED_STEPS and number_of(tasks[-1].id) < last:
         session.leave_to_open(workflow, number_of(tasks[-1].id) + 1, last)
         session.look_at_workflow(workflow, now)
         opened.more.add(workflow)

@@ -12,28 +12,28 @@ from psycopg.types.numeric import Int8Dumper
 from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding
-from taskmq.transport.reconnect import SILENT
+from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.server_probe import is_silent
 from taskmq.transport.sql.networked.engine import ServerEngine
-from taskmq.transport.sql.networked.timeouts import HEARD, Lookout
+from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector
 from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, own_beside
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
     READ_ONLY,
+    is_retryable,
     lost,
     map_errors,
-    may_run_again,
     refused,
     translate,
-    translate_for_guest,
+    translate_for_caller,
 )
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
-from taskmq.transport.sql.postgresql.shortlist import PgCrowd
-from taskmq.transport.sql.postgresql.user_transaction import GuestSession, within
+from taskmq.transport.sql.postgresql.shortlist import PgRanker
+from taskmq.transport.sql.postgresql.user_transaction import CallerSession, within
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
@@ -41,7 +41,7 @@ from taskmq.transport.sql.transport import SqlTransport
 T = TypeVar("T")
 K = TypeVar("K", bound=psycopg.Connection[Any])
 
-LISTENED, POLLED = 1.0, 0.05
+POLL_INTERVAL_WHEN_LISTENING, POLL_INTERVAL = 1.0, 0.05
 """An idle worker's poll interval in seconds, with and without a working LISTEN connection."""
 VERSION = """
 SELECT max(version), (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
@@ -70,7 +70,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
                 f"set_config('{name}', '{value}', true)" for name, value in {**PLANS, **settings.limits()}.items()
             )
             self._begin.append(f"SELECT {values}")
-        self._lookout: Lookout | None = None
+        self._lookout: FailoverDetector | None = None
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
         super().__init__(settings.where, namespace, settings.pool, settings.patience, settings.answer, clock)
@@ -90,13 +90,13 @@ class PgEngine(ServerEngine[PipelineConnection]):
         if self.settings.several and address:
             connection.exchanger.gone = lambda _: self._gone((host, port), (address, port))
         elif address:  # probe by name, which may resolve elsewhere after a failover
-            self._lookout = self._lookout or Lookout(partial(is_silent, (host, port), HEARD))
+            self._lookout = self._lookout or FailoverDetector(partial(is_silent, (host, port), PROBE_TIMEOUT))
             connection.exchanger.gone = self._lookout.gone
         return connection
 
     def _gone(self, host: tuple[str, int], address: tuple[str, int]) -> bool:
         """Return whether a host is unresponsive. If so, new connections try the other hosts first."""
-        gone = is_silent(address, HEARD)
+        gone = is_silent(address, PROBE_TIMEOUT)
         if gone:
             self.settings.leave(*host)
         return gone
@@ -132,7 +132,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return isinstance(error, psycopg.Error) and (lost(error) or error.sqlstate == READ_ONLY)
 
     def _may_run_again(self, error: Exception) -> bool:
-        return isinstance(error, psycopg.Error) and may_run_again(error)
+        return isinstance(error, psycopg.Error) and is_retryable(error)
 
     def _translate(self, error: Exception) -> TaskMQError:
         assert isinstance(error, psycopg.Error)
@@ -162,11 +162,15 @@ class PgEngine(ServerEngine[PipelineConnection]):
         with self._writers.connection() as connection:  # a write has just finished, so a connection exists
             connection.exchanger.run([Sent("SELECT pg_notify(%s, %s)", (name, payload))])
 
-    def _new_crowd(self, namespace: str) -> PgCrowd:
-        return PgCrowd(namespace)
+    def _new_crowd(self, namespace: str) -> PgRanker:
+        return PgRanker(namespace)
 
     def _pause(self) -> float:
-        return LISTENED if self._listener is not None and self._listener.hears(self._channel) else POLLED
+        return (
+            POLL_INTERVAL_WHEN_LISTENING
+            if self._listener is not None and self._listener.hears(self._channel)
+            else POLL_INTERVAL
+        )
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake this process's waiters now, and notify other processes shortly."""
@@ -190,8 +194,8 @@ class PgEngine(ServerEngine[PipelineConnection]):
         user = driver_connection(connection, psycopg.Connection, "a psycopg.Connection", "psycopg")
         if user.autocommit and user.info.transaction_status == _IDLE:
             raise no_transaction("use connection.transaction()")
-        with map_errors(translate_for_guest), within(user, self._schema, self.settings.where) as cursor:
-            session = GuestSession(cursor, self.namespace, own_beside(user, self))
+        with map_errors(translate_for_caller), within(user, self._schema, self.settings.where) as cursor:
+            session = CallerSession(cursor, self.namespace, own_beside(user, self))
             session.keep_queues(queues)
             result = work(session)
             if self._notifier is not None:
@@ -208,7 +212,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
 def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, str] | None = None) -> K:
     """Open an autocommit connection for the URL, with ``options`` as session settings."""
-    silence = {"tcp_user_timeout": round(min(settings.answer, SILENT) * 1000)}
+    silence = {"tcp_user_timeout": round(min(settings.answer, DEAD_HOST_TIMEOUT) * 1000)}
     parameters: dict[str, Any] = {"application_name": "taskmq", **ALIVE, **silence, **settings.parameters}
     parameters["client_encoding"] = "UTF8"
     if options:

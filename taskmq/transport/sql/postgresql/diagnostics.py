@@ -25,7 +25,7 @@ FROM pg_stat_activity WHERE coalesce(backend_xmin, backend_xid) IS NOT NULL AND 
   AND datname=current_database() AND xact_start<now()-make_interval(secs => {OLD_TRANSACTION})
 ORDER BY xact_start LIMIT 1
 """
-HOARDING = """
+BLOATED = """
 SELECT relname, n_dead_tup FROM pg_stat_user_tables WHERE relid IN (
   to_regclass('taskmq_tasks'), to_regclass('taskmq_flows'), to_regclass('taskmq_queues'))
   AND n_dead_tup>100000 AND n_dead_tup>n_live_tup ORDER BY n_dead_tup DESC LIMIT 1
@@ -155,7 +155,7 @@ def vacuum(connection: Connection) -> Iterator[Finding]:
             text=f"autovacuum is off for {', '.join(off)}: claims get slower with every task that was ever done",
             fix="set autovacuum=on, and RESET (autovacuum_enabled) on the tables",
         )
-    row = connection.execute(HOARDING).fetchone()
+    row = connection.execute(BLOATED).fetchone()
     if row:
         yield Finding(
             check="autovacuum",

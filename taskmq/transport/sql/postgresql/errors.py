@@ -8,14 +8,14 @@ from contextlib import contextmanager
 import psycopg
 
 from taskmq.errors import ConfigError, InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import Mendable, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
 
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure and deadlock. The transaction was rolled back and can be retried."""
 READ_ONLY = "25006"
 _LOCKED = "55P03"
 """A lock timeout."""
-MET = ("ix_taskmq_tasks_id", "taskmq_keys_pkey")
+RETRYABLE_CONSTRAINTS = ("ix_taskmq_tasks_id", "taskmq_keys_pkey")
 """Unique indexes whose violation can be retried.
 
 They are violated when a task is resent while its first insert is in progress, or when a caller's transaction has just
@@ -30,10 +30,10 @@ _CANNOT_GROW = "could not extend file"
 _WAITED = frozenset({_LOCKED, "57014"})
 
 
-def may_run_again(error: psycopg.Error) -> bool:
+def is_retryable(error: psycopg.Error) -> bool:
     """Return whether the transaction was aborted by a conflict and can be retried."""
     if error.sqlstate == "23505":
-        return error.diag.constraint_name in MET
+        return error.diag.constraint_name in RETRYABLE_CONSTRAINTS
     return error.sqlstate in CONFLICTS or error.sqlstate == _LOCKED
 
 
@@ -53,9 +53,9 @@ def map_errors(say: Callable[[psycopg.Error], TaskMQError] | None = None) -> Ite
         raise (say or translate)(error) from error
 
 
-def translate_for_guest(error: psycopg.Error) -> TaskMQError:
+def translate_for_caller(error: psycopg.Error) -> TaskMQError:
     """Like ``translate``, for an error in the caller's transaction, which the store cannot retry."""
-    detail = _said(error)
+    detail = _server_message(error)
     if error.sqlstate == "25P02":
         return TransportError(
             "a statement of your transaction has failed before, so the server rejects further statements: "
@@ -73,21 +73,23 @@ def translate_for_guest(error: psycopg.Error) -> TaskMQError:
 def translate(error: psycopg.Error) -> TaskMQError:
     """Return the taskmq error for a driver error."""
     state = error.sqlstate or ""
-    detail = _said(error)
+    detail = _server_message(error)
     if state == "42501":
         return TransportError(f"the database user may not do this: {detail}; taskmq doctor says what to grant")
     if state == "42P01":  # a schema is invisible to users without USAGE
-        return Mendable(
+        return RecoverableConfigError(
             f"the database has no taskmq schema ({detail}): run taskmq migrate up, "
             "or if that was done, GRANT USAGE ON SCHEMA to this user"
         )
     if state == "3F000":
-        return Mendable(
+        return RecoverableConfigError(
             f"the search_path names no schema that this user may use ({detail}): "
             "CREATE SCHEMA, or GRANT USAGE, CREATE ON SCHEMA to this user"
         )
     if state == "42703":
-        return Mendable(f"the database has another taskmq version's schema ({detail}): run taskmq migrate up")
+        return RecoverableConfigError(
+            f"the database has another taskmq version's schema ({detail}): run taskmq migrate up"
+        )
     if state in (READ_ONLY, "25P02"):
         return TransportError(
             "the server is read-only: it is a replica, or default_transaction_read_only is on; "
@@ -110,21 +112,25 @@ def translate(error: psycopg.Error) -> TaskMQError:
 
 def refused(error: psycopg.Error, where: str) -> TaskMQError:
     """Return the taskmq error for a failed connection attempt. ``where`` describes the server without secrets."""
-    detail = _said(error)
+    detail = _server_message(error)
     low = detail.lower()
     if "password authentication failed" in low or "no password supplied" in low or "pg_hba.conf" in low:
-        return Mendable(f"{where}: the server refuses this user: {detail}; check user, password and pg_hba.conf")
+        return RecoverableConfigError(
+            f"{where}: the server refuses this user: {detail}; check user, password and pg_hba.conf"
+        )
     if "certificate" in low:
         hint = "sslmode=verify-ca skips the host name check" if "host name" in low else "sslrootcert=FILE names its CA"
-        return Mendable(f"{where}: no connection with TLS: {detail}; {hint}")
+        return RecoverableConfigError(f"{where}: no connection with TLS: {detail}; {hint}")
     if "does not support ssl" in low:
-        return Mendable(f"{where}: no connection with TLS: {detail}; set ssl=on at the server, or change sslmode")
+        return RecoverableConfigError(
+            f"{where}: no connection with TLS: {detail}; set ssl=on at the server, or change sslmode"
+        )
     if "role" in low and "does not exist" in low:
-        return Mendable(f"{where}: {detail}; create it, or name another user in the URL")
+        return RecoverableConfigError(f"{where}: {detail}; create it, or name another user in the URL")
     if "database" in low and "does not exist" in low:
-        return Mendable(f"{where}: {detail}; create it: createdb, then taskmq migrate up")
+        return RecoverableConfigError(f"{where}: {detail}; create it: createdb, then taskmq migrate up")
     if "permission denied for database" in low:
-        return Mendable(f"{where}: {detail}; grant CONNECT to the user")
+        return RecoverableConfigError(f"{where}: {detail}; grant CONNECT to the user")
     if "unsupported startup parameter" in low or "command-line options" in low:  # pgbouncer, Amazon's RDS Proxy
         return ConfigError(f"{where}: {detail}; a pooler is in between: add ?prepared=off to the URL")
     if "invalid connection option" in low or "bad value" in low or ("invalid" in low and "value" in low):
@@ -132,7 +138,7 @@ def refused(error: psycopg.Error, where: str) -> TaskMQError:
     return ServerAway(f"{where}: no connection: {detail}")
 
 
-def _said(error: psycopg.Error) -> str:
+def _server_message(error: psycopg.Error) -> str:
     """Return the server's message on one line."""
     text = error.diag.message_primary or str(error) or type(error).__name__
     return " ".join(text.split())

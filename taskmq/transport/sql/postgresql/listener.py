@@ -23,15 +23,15 @@ from hashlib import blake2b
 import psycopg
 
 from taskmq.errors import TaskMQError
-from taskmq.transport.sql.networked.wakeup import Bells
+from taskmq.transport.sql.networked.wakeup import Waiters
 from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, Sent
 
-QUIET, LONG_QUIET = 0.025, 0.25
+NOTIFY_INTERVAL, FINISHED_NOTIFY_INTERVAL = 0.025, 0.25
 """Minimum seconds between a process's notifications, and before one that only reports finished tasks."""
 ENDED = "!"
 """The payload that only reports finished tasks. It is not a valid queue name."""
 FIRST_RETRY, LAST_RETRY = 0.1, 2.0
-LONGEST = 7000
+MAX_PAYLOAD = 7000
 """Maximum payload size in bytes. The server's limit is 8000."""
 
 
@@ -46,20 +46,20 @@ class Listener:
     def __init__(self, connect: Callable[[], PipelineConnection]) -> None:
         self.token = uuid.uuid4().hex[:12]
         self._connect = connect
-        self._bells: dict[str, Bells] = {}
+        self._bells: dict[str, Waiters] = {}
         """The waiters for each channel."""
         self._heard: set[str] = set()
         """The channels that are currently being listened to."""
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
         self._closed = False
-        self._ear, self._mouth = -1, -1
+        self._wake_read_fd, self._wake_write_fd = -1, -1
 
     def hears(self, name: str) -> bool:
         """Return whether this channel's notifications are currently being received."""
         return name in self._heard
 
-    def listen(self, name: str, bells: Bells) -> None:
+    def listen(self, name: str, bells: Waiters) -> None:
         """Start listening to this channel, unless already listening."""
         if name in self._bells:
             return
@@ -68,28 +68,28 @@ class Listener:
                 return
             self._bells[name] = bells
             if self._thread is None:
-                self._ear, self._mouth = os.pipe()
+                self._wake_read_fd, self._wake_write_fd = os.pipe()
                 self._thread = threading.Thread(target=self._run, name="taskmq-listen", daemon=True)
                 self._thread.start()
             else:
-                os.write(self._mouth, b".")
+                os.write(self._wake_write_fd, b".")
 
     def _run(self) -> None:
         pause = FIRST_RETRY
         while not self._closed:
             with suppress(psycopg.Error, TaskMQError, OSError), self._connect() as connection:
-                self._tune(connection)
+                self._subscribe(connection)
                 pause = FIRST_RETRY
-                self._hear(connection)
+                self._dispatch(connection)
             self._heard.clear()
             if not self._closed:
                 poller = select.poll()  # select.select fails for descriptors above 1023
-                poller.register(self._ear, select.POLLIN)
+                poller.register(self._wake_read_fd, select.POLLIN)
                 if poller.poll(pause * 1000):
-                    os.read(self._ear, 4096)
+                    os.read(self._wake_read_fd, 4096)
                 pause = min(LAST_RETRY, 2 * pause)
 
-    def _tune(self, connection: PipelineConnection) -> None:
+    def _subscribe(self, connection: PipelineConnection) -> None:
         """Run LISTEN for newly added channels."""
         with self._mutex:
             new = self._bells.keys() - self._heard
@@ -98,19 +98,19 @@ class Listener:
             self._heard.add(name)
             self._bells[name].ring()  # notifications sent before LISTEN were missed
 
-    def _hear(self, connection: PipelineConnection) -> None:
+    def _dispatch(self, connection: PipelineConnection) -> None:
         """Dispatch notifications until the listener is closed or the connection is lost."""
         pgconn = connection.pgconn
         poller = select.poll()
         poller.register(pgconn.socket, select.POLLIN)
-        poller.register(self._ear, select.POLLIN)
+        poller.register(self._wake_read_fd, select.POLLIN)
         while not self._closed:
             events = poller.poll(connection.exchanger.limit * 1000)
             if not events:
                 connection.exchanger.run([Sent("SELECT 1", ())])  # check that the idle connection is alive
-            elif any(fd == self._ear for fd, _ in events):
-                os.read(self._ear, 4096)
-                self._tune(connection)
+            elif any(fd == self._wake_read_fd for fd, _ in events):
+                os.read(self._wake_read_fd, 4096)
+                self._subscribe(connection)
             pgconn.consume_input()
             notified: dict[str, set[str] | None] = {}
             while notice := pgconn.notifies():
@@ -131,10 +131,10 @@ class Listener:
                 return
             self._closed = True
         if self._thread is not None:
-            os.write(self._mouth, b".")
+            os.write(self._wake_write_fd, b".")
             self._thread.join(5.0)
-            os.close(self._ear)
-            os.close(self._mouth)
+            os.close(self._wake_read_fd)
+            os.close(self._wake_write_fd)
 
 
 class Notifier:
@@ -154,26 +154,26 @@ class Notifier:
         with self._mutex:
             self._news = None if queues is None or self._news is None else self._news | set(queues)
             payload = self._due()
-        self._speak(payload)
+        self._publish(payload)
 
     def tell_ended(self) -> None:
         """Announce that tasks have finished, unless a notification was sent recently. Watchers also poll."""
         with self._mutex:
-            if self._last + LONG_QUIET > time.monotonic():
+            if self._last + FINISHED_NOTIFY_INTERVAL > time.monotonic():
                 return
             self._last = time.monotonic()
-        self._speak(f"{self._token} {ENDED}")
+        self._publish(f"{self._token} {ENDED}")
 
     def notice(self, queues: Sequence[str]) -> tuple[str, str]:
         """Return channel and payload for a notification that the caller sends and this process also receives."""
         names = ",".join(queues)
-        return self._name, f"- {names if len(names) < LONGEST else ''}"
+        return self._name, f"- {names if len(names) < MAX_PAYLOAD else ''}"
 
     def _due(self) -> str | None:
         """Return the payload to send now, or start a timer if it is too early. The caller holds the mutex."""
         if self._news == set():
             return None
-        wait = self._last + QUIET - time.monotonic()
+        wait = self._last + NOTIFY_INTERVAL - time.monotonic()
         if wait <= 0:
             return self._take()
         if self._timer is None:
@@ -185,15 +185,15 @@ class Notifier:
     def _take(self) -> str:
         names = "" if self._news is None else ",".join(sorted(self._news))
         self._news, self._last = set(), time.monotonic()
-        return f"{self._token} {names if len(names) < LONGEST else ''}"
+        return f"{self._token} {names if len(names) < MAX_PAYLOAD else ''}"
 
     def _flush(self) -> None:
         with self._mutex:
             self._timer = None
             payload = self._due()
-        self._speak(payload)
+        self._publish(payload)
 
-    def _speak(self, payload: str | None) -> None:
+    def _publish(self, payload: str | None) -> None:
         if payload is not None:
             with suppress(psycopg.Error, TaskMQError):  # waiters also poll
                 self._send(self._name, payload)
@@ -205,4 +205,4 @@ class Notifier:
             payload = None if self._news == set() else self._take()
         if timer is not None:
             timer.cancel()
-        self._speak(payload)
+        self._publish(payload)

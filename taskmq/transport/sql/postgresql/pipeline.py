@@ -23,12 +23,12 @@ from psycopg import pq
 from psycopg.adapt import Transformer
 from psycopg.errors import error_from_result
 
-from taskmq.transport.sql.networked.timeouts import ANSWER, HUSH
+from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, READ_TIMEOUT
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 Rows = list[tuple[Any, ...]]
 
-MOST = 400
+MAX_PREPARED = 400
 """Maximum number of prepared statements on a connection."""
 
 _Prepared = tuple[bytes, tuple[int, ...]]
@@ -108,19 +108,19 @@ class Exchanger:
 
     def __init__(self, connection: PipelineConnection, prepared: bool) -> None:
         self._connection = connection
-        self._line = connection.pgconn
+        self._pgconn = connection.pgconn
         self._prepared = prepared
         self._names: dict[_Prepared, bytes] = {}
         self._fresh: dict[_Prepared, bytes] = {}
         """The statements whose preparation has been sent but not confirmed."""
         self._made = 0
-        self.limit = ANSWER
+        self.limit = READ_TIMEOUT
         """The read timeout in seconds."""
         self.gone: Callable[[float], bool] | None = None
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self._loader = Transformer(connection)
         self._news = select.poll()
-        self._news.register(self._line.socket, select.POLLIN)
+        self._news.register(self._pgconn.socket, select.POLLIN)
 
     def run(self, statements: Sequence[Sent]) -> None:
         """Send the statements and read their results. Raise the first error, if any.
@@ -132,10 +132,10 @@ class Exchanger:
         self._probe()
         clean = False
         try:
-            self._line.enter_pipeline_mode()
+            self._pgconn.enter_pipeline_mode()
             error = self._receive(self._send(statements))
-            if self._line.status == pq.ConnStatus.OK:
-                self._line.exit_pipeline_mode()
+            if self._pgconn.status == pq.ConnStatus.OK:
+                self._pgconn.exit_pipeline_mode()
                 clean = True
         finally:
             if not clean:
@@ -145,7 +145,7 @@ class Exchanger:
 
     def _probe(self) -> None:
         """Raise NotSent if the connection is already lost. After sending COMMIT, the outcome would be unknown."""
-        pgconn = self._line
+        pgconn = self._pgconn
         if pgconn.status != pq.ConnStatus.OK:
             raise NotSent("the connection is closed")
         try:
@@ -157,7 +157,7 @@ class Exchanger:
 
     def _send(self, statements: Sequence[Sent]) -> list[_Expected]:
         """Queue the statements and a sync, and return the expected results in order."""
-        pgconn, names = self._line, self._names
+        pgconn, names = self._pgconn, self._names
         expected: list[_Expected] = []
         fresh: dict[_Prepared, bytes] = {}
         for sent in statements:
@@ -169,7 +169,7 @@ class Exchanger:
             texts = [value for _, value in bound]
             key = (text, types)
             name = names.get(key) or fresh.get(key)
-            if name is None and self._prepared and self._made < MOST:
+            if name is None and self._prepared and self._made < MAX_PREPARED:
                 self._made += 1
                 name = fresh[key] = b"taskmq_%d" % self._made
                 pgconn.send_prepare(name, text, types)
@@ -207,13 +207,13 @@ class Exchanger:
                     sent.rows = self._loader.load_rows(0, result.ntuples, tuple)
                 else:
                     sent.rows = []
-        if error is None or self._line.status == pq.ConnStatus.OK:
+        if error is None or self._pgconn.status == pq.ConnStatus.OK:
             self._next()  # the result of the sync
         return error
 
     def _flush(self) -> None:
         """Write all buffered data. The server may accept more only after its responses have been read."""
-        pgconn = self._line
+        pgconn = self._pgconn
         if pgconn.flush() == 0:
             return
         wait = select.poll()
@@ -228,7 +228,7 @@ class Exchanger:
         began, passed = monotonic(), 0.0
         while passed < self.limit:
             remaining = self.limit - passed
-            if events := poller.poll(1000 * (remaining if self.gone is None else min(remaining, HUSH))):
+            if events := poller.poll(1000 * (remaining if self.gone is None else min(remaining, PROBE_INTERVAL))):
                 return events
             passed = monotonic() - began
             if passed < self.limit and self.gone is not None and self.gone(began):
@@ -237,7 +237,7 @@ class Exchanger:
 
     def _next(self) -> Any:
         """Return the next result, skipping the empty one that separates statements."""
-        pgconn = self._line
+        pgconn = self._pgconn
         while True:
             while pgconn.is_busy():
                 self._await(self._news)

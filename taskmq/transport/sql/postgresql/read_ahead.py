@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 
 from taskmq.policy.order import Key
-from taskmq.transport.sql.rows import FlowRow, QueueRow
+from taskmq.transport.sql.rows import PartitionRow, QueueRow
 
 
-class Ahead:
+class ReadAhead:
     """The first ``look`` keys of some ready lists and partitions of some queues, valid until they change.
 
     Lookups return None on a cache miss.
@@ -56,12 +56,12 @@ class Ahead:
         keys = self._lines.get(lane)
         return None if keys is None or not self._knows(len(keys), offset, limit) else keys[offset : offset + limit]
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int) -> list[FlowRow] | None:
+    def flows_in_turn(self, queue_id: int, offset: int, limit: int) -> list[PartitionRow] | None:
         """Return new row objects for a queue's partitions, if they are cached."""
         flows = self._flows.get(queue_id)
         if flows is None or not self._knows(len(flows), offset, limit):
             return None
-        return [FlowRow(*row) for row in flows[offset : offset + limit]]
+        return [PartitionRow(*row) for row in flows[offset : offset + limit]]
 
     def _knows(self, known: int, offset: int, limit: int) -> bool:
         return known < self._look or offset + limit <= known

@@ -41,29 +41,29 @@ from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
-from taskmq.transport.sql.postgresql.read_ahead import Ahead
+from taskmq.transport.sql.postgresql.read_ahead import ReadAhead
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
     DueTask,
     Ending,
     Entry,
-    FlowRow,
     KeyRow,
     NewTask,
     ParkedRow,
+    PartitionRow,
     QueueRow,
     RateRow,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
-    flow_values,
+    partition_values,
 )
-from taskmq.transport.sql.session import Guest
+from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.shared import Rare
+from taskmq.transport.sql.statements.shared import SharedStatements
 
 SLOTS = 16
 """Number of rows over which the deltas of one count are spread."""
@@ -81,7 +81,7 @@ def key_columns(rows: Sequence[KeyRow]) -> Parameters:
     return (integers(queues), list(keys), list(tasks), list(digests), integers(ends))
 
 
-class PgSession(PlainStatements, ServerTime, Rare):
+class PgSession(PlainStatements, ServerTime, SharedStatements):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -103,13 +103,13 @@ class PgSession(PlainStatements, ServerTime, Rare):
         """Whether COMMIT may have reached the server."""
         self._connection = connection
         self._pending = [Sent(statement, ()) for statement in begin]
-        self._ahead = Ahead()
-        self._foreseen: tuple[list[int], Sent] | None = None
+        self._ahead = ReadAhead()
+        self._prefetched: tuple[list[int], Sent] | None = None
         """The tasks that were prefetched with the lock."""
         self._limits_locked = False
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
-        self.guest: Guest | None = None
+        self.guest: CallerTransaction | None = None
         self.fast: FastSession | None = self
         self.slots = range(SLOTS)
         """The slots for count deltas."""
@@ -192,7 +192,7 @@ class PgSession(PlainStatements, ServerTime, Rare):
             )
         tasks = self._later(statements.BY_SEQ_LOCKED, (integers(seqs), self.namespace)) if seqs else None
         self.send()
-        self._foreseen = None if tasks is None else (list(seqs), tasks)
+        self._prefetched = None if tasks is None else (list(seqs), tasks)
         rows = [QueueRow(*row) for row in found.rows]
         self._read_clock(rows)
         if look:
@@ -249,31 +249,31 @@ class PgSession(PlainStatements, ServerTime, Rare):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
+    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_BY_CODE, (list(codes), queue_id)) if codes else []
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[FlowRow]:
+    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_BY_ID, (integers(flow_ids),)) if flow_ids else []
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[FlowRow]:
+    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
         if handler is not None:
             return self._flows(statements.FLOWS_OF_HANDLER, (handler, limit, offset))
         known = self._ahead.flows_in_turn(queue_id, offset, limit)
         return self._flows(statements.FLOWS_IN_TURN, (queue_id, limit, offset)) if known is None else known
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[FlowRow]:
+    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_DUE, (queue_id, now, limit))
 
-    def _flows(self, statement: str, parameters: Parameters) -> list[FlowRow]:
-        return [FlowRow(*row) for row in self._rows(statement, parameters)]
+    def _flows(self, statement: str, parameters: Parameters) -> list[PartitionRow]:
+        return [PartitionRow(*row) for row in self._rows(statement, parameters)]
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[FlowRow]) -> None:
+    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
         if not flows:
             return
         self._ahead.forget_flows()
         gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
-        old = [flow_values(flow, queue_id, aging) for flow in flows if not flow.new and not flow.gone]
-        new = [flow_values(flow, queue_id, aging) for flow in flows if flow.new and not flow.gone]
+        old = [partition_values(flow, queue_id, aging) for flow in flows if not flow.new and not flow.gone]
+        new = [partition_values(flow, queue_id, aging) for flow in flows if flow.new and not flow.gone]
         if gone:  # delete first, because a partition may have been recreated with the same code
             self._later(statements.DELETE_FLOWS, (integers(gone),))
         if old:
@@ -345,7 +345,7 @@ class PgSession(PlainStatements, ServerTime, Rare):
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
-        prefetched, self._foreseen = self._foreseen, None
+        prefetched, self._prefetched = self._prefetched, None
         if lock and prefetched is not None and prefetched[0] == seqs:
             return [TaskRow(*row) for row in prefetched[1].rows]
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ

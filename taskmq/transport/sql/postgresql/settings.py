@@ -10,12 +10,18 @@ from psycopg.conninfo import conninfo_to_dict
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport import reconnect
-from taskmq.transport.server_probe import POSTGRESQL, Door
-from taskmq.transport.sql.networked.timeouts import ANSWER, CONNECT, OPTIONS, stands_still, waits
+from taskmq.transport.server_probe import POSTGRESQL, ServerProbe
+from taskmq.transport.sql.networked.timeouts import (
+    CONNECT_TIMEOUT,
+    OPTIONS,
+    READ_TIMEOUT,
+    idle_transaction_timeout,
+    lock_timeout_seconds,
+)
 
 POOL = 4
 """The default number of write connections. Lease renewals, reads and the listener use additional ones."""
-PATIENCE = 30.0
+POOL_TIMEOUT = 30.0
 
 PLANS = {
     "jit": "off",
@@ -36,17 +42,17 @@ statement has one correct plan, nested loops over index ranges in index order, a
 alternatives. JIT compilation would add 10 to 150 ms to each claim.
 """
 ALIVE = {
-    "connect_timeout": CONNECT,
-    "keepalives_idle": reconnect.ALIVE["TCP_KEEPIDLE"],
-    "keepalives_interval": reconnect.ALIVE["TCP_KEEPINTVL"],
-    "keepalives_count": reconnect.ALIVE["TCP_KEEPCNT"],
+    "connect_timeout": CONNECT_TIMEOUT,
+    "keepalives_idle": reconnect.KEEPALIVE_OPTIONS["TCP_KEEPIDLE"],
+    "keepalives_interval": reconnect.KEEPALIVE_OPTIONS["TCP_KEEPINTVL"],
+    "keepalives_count": reconnect.KEEPALIVE_OPTIONS["TCP_KEEPCNT"],
 }
 """Default libpq parameters. Keepalives stop firewalls from dropping idle connections."""
-SOON = 5.0
+FAILOVER_READ_TIMEOUT = 5.0
 """The default read timeout in seconds if the URL lists several hosts, to speed up failover."""
-TAKEN_OVER = {"target_session_attrs": "read-write", "connect_timeout": 2}
+FAILOVER_PARAMETERS = {"target_session_attrs": "read-write", "connect_timeout": 2}
 """Default libpq parameters for several hosts: select the primary, and skip a dead host quickly."""
-_OURS = ("prepared", "pool", "timeout", "read_timeout", "listen")
+_OWN_OPTIONS = ("prepared", "pool", "timeout", "read_timeout", "listen")
 _CREDENTIALS = ("user", "password", "sslpassword", "oauth_client_secret")
 
 
@@ -61,14 +67,14 @@ class Settings:
         shown = without_secrets(url)
         parts = urlsplit(url)
         options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
-        own = {name: value for name, value in options if name in _OURS}
+        own = {name: value for name, value in options if name in _OWN_OPTIONS}
         # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
         userinfo = {"user": parts.username, "password": parts.password}
         credentials = {name: unquote(value) for name, value in userinfo.items() if value}
         credentials |= {name: value for name, value in options if name in _CREDENTIALS}
         if any("\0" in value for value in credentials.values()):
             raise ConfigError(f"{shown!r}: the user or password contains %00; write a literal % as %25")
-        rest = [(name, value) for name, value in options if name not in (*_OURS, *_CREDENTIALS)]
+        rest = [(name, value) for name, value in options if name not in (*_OWN_OPTIONS, *_CREDENTIALS)]
         hosts = parts.netloc.rpartition("@")[2]
         conninfo = f"postgresql://{hosts}{parts.path}?{urlencode(rest, quote_via=quote)}"
         self.prepared = _switch(shown, "prepared", own.get("prepared", "on"))
@@ -76,17 +82,21 @@ class Settings:
         self.several = "," in hosts or "," in dict(rest).get("host", "")
         try:
             self.pool = int(own.get("pool", POOL))
-            self.patience = float(own.get("timeout", PATIENCE))
-            self.answer = float(own.get("read_timeout", SOON if self.several else ANSWER))
+            self.patience = float(own.get("timeout", POOL_TIMEOUT))
+            self.answer = float(own.get("read_timeout", FAILOVER_READ_TIMEOUT if self.several else READ_TIMEOUT))
         except ValueError:
             self.pool, self.patience, self.answer = 0, 0.0, 0.0
         if not 1 <= self.pool <= 1000 or not 0 < self.patience < 1e6 or not 0 < self.answer < 1e6:
             raise ConfigError(f"{shown!r}: {OPTIONS}")
         try:
-            self.parameters = {**(TAKEN_OVER if self.several else {}), **conninfo_to_dict(conninfo), **credentials}
+            self.parameters = {
+                **(FAILOVER_PARAMETERS if self.several else {}),
+                **conninfo_to_dict(conninfo),
+                **credentials,
+            }
         except ProgrammingError as error:
             detail = " ".join(str(error).split())
-            raise ConfigError(f"{shown!r}: {detail}; ours are {', '.join(_OURS)}") from error
+            raise ConfigError(f"{shown!r}: {detail}; ours are {', '.join(_OWN_OPTIONS)}") from error
         host, port = str(self.parameters.get("host") or ""), str(self.parameters.get("port") or "")
         if not all(port.isdigit() and 0 < int(port) < 65536 for port in filter(None, port.split(","))):
             raise ConfigError(f"{shown!r}: port {port} is not a number from 1 to 65535")
@@ -96,7 +106,7 @@ class Settings:
         if port and not host.startswith("/"):
             self.where += f":{port}"
         self._places = _places(host.split(","), port.split(","))
-        self.door = Door(
+        self.door = ServerProbe(
             self.where, POSTGRESQL, [place for place in self._places if not place[0].startswith(("/", "@"))]
         )
 
@@ -116,7 +126,7 @@ class Settings:
 
     def limits(self) -> dict[str, str]:
         """Return session timeouts that stop a suspended process from holding queue locks indefinitely."""
-        idle, wait = stands_still(self.answer), waits(self.answer)
+        idle, wait = idle_transaction_timeout(self.answer), lock_timeout_seconds(self.answer)
         return {"idle_in_transaction_session_timeout": f"{idle}s", "lock_timeout": f"{wait}s"}
 
 

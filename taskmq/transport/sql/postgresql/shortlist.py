@@ -16,11 +16,11 @@ from weakref import WeakKeyDictionary
 
 from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.constants import BLOCK_END, MOMENT, RUNNING, SHORTLIST_INDEXES, URGENT
-from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistedCrowd
+from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.statements.fragments import exists
-from taskmq.transport.sql.statements.queue_ranking import Ask, Numbers
-from taskmq.transport.sql.statements.shortlist import BETWEEN, QUEUE, STRANGER, Statements
+from taskmq.transport.sql.statements.queue_ranking import Ask, SubscriptionIds
+from taskmq.transport.sql.statements.shortlist import BETWEEN, NOT_SUBSCRIBED, QUEUE, Statements
 
 
 def _having(given: str, table: str, condition: str) -> str:
@@ -42,7 +42,7 @@ WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name
 """Leases are few and have no cross-queue index, so a plain task of priority 0 is in none of these indexes."""
 
 _ROWS = f"""SELECT {QUEUE}, paused FROM taskmq_queues WHERE {BETWEEN}
-  AND CASE WHEN {{}} THEN get_byte((SELECT :marks::bytea), (queue_id-:queue_id_above-1)::int)<>{ord(STRANGER)} END
+  AND CASE WHEN {{}} THEN get_byte((SELECT :marks::bytea), (queue_id-:queue_id_above-1)::int)<>{ord(NOT_SUBSCRIBED)} END
 UNION ALL SELECT 0, pg_postmaster_start_time()::text, txid_snapshot_xmin(txid_current_snapshot()), NULL, NULL"""
 ALL_ROWS = _ROWS.format("true")
 CHANGED_ROWS = _ROWS.format("age(xmin)<=(SELECT age(mod(:horizon, 4294967296)::text::xid))")
@@ -86,14 +86,14 @@ class _Mirror:
         return [*islice(chain(self.unsure.values(), (queue for queue in ordered if queue.number not in away)), most)]
 
 
-class PgCrowd(ShortlistedCrowd):
+class PgRanker(ShortlistRanker):
     """A ranker that mirrors each subscription's rows. A thread uses a mirror exclusively while it ranks."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
-        self._mirrors: WeakKeyDictionary[Numbers, list[_Mirror]] = WeakKeyDictionary()
+        self._mirrors: WeakKeyDictionary[SubscriptionIds, list[_Mirror]] = WeakKeyDictionary()
 
-    def _front(self, ask: Ask, known: Numbers, guess: Guess, most: int) -> list[Rank]:
+    def _front(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
         free, mirror = self._mirrors.setdefault(known, []), None
         with suppress(IndexError):
             mirror = free.pop()
@@ -102,7 +102,7 @@ class PgCrowd(ShortlistedCrowd):
         free.append(mirror)
         return front
 
-    def _refreshed(self, ask: Ask, known: Numbers, marks: str, mirror: _Mirror | None) -> _Mirror:
+    def _refreshed(self, ask: Ask, known: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
         if mirror is None:
             rows = self._ask(ask, ALL_ROWS, **known.bounds, marks=marks)
         else:

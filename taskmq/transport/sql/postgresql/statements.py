@@ -29,8 +29,8 @@ from taskmq.transport.sql.rows import (
     ClaimedTask,
     DueTask,
     Ending,
-    FlowValues,
     NewTask,
+    PartitionValues,
     Renewal,
     Success,
     TaskUpdate,
@@ -167,12 +167,12 @@ FLOWS_DUE = f"""
 SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s
 ORDER BY blocked_until, blocked_seq LIMIT %s
 """
-_FLOW_NAMES = FlowValues.__struct_fields__
+_FLOW_NAMES = PartitionValues.__struct_fields__
 INSERT_FLOWS = f"""
-INSERT INTO taskmq_flows({columns(*_FLOW_NAMES)}) SELECT {columns(*_FLOW_NAMES)} FROM {records(FlowValues)}
+INSERT INTO taskmq_flows({columns(*_FLOW_NAMES)}) SELECT {columns(*_FLOW_NAMES)} FROM {records(PartitionValues)}
 """
 UPDATE_FLOWS = f"""
-{_given(records(FlowValues), "taskmq_flows", "flow_id")}
+{_given(records(PartitionValues), "taskmq_flows", "flow_id")}
 UPDATE taskmq_flows f SET {", ".join(f"{name}=r.{name}" for name in _FLOW_NAMES[3:])} FROM r WHERE f.ctid=r.place
 """
 DELETE_FLOWS = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"

@@ -20,7 +20,7 @@ from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
 from taskmq.transport.sql.postgresql.pipeline import Sent
 from taskmq.transport.sql.postgresql.session import LONG_SLOTS, PgSession, key_columns
 from taskmq.transport.sql.rows import KeyRow
-from taskmq.transport.sql.session import Own
+from taskmq.transport.sql.session import OwnTransactions
 
 Cursor = psycopg.Cursor[tuple[Any, ...]]
 FIND = """
@@ -54,10 +54,10 @@ def within(connection: psycopg.Connection[Any], schema: str, where: str) -> Iter
         cursor.execute("RELEASE SAVEPOINT taskmq")
 
 
-class GuestSession(PgSession):
+class CallerSession(PgSession):
     """A session that enqueues in the caller's transaction."""
 
-    def __init__(self, cursor: Cursor, namespace: str, own: Own) -> None:
+    def __init__(self, cursor: Cursor, namespace: str, own: OwnTransactions) -> None:
         super().__init__(cursor.connection, namespace, (), None)
         self.own = own
         self.guest = self

@@ -26,7 +26,7 @@ from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
 from taskmq.transport.sql.sqlite.file_identity import FileIdentity
 from taskmq.transport.sql.sqlite.forks import ForkGate
-from taskmq.transport.sql.sqlite.ranking import WatchedCrowd
+from taskmq.transport.sql.sqlite.ranking import WatchingRanker
 from taskmq.transport.sql.sqlite.session import SqliteSession
 from taskmq.transport.sql.sqlite.wakeup import Wakeup
 from taskmq.transport.sql.sqlite.writer import Turnstile, Writer
@@ -34,12 +34,12 @@ from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.sql.transport import SqlTransport
 
 T = TypeVar("T")
-OLDEST = (3, 37, 0)
+MIN_SQLITE_VERSION = (3, 37, 0)
 """The oldest supported version. taskmq needs RETURNING, UPDATE FROM and generated columns."""
 _SYNCHRONOUS = ("full", "normal", "off")
-PATIENCE = 30.0
+LOCK_TIMEOUT = 30.0
 """Seconds to wait for other writers before an operation fails."""
-LONG = 0.002
+LONG_CALL_SECONDS = 0.002
 """Seconds of CPU time above which a call counts as long and is committed alone."""
 
 
@@ -66,7 +66,7 @@ class Settings:
         if self.synchronous not in _SYNCHRONOUS:
             raise ConfigError(f"synchronous={self.synchronous!r} is not one of {', '.join(_SYNCHRONOUS)}")
         try:
-            self.patience = float(options.pop("timeout", PATIENCE))
+            self.patience = float(options.pop("timeout", LOCK_TIMEOUT))
         except ValueError:
             self.patience = -1.0
         if not 0 <= self.patience < 1e6:
@@ -89,13 +89,13 @@ class SqliteEngine:
     capabilities = Capabilities(durable=True, shared=True)
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:
-        if sqlite3.sqlite_version_info < OLDEST:
+        if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
             raise ConfigError(f"SQLite {sqlite3.sqlite_version} is too old; taskmq needs 3.37 or newer")
         self.settings = settings
         self.namespace = namespace
         self._gate = ForkGate()
         self.clock: Clock = clock or SystemClock()
-        self._crowd = WatchedCrowd(namespace)
+        self._crowd = WatchingRanker(namespace)
         self._closed = False
         self._usual = 0.0
         """A moving average of the CPU seconds that this namespace's calls take."""
@@ -118,7 +118,7 @@ class SqliteEngine:
         self._check()
         other = copy(self)
         other.namespace, other._wakeup = namespace, Wakeup(self._wakeup.spare)
-        other._crowd, other._usual = WatchedCrowd(namespace), 0.0
+        other._crowd, other._usual = WatchingRanker(namespace), 0.0
         other._session = SqliteSession(self._connection, namespace, self.clock)
         return other
 
@@ -134,7 +134,7 @@ class SqliteEngine:
             finally:
                 self._usual += (time.thread_time() - began - self._usual) / 4
 
-        return self._writer.run(run, self._usual > LONG and not vital)
+        return self._writer.run(run, self._usual > LONG_CALL_SECONDS and not vital)
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[SqliteSession], T]) -> T:
         """Run ``work`` in the caller's transaction, which then holds the file's write lock until it ends."""

@@ -31,7 +31,7 @@ LOCAL_FUSE = frozenset({"fuse.fuse-overlayfs"})
 LITTLE_ROOM, NO_ROOM = 256 * MIB, 32 * MIB
 BIG_WAL = 256 * MIB
 """A log of this size is abnormal, because each successful checkpoint truncates it to 64 MiB."""
-PATIENCE = 5.0
+SCAN_TIMEOUT = 5.0
 """Seconds allowed for each scan of all pages or all tasks. A scan that takes longer is abandoned."""
 LATE = 10_000_000
 
@@ -212,7 +212,7 @@ def content(connection: sqlite3.Connection) -> Iterator[Finding]:
 
 def _in_time(connection: sqlite3.Connection, statement: str) -> Any:
     """Return the statement's first row, or None if it times out."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + SCAN_TIMEOUT
     connection.set_progress_handler(lambda: time.monotonic() > end, 10_000)
     try:
         return connection.execute(statement).fetchone()

@@ -12,7 +12,7 @@ import time
 import weakref
 from contextlib import suppress
 
-PATIENCE = 5.0
+FORK_TIMEOUT = 5.0
 """Seconds that a fork waits for a long transaction before it proceeds anyway."""
 
 
@@ -40,8 +40,8 @@ class ForkGate:
 
     def close(self) -> None:
         """Block new entries and wait until all threads have left."""
-        end = time.monotonic() + PATIENCE
-        self._gate.acquire(timeout=PATIENCE)
+        end = time.monotonic() + FORK_TIMEOUT
+        self._gate.acquire(timeout=FORK_TIMEOUT)
         while self._inside and time.monotonic() < end:
             time.sleep(0.0005)
 

@@ -19,15 +19,15 @@ from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import in_turn
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.sqlite.dialect import DIALECT, as_json_list
-from taskmq.transport.sql.statements.queue_ranking import KEPT, Ask, Crowd, Row, found, standing
+from taskmq.transport.sql.statements.queue_ranking import MAX_SUBSCRIPTIONS, Ask, QueueRanker, Row, found, standing
 
 _TICK = "(SELECT coalesce(max(tick), 0)+1 FROM taskmq_changes)"
 _STAMP = f"UPDATE taskmq_changes SET tick={_TICK} WHERE queue_id={{}}.queue_id AND watched=1"
-_ANEW = f"""INSERT INTO taskmq_changes(queue_id, tick) VALUES ({{}}.queue_id, {_TICK})
+_UNWATCH = f"""INSERT INTO taskmq_changes(queue_id, tick) VALUES ({{}}.queue_id, {_TICK})
   ON CONFLICT DO UPDATE SET tick=excluded.tick, watched=0"""
 TRIGGERS = [
     f"CREATE TRIGGER IF NOT EXISTS taskmq_{table}_{event} AFTER {event} ON taskmq_{table} BEGIN "
-    f"{(_ANEW if table == 'queues' and event != 'update' else _STAMP).format(row)}; END"
+    f"{(_UNWATCH if table == 'queues' and event != 'update' else _STAMP).format(row)}; END"
     for table in ("queues", "flows", "tasks")
     for event, row in (("insert", "new"), ("update", "new"), ("delete", "old"))
 ]
@@ -106,12 +106,12 @@ class _Ranking:
                 yield from ((band, service, name) for service, name in (*first, queues[-1]))
 
 
-class WatchedCrowd(Crowd):
+class WatchingRanker(QueueRanker):
     """A queue ranker that keeps an in-memory ranking for claims that accept every task."""
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace)
-        renew_in_forks(self, WatchedCrowd._start_anew)
+        renew_in_forks(self, WatchingRanker._start_anew)
 
     def _start_anew(self) -> None:
         self._mutex = threading.Lock()
@@ -138,7 +138,7 @@ class WatchedCrowd(Crowd):
             schema = write(begin)
             with self._mutex:
                 if self._ranking(names) is None:
-                    self._rankings = [*self._rankings[1 - KEPT :], _Ranking(names, schema)]
+                    self._rankings = [*self._rankings[1 - MAX_SUBSCRIPTIONS :], _Ranking(names, schema)]
 
     def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
         with self._mutex:

@@ -32,31 +32,31 @@ from taskmq.transport.sql.rows import (
     Ending,
     Entrance,
     Entry,
-    FlowRow,
     KeyRow,
     NewTask,
     ParkedRow,
+    PartitionRow,
     QueueRow,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
-    flow_values,
+    partition_values,
 )
-from taskmq.transport.sql.session import Guest
+from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.sqlite import statements
 from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, as_json_list
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.shared import Rare
+from taskmq.transport.sql.statements.shared import SharedStatements
 
 _rows = msgspec.json.Decoder(list[list[Any]]).decode
-_flow_rows = msgspec.json.Decoder(list[FlowRow]).decode
+_flow_rows = msgspec.json.Decoder(list[PartitionRow]).decode
 _task_rows = msgspec.json.Decoder(list[TaskRow]).decode
 _claimed_rows = msgspec.json.Decoder(list[ClaimedTask]).decode
 
 
-class SqliteSession(Rare):
+class SqliteSession(SharedStatements):
     """The statements on one connection, reused for successive transactions."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -65,7 +65,7 @@ class SqliteSession(Rare):
     unlocked: Unlocked | None = None
     plain: PlainPublish | None = None
     fast: FastSession | None = None
-    guest: Guest | None = None
+    guest: CallerTransaction | None = None
 
     def __init__(self, connection: sqlite3.Connection, namespace: str, clock: Clock) -> None:
         self.namespace = namespace
@@ -95,7 +95,7 @@ class SqliteSession(Rare):
     def _read(self, statement: str, parameters: Any) -> list[list[Any]]:
         return _rows(self._run(statement, parameters).fetchone()[0])
 
-    def _flows(self, statement: str, *parameters: Any) -> list[FlowRow]:
+    def _flows(self, statement: str, *parameters: Any) -> list[PartitionRow]:
         return _flow_rows(self._run(statement, parameters).fetchone()[0])
 
     def _tasks(self, statement: str, parameters: Any) -> list[TaskRow]:
@@ -161,23 +161,23 @@ class SqliteSession(Rare):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[FlowRow]:
+    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_BY_CODE, queue_id, as_json_list(codes)) if codes else []
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[FlowRow]:
+    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_BY_ID, as_json_list(flow_ids)) if flow_ids else []
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[FlowRow]:
+    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
         if handler is not None:
             return self._flows(statements.FLOWS_OF_HANDLER, queue_id, handler, limit, offset)
         return self._flows(statements.FLOWS_IN_TURN, queue_id, limit, offset)
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[FlowRow]:
+    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         return self._flows(statements.FLOWS_DUE, queue_id, now, limit)
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[FlowRow]) -> None:
-        new = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
-        old = [astuple(flow_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
+    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
+        new = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
+        old = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
         gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
         if gone:  # delete first, because a partition may have been recreated with the same code
             self._run(statements.DELETE_FLOWS, (as_json_list(gone),))

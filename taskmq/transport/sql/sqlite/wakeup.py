@@ -29,7 +29,7 @@ from typing import Protocol
 
 from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, asker
 from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
-from taskmq.transport.sql.statements.queue_ranking import Crowd
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 
 POLL = 0.007
 """Seconds between polls while the file is being written or inotify is unavailable. The median delay is half of it."""
@@ -41,9 +41,9 @@ polled at most every POLL.
 """
 QUIET = 0.05
 """Seconds after the last write by which its commit is assumed to be visible."""
-UNTOLD = 0.1
+QUIET_POLL = 0.1
 """Seconds between polls of a quiet file, in case no events are delivered."""
-BELIEVED = 10.0
+EVENT_VALIDITY = 10.0
 """Seconds after an event during which a new commit is attributed to that event, to allow for a slow disk."""
 
 _IN_MODIFY = 0x2
@@ -93,22 +93,22 @@ class InotifySleeper:
     def __init__(self, path: str) -> None:
         import ctypes  # imported lazily, because only waiters need it
 
-        self._bell = self._notices = -1
-        self._told_at = float("-inf")
+        self._bell = self._inotify = -1
+        self._last_event_at = float("-inf")
         self.inode = Path(path).stat().st_ino
         libc = ctypes.CDLL(None, use_errno=True)
-        self._notices = libc.inotify_init1(_FLAGS)
-        if self._notices < 0 or libc.inotify_add_watch(self._notices, os.fsencode(path), _IN_MODIFY) < 0:
+        self._inotify = libc.inotify_init1(_FLAGS)
+        if self._inotify < 0 or libc.inotify_add_watch(self._inotify, os.fsencode(path), _IN_MODIFY) < 0:
             raise OSError(ctypes.get_errno(), "no inotify")
         self._bell = os.eventfd(0, _FLAGS)
-        self._ears = select.poll()
-        self._ears.register(self._bell, select.POLLIN)
-        self._deaf = select.poll()
-        self._deaf.register(self._bell, select.POLLIN)
-        self._ears.register(self._notices, select.POLLIN)
+        self._poll_all = select.poll()
+        self._poll_all.register(self._bell, select.POLLIN)
+        self._poll_event = select.poll()
+        self._poll_event.register(self._bell, select.POLLIN)
+        self._poll_all.register(self._inotify, select.POLLIN)
 
     def __del__(self) -> None:
-        for descriptor in (self._bell, self._notices):
+        for descriptor in (self._bell, self._inotify):
             if descriptor >= 0:
                 os.close(descriptor)
 
@@ -117,22 +117,22 @@ class InotifySleeper:
             os.eventfd_write(self._bell, 1)
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        (self._deaf if deaf else self._ears).poll(timeout * 1000)
+        (self._poll_event if deaf else self._poll_all).poll(timeout * 1000)
         woken = written = True
         try:
             os.eventfd_read(self._bell)
         except BlockingIOError:
             woken = False
         try:
-            os.read(self._notices, 65536)
-            self._told_at = time.monotonic()
+            os.read(self._inotify, 65536)
+            self._last_event_at = time.monotonic()
         except BlockingIOError:
             written = False
         return woken, written
 
     def knew(self) -> bool:
         """Return whether a recent event may account for a commit that has just become visible."""
-        return self.sleep(0.0)[1] or time.monotonic() - self._told_at < BELIEVED
+        return self.sleep(0.0)[1] or time.monotonic() - self._last_event_at < EVENT_VALIDITY
 
 
 class BusyFile:
@@ -144,7 +144,7 @@ class BusyFile:
 
     def __init__(self) -> None:
         self._pause = FIRST_POLL
-        self._unheard = 0.0
+        self._ignore_for = 0.0
         self._until = 0.0
 
     def written(self, moment: float) -> None:
@@ -157,15 +157,15 @@ class BusyFile:
 
     def sleep(self, sleeper: Sleeper, moment: float, end: float) -> bool:
         """Sleep until the next poll, and return whether ``ring`` was called."""
-        woken, written = sleeper.sleep(min(self._unheard, end - moment), deaf=True)
+        woken, written = sleeper.sleep(min(self._ignore_for, end - moment), deaf=True)
         if not (woken or written):
             woken, written = sleeper.sleep(min(self._pause, end - moment))
         if written:
             self.written(moment)
-            self._unheard = min(POLL, 2 * self._unheard or FIRST_POLL)
+            self._ignore_for = min(POLL, 2 * self._ignore_for or FIRST_POLL)
         else:
             self._pause = min(POLL, 2 * self._pause)
-            self._unheard = 0.0 if self._pause == POLL else self._unheard
+            self._ignore_for = 0.0 if self._pause == POLL else self._ignore_for
         return woken
 
 
@@ -197,7 +197,7 @@ class Wakeup:
         reader: Reader,
         gate: AbstractContextManager[None],
         namespace: str,
-        crowd: Crowd,
+        crowd: QueueRanker,
         queues: Sequence[str],
         timeout: float,
         now: Callable[[], int],
@@ -268,7 +268,7 @@ class Wakeup:
                     elif busy.is_busy(monotonic_now):
                         woken = busy.sleep(sleeper, monotonic_now, end)
                     else:
-                        woken, written = sleeper.sleep(min(UNTOLD, end - monotonic_now))
+                        woken, written = sleeper.sleep(min(QUIET_POLL, end - monotonic_now))
                         if written:
                             busy.written(time.monotonic())
                         elif not woken and _data_version(connection) != version and not sleeper.knew():

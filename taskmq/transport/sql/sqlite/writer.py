@@ -35,9 +35,9 @@ try:
 except ImportError:  # pragma: no cover - not on this platform: SQLite's own locks remain
     fcntl = None  # type: ignore[assignment]
 
-PAUSE = (0.0001, 0.0004)
+RETRY_DELAY_RANGE = (0.0001, 0.0004)
 """The range of the random delay, in seconds, between attempts to get the lock."""
-LOOK = 1.0
+HOLDER_CHECK_INTERVAL = 1.0
 """Seconds between checks of the lock's holder. The wait ends if two consecutive checks find it stopped."""
 
 T = TypeVar("T")
@@ -96,7 +96,7 @@ class _Wait:
         self._database = database
         self._patience = patience
         self._end = time.monotonic() + patience
-        self._look = time.monotonic() + LOOK
+        self._look = time.monotonic() + HOLDER_CHECK_INTERVAL
         self._stopped = 0
 
     def pause(self) -> None:
@@ -105,12 +105,12 @@ class _Wait:
         if now > self._end:
             self._give_up(holder(self._database))
         if now > self._look:
-            self._look = now + LOOK
+            self._look = now + HOLDER_CHECK_INTERVAL
             found = holder(self._database)
             self._stopped = self._stopped + 1 if found is not None and found.stopped else 0
             if self._stopped > 1:
                 self._give_up(found)
-        time.sleep(random.uniform(*PAUSE))
+        time.sleep(random.uniform(*RETRY_DELAY_RANGE))
 
     def _give_up(self, found: Holder | None) -> None:
         detail = found or f"another program has had it for {self._patience:g} s. Is one stopped or hanging?"

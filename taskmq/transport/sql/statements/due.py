@@ -8,12 +8,12 @@ rounds if there are many. Claims process the timers of their own queues in any c
 
 from __future__ import annotations
 
-from taskmq.transport.sql.statements.fragments import BLOCK, LEASE, NEVER, TASK, first, first_expiry, ours
+from taskmq.transport.sql.statements.fragments import BLOCK, LEASE, NEVER, TASK, first, first_expiry, in_namespace
 from taskmq.transport.sql.statements.skip_scan import steps
 
-FEW = 100
+FEW_QUEUES = 100
 """Below this number of queues, each queue is checked individually."""
-ROUND = 1250
+QUEUES_PER_ROUND = 1250
 """Maximum number of queues in a round. 10,000 queues are covered before `taskmq doctor` reports a delay."""
 SOME_QUEUES = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace LIMIT :few"
 
@@ -30,7 +30,7 @@ _NEXT = "FROM taskmq_queues ALONG uq_taskmq_queues_name WHERE namespace=:namespa
 QUEUES = f"SELECT queue_id, name FROM taskmq_queues q WHERE namespace=:namespace AND {_IS_DUE}"
 QUEUES_OF_ROUND = f"SELECT * FROM (SELECT queue_id, name {_NEXT} LIMIT :round) q WHERE {_IS_DUE_WITHOUT_STEPS}"
 QUEUES_BY_STEPS = f"""
-{_STEPS} SELECT q.queue_id, name FROM {_FOUND} WHERE {ours("q")} AND {_IS_DUE}
+{_STEPS} SELECT q.queue_id, name FROM {_FOUND} WHERE {in_namespace("q")} AND {_IS_DUE}
 """
 """Select the queues with an expired lease, delay or block, or a task that did not start in time."""
 END_OF_ROUND = f"SELECT name {_NEXT} LIMIT 1 OFFSET :others"

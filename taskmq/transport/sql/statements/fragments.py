@@ -28,7 +28,7 @@ TASK_ROW = ", ".join(
 Kind = tuple[str, str, str]
 
 
-def ours(table: str) -> str:
+def in_namespace(table: str) -> str:
     """Return the condition that a task is in ``:namespace``. A subquery stops planners from scanning its queues."""
     return f"(SELECT namespace FROM taskmq_queues n WHERE n.queue_id={table}.queue_id)=:namespace"
 
@@ -98,7 +98,7 @@ LIMIT 1
 
 JOIN_HANDLERS = "JOIN taskmq_handlers h LOOKUP h.queue_id=q.queue_id"
 """Joins the handlers of each queue ``q``."""
-UNFINISHED = f"SELECT 1 FROM taskmq_tasks t WHERE t.id=:id AND {ours('t')}"
+UNFINISHED = f"SELECT 1 FROM taskmq_tasks t WHERE t.id=:id AND {in_namespace('t')}"
 
 
 def next_due(least: str) -> str:

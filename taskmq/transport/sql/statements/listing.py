@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 
 from taskmq.policy import claim
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.transport.base import MOST_COUNTED, Line, Order, PartitionInfo
-from taskmq.transport.listing import Moment, Place, Turn, cursor, head_of, in_turn, page, place_of
+from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
+from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, page
 from taskmq.transport.sql.constants import DUE, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.statements.dialect import Dialect
 
 Ask = Callable[..., Sequence[Sequence[Any]]]
 
-PIECE, LONGEST_PIECE = 51, 1000
+FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in rows."""
 COUNTS = 20
 """Number of ready lists that one statement counts."""
@@ -93,7 +93,7 @@ class Listings:
         **parameters: Any,
     ) -> Iterator[Sequence[Any]]:
         """Yield the rows after ``start``, ordered by ``order``, which must be the statement's first columns."""
-        chunk = PIECE
+        chunk = FIRST_CHUNK
         names = [f"after{i}" for i in range(len(order))]
         ordered = ", ".join(f"{column} DESC" if backwards else column for column in order)
         while True:
@@ -107,7 +107,7 @@ class Listings:
             if len(rows) < chunk:
                 return
             start = rows[-1][: len(order)]
-            chunk = min(2 * chunk, LONGEST_PIECE)
+            chunk = min(2 * chunk, MAX_CHUNK)
 
     # ── tasks ──
 
@@ -133,7 +133,7 @@ class Listings:
 
     def _claimable(self, params: Line, now: int) -> Iterator[tuple[Place, Entry]]:
         """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
-        start = place_of(params.after, Place) or Place()
+        start = decode_cursor(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             yield from self._partition_line(params.partition, start)
         elif start.due is None:
@@ -165,13 +165,13 @@ class Listings:
 
         def heads() -> Iterator[claim.Flow]:
             turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._flows else iter(())
-            chunk = PIECE
+            chunk = FIRST_CHUNK
             while some := list(islice(turns, chunk)):
                 entries.update((row[0], Entry(*row)) for row in self._ask(_OF_SEQS, seqs=[row[5] for row in some]))
                 for h1, k2, k3, code, h2, seq in some:
                     if seq in entries:  # otherwise the task has finished in the meantime
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
-                chunk = min(2 * chunk, LONGEST_PIECE)
+                chunk = min(2 * chunk, MAX_CHUNK)
 
         partitioned = self._flows > 0
         for place, key in in_turn(start, heads(), line, v=self._v, tag=self._tag, aging=aging, partitioned=partitioned):
@@ -179,7 +179,7 @@ class Listings:
 
     def _by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, Entry]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
-        start = place_of(params.after, Moment)
+        start = decode_cursor(params.after, Moment)
         behind = None if start is None else (start.at, start.tie)
         backwards = params.backwards
         if params.state is TaskState.FAILED:
@@ -215,7 +215,7 @@ class Listings:
         if codes:
             rows = (row for code in sorted(set(codes)) for row in self._flow(code, stopped))
         elif by == "turn":
-            start = place_of(after, Turn)
+            start = decode_cursor(after, Turn)
             behind = None if start is None else (start.first, start.second, start.third, start.code)
             turn = _FLOW.replace("SELECT code,", "SELECT h1, k2, k3, code,", 1) + " AND elig=1"
             rows = (row[3:] for row in self._walk(turn, ("h1", "k2", "k3", "code"), behind))
@@ -228,8 +228,8 @@ class Listings:
             rows = self._walk(_FLOW, ("code",), None if after is None else (after,))
         if limit is not None:
             rows = islice(rows, limit)
-        while some := list(islice(rows, LONGEST_PIECE)):
-            yield from self._infos(some, 1 << 62 if limit is None else MOST_COUNTED, by)
+        while some := list(islice(rows, MAX_CHUNK)):
+            yield from self._infos(some, 1 << 62 if limit is None else MAX_COUNTED, by)
 
     def _infos(self, rows: Sequence[Sequence[Any]], most: int, by: Order) -> Iterator[PartitionInfo]:
         lanes = [row[1] for row in rows]

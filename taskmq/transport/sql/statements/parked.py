@@ -54,7 +54,7 @@ FORGET_RATES = f"{DELETE_RATES} AND (n=0 OR n>1) AND moment<=:now"
 FLUSH_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace"
 
 
-class ParkedLines:
+class ParkedStatements:
     """A session mixin for parked tasks. Engines implement the methods that raise NotImplementedError."""
 
     namespace: str

@@ -11,9 +11,9 @@ from typing import Any
 
 from taskmq.transport.sql.constants import DUE, PARKED, READY
 
-MOST = 10_000
+MAX_TASKS = 10_000
 """Maximum number of tasks that one query returns."""
-LINES = 1000
+PARTITIONS_PER_QUERY = 1000
 """Number of partitions that one query covers."""
 
 NEWEST = "SELECT coalesce(max(seq), 0) FROM taskmq_tasks"
@@ -39,11 +39,13 @@ def waiting(ask: Ask, queue: str, code: str | None, until: int) -> list[int]:
     found: list[int] = []
     for lanes in _lanes(ask, queue, code):
         for statement in _IN_LINE:
-            found += [row[0] for row in ask(statement, lanes=lanes, until=until, most=MOST)]
-        if len(found) >= MOST:
+            found += [row[0] for row in ask(statement, lanes=lanes, until=until, most=MAX_TASKS)]
+        if len(found) >= MAX_TASKS:
             return found
     values = {} if code is None else {"code": code}
-    later = ask(_LATER.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MOST, **values)
+    later = ask(
+        _LATER.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MAX_TASKS, **values
+    )
     return found + [row[0] for row in later]
 
 
@@ -54,6 +56,6 @@ def _lanes(ask: Ask, queue: str, code: str | None) -> Iterator[list[int]]:
         return
     yield [-row[0] for row in ask(_HANDLERS, queue=queue)]
     after = ""
-    while rows := ask(_PARTITIONS, queue=queue, after=after, lines=LINES):
+    while rows := ask(_PARTITIONS, queue=queue, after=after, lines=PARTITIONS_PER_QUERY):
         yield [row[1] for row in rows]
         after = rows[-1][0]

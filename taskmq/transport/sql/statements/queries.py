@@ -10,7 +10,7 @@ from typing import Any
 from taskmq.policy.quota import STARTS, SUBMITS, Allowance
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskState
-from taskmq.transport.base import MOST_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
+from taskmq.transport.base import MAX_COUNTED, Find, LimitInfo, Line, Order, PartitionInfo, QueueStats
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.scheduling import DueSchedules, ScheduleRow
 from taskmq.transport.server_store import Keyed
@@ -75,11 +75,11 @@ def _counted(kind: str, which: str, place: int) -> str:
     return f"SELECT queue_id, {kind} AS kind, priority, count(*) AS n FROM ({some}) s GROUP BY 1, 2, 3"
 
 
-TOGETHER = 10
+QUEUES_PER_COUNT = 10
 """Number of queues whose misplaced tasks one statement counts."""
 COUNT_MISPLACED = " UNION ALL ".join(
     _counted(kind, which, place)
-    for place in range(TOGETHER)
+    for place in range(QUEUES_PER_COUNT)
     for kind, which in (
         (f"CASE WHEN lane IS NULL THEN {OVERDUE} ELSE {RETRY_OVERDUE} END", _OVERDUE),
         (f"{RETRY_IN_LINE}", _IN_LINE_TO_RETRY),
@@ -245,11 +245,11 @@ class Queries:
             for queue_id, name, count in self._ask(_by_handler(table, wanted), **names):
                 _add(handlers.setdefault(queue_id, {}), name, count)
         misplaced = [row[0] for row in self._ask(_misplaced(wanted), now=now, **names)]
-        for at in range(0, len(misplaced), TOGETHER):
-            some = misplaced[at : at + TOGETHER]
-            some += [0] * (TOGETHER - len(some))  # pad with an unused id so that the statement text is constant
+        for at in range(0, len(misplaced), QUEUES_PER_COUNT):
+            some = misplaced[at : at + QUEUES_PER_COUNT]
+            some += [0] * (QUEUES_PER_COUNT - len(some))  # pad with an unused id so that the statement text is constant
             asked = {f"queue{place}": queue_id for place, queue_id in enumerate(some)}
-            for queue_id, kind, priority, count in self._ask(COUNT_MISPLACED, now=now, most=MOST_COUNTED, **asked):
+            for queue_id, kind, priority, count in self._ask(COUNT_MISPLACED, now=now, most=MAX_COUNTED, **asked):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
         oldest: dict[int, dict[int, int]] = {}
         waiting = [*self._ask(_next_in_turn(wanted), **names), *self._ask(_overdue_since(wanted), now=now, **names)]
@@ -350,11 +350,11 @@ class Queries:
     def due(self, now: int, after: str) -> Due:
         last = ""
         if self._steps:
-            many = len(self._ask(due.SOME_QUEUES, few=due.FEW)) == due.FEW
+            many = len(self._ask(due.SOME_QUEUES, few=due.FEW_QUEUES)) == due.FEW_QUEUES
             queues = self._ask(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
         else:
-            queues = self._ask(due.QUEUES_OF_ROUND, now=now, after=after, round=due.ROUND)
-            for (name,) in self._ask(due.END_OF_ROUND, after=after, others=due.ROUND - 1):
+            queues = self._ask(due.QUEUES_OF_ROUND, now=now, after=after, round=due.QUEUES_PER_ROUND)
+            for (name,) in self._ask(due.END_OF_ROUND, after=after, others=due.QUEUES_PER_ROUND - 1):
                 last = name
         records = due.RECORDS + (due.DELTAS if len(self._dialect.counts) > 1 else "")
         names = [name for _, name in sorted(queues, key=itemgetter(0))]

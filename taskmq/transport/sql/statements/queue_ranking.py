@@ -46,13 +46,13 @@ from taskmq.transport.sql.statements.skip_scan import STEPPED, between, steps
 Ask = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
 """Runs a statement in the engine's syntax and returns all rows."""
 
-LIFE = 5.0
+REFRESH_INTERVAL = 5.0
 """Seconds between full refreshes of a subscription's ids."""
-KEPT = 8
+MAX_SUBSCRIPTIONS = 8
 """Maximum number of cached subscriptions."""
 PAGE = 50
 """Tasks in one page. A page costs about as much as checking this many queues."""
-REST = 20
+RANKINGS_WITHOUT_SCAN = 20
 """Number of rankings that omit the skip scan of ready lists after it found too many."""
 
 
@@ -84,7 +84,7 @@ class _Newest(NamedTuple):
 
 
 @dataclass(eq=False)
-class Numbers:
+class SubscriptionIds:
     """The cached ids of a subscription.
 
     * ``id_of``: queue ids by name.
@@ -220,7 +220,7 @@ OF_NAMES = _NUMBERS.format(f"taskmq_queues q {JOIN_HANDLERS}", "q.name IN @names
 NEWER = _NUMBERS.format("taskmq_handlers h JOIN taskmq_queues q LOOKUP q.queue_id=h.queue_id", "h.handler_id>:newest")
 
 
-class Crowd:
+class QueueRanker:
     """Ranks a store's queues for subscriptions of at least ``many`` queues."""
 
     many = 50
@@ -228,7 +228,7 @@ class Crowd:
     def __init__(self, dialect: Dialect, namespace: str) -> None:
         self._dialect = dialect
         self._namespace = namespace
-        self._known: dict[tuple[str, ...], Numbers] = {}
+        self._known: dict[tuple[str, ...], SubscriptionIds] = {}
         self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
 
     def names(self, ask: Ask, names: Sequence[str], *, sure: bool) -> Sequence[str]:
@@ -259,18 +259,18 @@ class Crowd:
             first = in_turn(line[:3] for line in first)
         return found(first, [row for row in rows if not row.is_line], most)
 
-    def _numbers(self, ask: Ask, names: Sequence[str]) -> Numbers:
+    def _numbers(self, ask: Ask, names: Sequence[str]) -> SubscriptionIds:
         key = tuple(names)
         known = self._known.get(key)
         return self._learn(ask, key) if known is None or known.end < monotonic() else known
 
-    def _caught_up(self, ask: Ask, known: Numbers, newest: _Newest) -> Numbers:
+    def _caught_up(self, ask: Ask, known: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
         """Return the ids, updated for this newest handler. The same object is returned if it is still valid."""
         if newest == known.newest:
             return known
         return self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
 
-    def _step(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+    def _step(self, ask: Ask, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
         most = known.few
         resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
@@ -283,10 +283,10 @@ class Crowd:
             some["queues"] = known.queues.keys() & rare
         if not resting and "lined" not in truncated:
             some["lines"] = known.handlers.keys() & {-x for kind, x, _ in seen if kind == "lined"}
-        known.rest = REST if "lined" in truncated else max(0, known.rest - 1)
+        known.rest = RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, known.rest - 1)
         return newest_of(rows), some
 
-    def _leaf(self, ask: Ask, known: Numbers) -> tuple[_Newest, dict[str, set[int]]]:
+    def _leaf(self, ask: Ask, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Like ``_step``, by pages, which show only that a queue has tasks. With too many pages, check each queue."""
         bounds, seen = dict(known.bounds), set[int]()
         for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
@@ -298,7 +298,7 @@ class Crowd:
                 break
             bounds["queue_id_above"] = max(page)
         else:
-            known.rest = max(0, known.rest - 1) if known.rest else REST
+            known.rest = max(0, known.rest - 1) if known.rest else RANKINGS_WITHOUT_SCAN
             occupied = self._ask(ask, _occupied(self._dialect), queues=known.given["queues"])
             seen, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
         return newest_of(rows), {"queues": rare, "lines": known.lines_of(seen)}
@@ -312,11 +312,11 @@ class Crowd:
             for what, numbers in some.items()
         }
 
-    def _learn(self, ask: Ask, key: tuple[str, ...], known: Numbers | None = None) -> Numbers:
+    def _learn(self, ask: Ask, key: tuple[str, ...], known: SubscriptionIds | None = None) -> SubscriptionIds:
         """Read the ids of these queues, or only the newer ids if some are ``known``."""
         newest = newest_of(self._ask(ask, NEWEST))
         if known is None:
-            names, handlers, end = frozenset(key), dict[int, int](), monotonic() + LIFE
+            names, handlers, end = frozenset(key), dict[int, int](), monotonic() + REFRESH_INTERVAL
             rows = self._ask(ask, OF_NAMES, names=key)
         else:
             names, handlers, end = known.names, known.handlers, known.end
@@ -328,7 +328,7 @@ class Crowd:
         queues: dict[int, list[int]] = {}
         for handler, queue in handlers.items():
             queues.setdefault(queue, []).append(handler)
-        known = Numbers(
+        known = SubscriptionIds(
             key,
             names,
             (known.id_of if known else {}) | {name: queue for name, queue, _ in rows},
@@ -341,7 +341,7 @@ class Crowd:
             end=end,
         )
         others = [(other, numbers) for other, numbers in self._known.items() if other != key]
-        self._known = dict([*others[1 - KEPT :], (key, known)])
+        self._known = dict([*others[1 - MAX_SUBSCRIPTIONS :], (key, known)])
         return known
 
     def _ask(self, ask: Ask, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:

@@ -17,7 +17,7 @@ from taskmq.transport.server_store import Search
 from taskmq.transport.sql.constants import CODE_OF, FAILED, RUNNING
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import ours
+from taskmq.transport.sql.statements.fragments import in_namespace
 
 Ask = Callable[..., Sequence[Sequence[Any]]]
 
@@ -65,10 +65,10 @@ _SEARCH = {
     "created_to": "t.created_at<:created_to",
 }
 """The SQL condition for each field of Search."""
-BY_ID = f" WHERE t.id IN @ids AND {ours('t')}"
+BY_ID = f" WHERE t.id IN @ids AND {in_namespace('t')}"
 _ASKED = "t.id, t.queue_id, t.state, t.handler, t.code, t.priority, t.created_at, t.available_at, t.limit_key, t.tags"
 _WITHOUT_JOIN = (
-    ("q.namespace=:namespace", ours("t")),
+    ("q.namespace=:namespace", in_namespace("t")),
     ("q.name", "(SELECT name FROM taskmq_queues m WHERE m.queue_id=t.queue_id)"),
 )
 _QUEUE = "(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:q_name)"

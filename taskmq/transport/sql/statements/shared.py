@@ -15,7 +15,7 @@ from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, 
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
 from taskmq.transport.sql.rows import DeadLetter, Entrance, Position, QueueRow, Record, Row
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import ours
+from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
 from taskmq.transport.sql.statements.quotas import QuotaStatements
 from taskmq.transport.sql.statements.schedules import ScheduleStatements
@@ -33,7 +33,7 @@ FLOW_IDS = "SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue"
 SEQS_OF_QUEUE = "SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={}"
 SEQS_OF_LANES = "SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={}"
 REKEY = "UPDATE taskmq_tasks SET aging_us=:aging, rtag=0 WHERE seq IN #seqs"
-_PIECE = 500
+_CHUNK_SIZE = 500
 """Maximum number of ready lists or tasks in one of these statements."""
 CLOSE = "UPDATE taskmq_queues SET max_queued=0 WHERE queue_id=:queue"
 _RECORD = "h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state"
@@ -42,7 +42,7 @@ SELECT {_RECORD} FROM taskmq_history h WHERE delete_at<=:now ORDER BY delete_at 
 """
 RECORDS = f"""
 SELECT {_RECORD} FROM taskmq_history h
-WHERE h.id IN @ids AND {ours("h")} ORDER BY h.id
+WHERE h.id IN @ids AND {in_namespace("h")} ORDER BY h.id
 """
 DELETE_RECORDS = "DELETE FROM taskmq_history WHERE id IN @ids"
 DELETE_KEYS = """
@@ -68,18 +68,19 @@ ON CONFLICT(namespace, slot) DO UPDATE SET data=excluded.data
 KEEP_SAMPLE_MYSQL = "REPLACE INTO taskmq_samples(namespace, slot, data) VALUES (:namespace, :slot, :data)"
 FLUSH_SAMPLES = "DELETE FROM taskmq_samples WHERE namespace=:namespace"
 UNFINISHED = f"""
-SELECT t.id, t.seq, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id) WHERE t.id IN @ids AND {ours("t")}
+SELECT t.id, t.seq, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)
+WHERE t.id IN @ids AND {in_namespace("t")}
 """
 REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
 DEAD_QUEUES = f"""
 SELECT DISTINCT q.name FROM taskmq_history h JOIN taskmq_queues q USING (queue_id)
-WHERE h.id IN @ids AND h.state={FAILED} AND {ours("h")}
+WHERE h.id IN @ids AND h.state={FAILED} AND {in_namespace("h")}
 """
 DEAD_LETTER = f"""
 SELECT seq, available_at, q.name, h.queue_id, code, pweight, pmax, priority, handler_id, handler, version,
   limit_key, limit_n, idem_key, key_mode, digest, state, replays
 FROM taskmq_history h JOIN taskmq_queues q USING (queue_id) WHERE h.id=:id AND h.state<>{SUCCEEDED}
-  AND {ours("h")}
+  AND {in_namespace("h")}
 """
 REVIVE = """
 INSERT INTO taskmq_tasks(seq, id, queue_id, state, lane, priority, aging_us, available_at, code, pweight, pmax, epoch,
@@ -91,7 +92,7 @@ SELECT :seq, id, :queue, :state, :lane, priority, :aging, :available_at, code, p
 """
 HELD = f"""
 SELECT held_by, q.name, f.code FROM taskmq_history h JOIN taskmq_flows f ON f.queue_id=h.queue_id AND f.code=h.code
-JOIN taskmq_queues q ON q.queue_id=h.queue_id WHERE h.id IN @ids AND held_by=h.id AND {ours("h")}
+JOIN taskmq_queues q ON q.queue_id=h.queue_id WHERE h.id IN @ids AND held_by=h.id AND {in_namespace("h")}
 """
 PAUSE = """
 INSERT INTO taskmq_queues(namespace, name, paused) VALUES (:namespace, :name, :paused)
@@ -117,7 +118,7 @@ DELETE_QUEUE = tuple(
 )
 
 
-class Rare(StageStatements, ScheduleStatements, QuotaStatements):
+class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
     """A session mixin with the statements that are not on the hot path."""
 
     dialect: ClassVar[Dialect]
@@ -151,14 +152,14 @@ class Rare(StageStatements, ScheduleStatements, QuotaStatements):
 
     def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
         seqs = [row[0] for state in (DUE, RUNNING) for row in self._ask(SEQS_OF_QUEUE.format(state), queue=queue_id)]
-        for start in range(0, len(lanes), _PIECE):
-            some = lanes[start : start + _PIECE]
+        for start in range(0, len(lanes), _CHUNK_SIZE):
+            some = lanes[start : start + _CHUNK_SIZE]
             seqs += [row[0] for state in (READY, PARKED) for row in self._ask(SEQS_OF_LANES.format(state), lanes=some)]
         return sorted(seqs)
 
     def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
-        for start in range(0, len(seqs), _PIECE):
-            self._count(REKEY, aging=aging_us, seqs=seqs[start : start + _PIECE])
+        for start in range(0, len(seqs), _CHUNK_SIZE):
+            self._count(REKEY, aging=aging_us, seqs=seqs[start : start + _CHUNK_SIZE])
 
     def close(self, queue_id: int) -> None:
         self._tell(CLOSE, queue=queue_id)

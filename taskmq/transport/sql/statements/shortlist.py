@@ -14,9 +14,9 @@ from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import exists
 from taskmq.transport.sql.statements.queue_ranking import NEWEST, PAGE, SURE
 
-STRANGER, AWAY, IN_BAND = "012"
+NOT_SUBSCRIBED, NOT_IN_BAND, IN_BAND = "012"
 """``:marks`` has one of these characters for each queue id from a subscription's first to its last."""
-DUE_AT_ONCE = 1000
+MAX_DUE = 1000
 """No shortlist is built while at least this many timers are due in the whole database."""
 
 BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
@@ -38,7 +38,7 @@ class Statements:
     """
 
     def __init__(self, *, indexed: str, due: Sequence[str], in_line: str, order: str, having: Having) -> None:
-        each = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {DUE_AT_ONCE})" for rows in due)
+        each = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {MAX_DUE})" for rows in due)
         urgent = f"""FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
   WHERE {in_line} AND s1 IN #heads AND {BETWEEN} ORDER BY {order}"""
         self.indexed = indexed

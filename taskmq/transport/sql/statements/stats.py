@@ -8,7 +8,7 @@ from typing import Any
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.queue import QueueConfig
-from taskmq.transport.base import MOST_COUNTED, QueueStats
+from taskmq.transport.base import MAX_COUNTED, QueueStats
 from taskmq.transport.sql.constants import COUNT_DEAD, COUNT_READY, COUNT_RETRYING, COUNT_RUNNING, COUNT_SCHEDULED
 from taskmq.transport.sql.queue_config import decode_config
 
@@ -49,7 +49,7 @@ def queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], ol
         partitions=flows,
         oldest_ready_age=max(oldest.values(), default=None),
         oldest=oldest,
-        lagging=max(total(OVERDUE) + total(RETRY_OVERDUE), total(RETRY_IN_LINE)) >= MOST_COUNTED,
+        lagging=max(total(OVERDUE) + total(RETRY_OVERDUE), total(RETRY_IN_LINE)) >= MAX_COUNTED,
         served=served,
         next_start_at=next_start_at,
     )

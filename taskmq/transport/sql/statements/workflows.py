@@ -16,8 +16,8 @@ from taskmq.state import UNKNOWN
 from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.rows import WaitingTask
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import ours
-from taskmq.transport.sql.statements.parked import ParkedLines
+from taskmq.transport.sql.statements.fragments import in_namespace
+from taskmq.transport.sql.statements.parked import ParkedStatements
 
 COLUMNS = "first, last, size, waits, opens, root"
 _OF = "namespace=:namespace AND workflow=:workflow"
@@ -49,7 +49,7 @@ _IN_WAIT = f"(t.state={DUE} AND t.due_at>={UNKNOWN} OR t.state={READY} AND t.ret
 WAITING = f"""
 {_WAITING} WHERE t.id>=:first AND t.id<=:last AND t.state={DUE} AND t.due_at>={UNKNOWN} ORDER BY t.id LIMIT :limit
 """
-ROOT = f"{_WAITING} WHERE t.id=:root AND {ours('t')} AND {_IN_WAIT}"
+ROOT = f"{_WAITING} WHERE t.id=:root AND {in_namespace('t')} AND {_IN_WAIT}"
 _TIMES = ("due_at", "available_at", "retry_at", "expires_at", "deadline_at")
 OPEN = f"""
 UPDATE taskmq_tasks SET
@@ -69,7 +69,7 @@ def stage(row: Sequence[Any]) -> Stage:
     return Stage(first=first, last=last, size=size, waits=waits, opens=_edges(opens) if opens else (), root=root)
 
 
-class StageStatements(ParkedLines):
+class StageStatements(ParkedStatements):
     """A session mixin for workflow stages."""
 
     dialect: ClassVar[Dialect]

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _inside = False
 
 
-class Home(msgspec.Struct, array_like=True):
+class AppLocation(msgspec.Struct, array_like=True):
     """The imports that a child needs.
 
     * ``app``: The app's module and attribute.
@@ -46,7 +46,7 @@ class Home(msgspec.Struct, array_like=True):
 # ── in the worker's process ──
 
 
-def find_home(app: RunnableApp, place: str | None) -> Home:
+def locate_app(app: RunnableApp, place: str | None) -> AppLocation:
     """Determine how children import this app. ``place`` is its ``module:attribute``, if known.
 
     Raise ConfigError if no module has the app.
@@ -62,10 +62,10 @@ def find_home(app: RunnableApp, place: str | None) -> Home:
     script = _script() if "__main__" in names else None
     real = dict.fromkeys(script[0] if script and name == "__main__" else name for name in names)
     module, *others = real
-    return Home((module, where[1]), others, script)
+    return AppLocation((module, where[1]), others, script)
 
 
-def refuse_inside() -> None:
+def reject_in_child() -> None:
     """Raise ConfigError in a child process, where starting a worker means that the script lacks a main guard."""
     if _inside:
         raise ConfigError(
@@ -106,7 +106,7 @@ def _script() -> tuple[str, str]:
 # ── in the child process ──
 
 
-def open_home(home: Home) -> Any:
+def import_app(home: AppLocation) -> Any:
     """Import all modules and return the object that should be the app. Import errors propagate."""
     global _inside
     _inside = True
@@ -132,4 +132,4 @@ def _import_script(name: str, path: str) -> ModuleType:
     return module
 
 
-__all__ = ["Home", "find_home", "open_home", "refuse_inside"]
+__all__ = ["AppLocation", "import_app", "locate_app", "reject_in_child"]

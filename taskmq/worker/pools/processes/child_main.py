@@ -32,7 +32,7 @@ from taskmq.message import Delivery
 from taskmq.outcome import Yield, blocked_by
 from taskmq.state import Progress
 from taskmq.worker.auto_reset_event import AutoResetEvent
-from taskmq.worker.blocking_guard import Waits
+from taskmq.worker.blocking_guard import BlockingGuard
 from taskmq.worker.executor import Executor
 from taskmq.worker.failure import describe, trace
 from taskmq.worker.interpreter import SWITCH_INTERVAL, print_by_line
@@ -40,16 +40,16 @@ from taskmq.worker.logs import log_to_stderr
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.os_signals import ignore_signals
 from taskmq.worker.pools.processes import protocol
-from taskmq.worker.pools.processes.app_loader import open_home
-from taskmq.worker.pools.processes.shared_status import BlackBox
-from taskmq.worker.prefetch import COMPANY
+from taskmq.worker.pools.processes.app_loader import import_app
+from taskmq.worker.pools.processes.shared_status import SharedStatus
+from taskmq.worker.prefetch import BATCH_WINDOW
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-WEIGHED = 0.02
+MEMORY_CHECK_INTERVAL = 0.02
 """Seconds between measurements of memory use."""
-FROM_SOCKET = 1 << 18
+RECV_SIZE = 1 << 18
 ORPHANED = 70
 """The exit code of a child whose worker is gone."""
 _YIELD = Yield()
@@ -76,7 +76,7 @@ def main(socket_fd: int, memory_fd: int) -> int:
     line = socket.socket(fileno=socket_fd)
     line.setblocking(True)  # a worker under gevent creates non-blocking sockets
     line.set_inheritable(False)
-    box = BlackBox(memory_fd)
+    box = SharedStatus(memory_fd)
     os.close(memory_fd)
     return ChildMain(line, box).serve()
 
@@ -84,8 +84,8 @@ def main(socket_fd: int, memory_fd: int) -> int:
 class ChildMain:
     """The child's main loop, which runs the tasks received on ``line`` and records their status in ``box``."""
 
-    def __init__(self, line: socket.socket, box: BlackBox) -> None:
-        self._line = line
+    def __init__(self, line: socket.socket, box: SharedStatus) -> None:
+        self._socket = line
         self._box = box
         self._todo: deque[protocol.Work | protocol.Heard] = deque()
         self._blocked: set[tuple[str, str | None]] = set()
@@ -96,9 +96,9 @@ class ChildMain:
         self._leaving = False
         self._sending = Lock()
         self._running: tuple[int, Delivery] | None = None
-        self._said: Progress | None = None
+        self._progress: Progress | None = None
         self._kept_since: float | None = None
-        self._weighed = 0.0
+        self._memory_checked_at = 0.0
         self._max_memory: int | None = None
         self._over_memory = False
         self._loop = LoopThread()
@@ -112,7 +112,7 @@ class ChildMain:
         try:
             sys.path[:] = hello.path
             sys.argv[:] = hello.argv  # as in multiprocessing: the program may read them on import
-            app = open_home(hello.home)
+            app = import_app(hello.home)
             if not isinstance(app, App):
                 raise ConfigError(f"{':'.join(hello.home.app)} is {app!r} in a child process, and not an App")
         except BaseException as error:
@@ -120,7 +120,7 @@ class ChildMain:
             return 1
         log_to_stderr(hello.log_level, hello.log_format)
         mark_records()
-        waits = Waits(hello.worker, hello.queues, self._loop)
+        waits = BlockingGuard(hello.worker, hello.queues, self._loop)
         self._executor = Executor(app, self._loop, report=self._report, host=waits)
         me = ChildWorker(app, hello.worker, os.getpid())
         app.hooks.fire("worker_start", me, run=self._loop.run)
@@ -151,16 +151,16 @@ class ChildMain:
                 continue
             ended = self._run(work)
             self._keep(ended)
-            if not todo or ended.ended - (self._kept_since or ended.ended) > COMPANY:
+            if not todo or ended.ended - (self._kept_since or ended.ended) > BATCH_WINDOW:
                 self._flush()
-                self._weigh(ended.ended)
+                self._check_memory(ended.ended)
 
     def _run(self, work: protocol.Work) -> protocol.Ended:
         now = monotonic()
         if self._over_memory or now >= work.usable_until or (work.queue, work.partition) in self._blocked:
             return protocol.Ended(work.number, 0.0, now, _YIELD)
         delivery = protocol.delivery(work)
-        self._running, self._said = (work.number, delivery), None
+        self._running, self._progress = (work.number, delivery), None
         self._box.start(work.number, now)
         outcome = self._executor.run(delivery)
         self._running = None
@@ -170,7 +170,7 @@ class ChildMain:
             self._over_memory = memory > self._max_memory
         if blocked_by(outcome, work.partition):
             self._blocked.add((work.queue, work.partition))
-        return protocol.Ended(work.number, now, monotonic(), outcome, self._said)
+        return protocol.Ended(work.number, now, monotonic(), outcome, self._progress)
 
     def _keep(self, ended: protocol.Ended) -> None:
         data = protocol.frame(ended)
@@ -183,15 +183,15 @@ class ChildMain:
             if self._kept_since is None:
                 self._kept_since = ended.ended
 
-    def _weigh(self, now: float) -> None:
-        if self._max_memory is None and now - self._weighed > WEIGHED:
-            self._weighed = now
+    def _check_memory(self, now: float) -> None:
+        if self._max_memory is None and now - self._memory_checked_at > MEMORY_CHECK_INTERVAL:
+            self._memory_checked_at = now
             self._box.weigh(memory_in_use())
 
     def _report(self, delivery: Delivery, progress: Progress) -> None:
         running = self._running
         if running is not None and running[1] is delivery:
-            self._said = progress
+            self._progress = progress
             self._box.note(running[0], progress)
 
     # ── both threads ──
@@ -213,7 +213,7 @@ class ChildMain:
 
     def _deliver(self, data: bytes) -> None:
         try:
-            self._line.sendall(data)
+            self._socket.sendall(data)
         except OSError:
             self._exit_orphaned()
 
@@ -262,7 +262,7 @@ class ChildMain:
         cut = protocol.Frames()
         while True:
             try:
-                data = self._line.recv(FROM_SOCKET)
+                data = self._socket.recv(RECV_SIZE)
             except OSError:
                 data = b""
             if not data:

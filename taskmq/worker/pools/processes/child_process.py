@@ -15,12 +15,12 @@ from typing import Any
 
 from taskmq._utils.clock import monotonic
 from taskmq.worker.pools.processes import protocol
-from taskmq.worker.pools.processes.shared_status import BlackBox, shared_memory
+from taskmq.worker.pools.processes.shared_status import SharedStatus, shared_memory
 
-FROM_SOCKET = 1 << 18
-FREEZING = 0.05
+RECV_SIZE = 1 << 18
+FREEZE_TIMEOUT = 0.05
 """The maximum seconds to wait for a process to stop on SIGSTOP. One that hangs in the kernel takes longer."""
-BURYING = 1.0
+EXIT_TIMEOUT = 1.0
 """Seconds to wait for a process to exit after its socket has closed, before killing it."""
 
 _START = (
@@ -40,7 +40,7 @@ class Process:
         ours, theirs = socket.socketpair()
         memory = shared_memory()
         try:
-            self.box = BlackBox(memory)
+            self.box = SharedStatus(memory)
             command = [sys.executable, *_flags(), "-c", _START, _ROOT, str(theirs.fileno()), str(memory)]
             # Start a new interpreter instead of forking: this process has threads, whose locks a fork would copy.
             self._popen = subprocess.Popen(  # noqa: S603  # our own interpreter and module
@@ -56,10 +56,10 @@ class Process:
         self.line = ours
         self.pid = self._popen.pid
         self.started_at = monotonic()
-        self.death: int | None = _death_watch(self.pid)
+        self.death: int | None = _open_pidfd(self.pid)
         """A descriptor that becomes readable when the child exits, even if one of its forks keeps the socket open."""
         self._out = bytearray()
-        self._cut = protocol.Frames()
+        self._frames = protocol.Frames()
         self.send(hello)
 
     # ── messages ──
@@ -89,14 +89,14 @@ class Process:
         messages: list[Any] = []
         while True:
             try:
-                data = self.line.recv(FROM_SOCKET)
+                data = self.line.recv(RECV_SIZE)
             except BlockingIOError:
                 return messages, True
             except OSError:
                 data = b""
             if not data:
                 return messages, False
-            messages += map(protocol.to_worker.decode, self._cut.feed(data))
+            messages += map(protocol.to_worker.decode, self._frames.feed(data))
 
     def unsent(self) -> Iterator[Any]:
         """Return the outcomes that the child has not sent. Reliable only while it is frozen or dead."""
@@ -108,7 +108,7 @@ class Process:
         """Suspend the process with SIGSTOP. Return False if it cannot be confirmed to have stopped."""
         try:
             os.kill(self.pid, signal.SIGSTOP)
-            end = monotonic() + FREEZING
+            end = monotonic() + FREEZE_TIMEOUT
             while monotonic() < end:
                 if os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None:
                     return True
@@ -131,7 +131,7 @@ class Process:
     def bury(self) -> str:
         """Wait for the process to exit, killing it if necessary, and describe how it ended. ``box`` stays readable."""
         try:
-            code = self._popen.wait(BURYING)
+            code = self._popen.wait(EXIT_TIMEOUT)
         except subprocess.TimeoutExpired:
             self.kill()
             code = self._popen.wait()
@@ -160,7 +160,7 @@ def _flags() -> list[str]:
     return options
 
 
-def _death_watch(pid: int) -> int | None:
+def _open_pidfd(pid: int) -> int | None:
     try:
         return os.pidfd_open(pid)
     except (AttributeError, OSError):

@@ -8,7 +8,7 @@ from taskmq._utils.clock import monotonic
 from taskmq.worker.attempt import Stop
 from taskmq.worker.jobs import Job
 from taskmq.worker.pools.processes.child_process import Process
-from taskmq.worker.pools.processes.shared_status import Note
+from taskmq.worker.pools.processes.shared_status import ProgressReport
 
 
 class ProcessDied(Exception):
@@ -22,7 +22,7 @@ class Flight(NamedTuple):
     sent: float
 
 
-class Verdict(NamedTuple):
+class KillReason(NamedTuple):
     """The reason for killing a process: the job's number, the error to record, and the kind of stop."""
 
     number: int
@@ -42,7 +42,7 @@ class ChildState:
         self.running = 0
         self.deadline: float | None = None
         """When to kill the process if it is still running the current job. ``verdict`` has the reason."""
-        self.verdict: Verdict | None = None
+        self.verdict: KillReason | None = None
         self.condemned = False
         """Whether the process was killed because of ``verdict``."""
         self.count = 0
@@ -53,7 +53,7 @@ class ChildState:
         self.marking: Job | None = None
         self.retiring = False
         self.dead = False
-        self.noted: Note | None = None
+        self.noted: ProgressReport | None = None
         """The latest progress report that was read."""
 
     @property
@@ -73,4 +73,4 @@ class Slot:
         self.not_before = 0.0
 
 
-__all__ = ["ChildState", "Flight", "ProcessDied", "Slot", "Verdict"]
+__all__ = ["ChildState", "Flight", "KillReason", "ProcessDied", "Slot"]

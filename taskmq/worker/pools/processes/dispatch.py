@@ -17,7 +17,7 @@ from taskmq.worker.outcome_buffer import YIELD
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Flight, Slot
 from taskmq.worker.pools.processes.supervisor import Supervisor
-from taskmq.worker.prefetch import FILL, SHORTEST, smooth
+from taskmq.worker.prefetch import FILL, MIN_RUN_TIME, smooth
 
 BATCH = 64
 """The maximum number of jobs in one batch."""
@@ -35,7 +35,7 @@ def room(left: int, flying: int, run_time: float | None, elapsed: float | None, 
     """
     batch = 0
     if run_time is not None and not distrust:
-        batch = min(BATCH, int(FILL / max(run_time, elapsed or 0.0, SHORTEST)))
+        batch = min(BATCH, int(FILL / max(run_time, elapsed or 0.0, MIN_RUN_TIME)))
     if not batch:
         return max(0, min(left, 1 - flying))
     return max(0, min(left, batch)) if flying <= batch else 0

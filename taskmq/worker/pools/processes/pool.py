@@ -68,26 +68,26 @@ from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 from taskmq.worker.pools.processes.dispatch import Dispatch
-from taskmq.worker.pools.processes.shared_status import Note
+from taskmq.worker.pools.processes.shared_status import ProgressReport
 from taskmq.worker.pools.processes.supervisor import Supervisor
 from taskmq.worker.pools.processes.termination import Enforcement
-from taskmq.worker.prefetch import COMPANY, HOLD
+from taskmq.worker.prefetch import BATCH_WINDOW, MAX_HOLD
 
 if TYPE_CHECKING:
     from threading import Thread
 
     from taskmq._handlers.hooks import Rest
     from taskmq.worker.executor import Executor
-    from taskmq.worker.progress import News
-    from taskmq.worker.threads import Services
+    from taskmq.worker.progress import ProgressBuffer
+    from taskmq.worker.threads import ThreadSupervisor
 
 log = logging.getLogger("taskmq.worker")
 
-LOOK = 0.003
+POLL_INTERVAL = 0.003
 """Seconds between polls of children that have jobs waiting."""
-LEAVING = 5.0
+EXIT_TIMEOUT = 5.0
 """Seconds that children get for their ``worker_stop`` hooks at shutdown before they are killed."""
-ANSWERS = 0.05
+WITHDRAW_TIMEOUT = 0.05
 """Seconds to wait at shutdown for all children to return their unstarted jobs, before handing back the rest."""
 
 
@@ -99,7 +99,7 @@ class ProcessesPool(Pool):
         queue: LocalQueue,
         executor: Executor,
         hello: Callable[[], protocol.Hello],
-        news: News,
+        news: ProgressBuffer,
         max_tasks: int | None,
         max_memory: int | None,
     ) -> None:
@@ -111,7 +111,7 @@ class ProcessesPool(Pool):
         self._pipe = (-1, -1)
         self._mail: Mailbox[Callable[[], None]] = Mailbox(self._wake)
         self._dispatch = Dispatch(queue, self._supervisor, self._mail, max_tasks)
-        self._force = Enforcement(executor)
+        self._enforcement = Enforcement(executor)
         self._withdrawing = False
         self._awaited: set[ChildState] = set()
         self._await_until = 0.0
@@ -120,7 +120,7 @@ class ProcessesPool(Pool):
         self._thread: Thread | None = None
         self._end_at = 0.0
 
-    def start(self, services: Services, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the children thread, which starts the children."""
         self._supervisor.open()
         self._pipe = os.pipe()
@@ -154,7 +154,7 @@ class ProcessesPool(Pool):
                 job.started = at
             self._note(child, number, job, child.process.box.noted())
 
-    def _note(self, child: ChildState, number: int, job: Job, noted: Note | None) -> None:
+    def _note(self, child: ChildState, number: int, job: Job, noted: ProgressReport | None) -> None:
         """Record a progress report if it is new and belongs to the job with this number."""
         if noted is not None and noted.number == number and noted != child.noted:
             child.noted = noted
@@ -167,7 +167,7 @@ class ProcessesPool(Pool):
 
     def abandon(self) -> None:
         """Kill every child that has a job, so that a task that is handed back cannot run twice at once."""
-        self._force.abandoned = True
+        self._enforcement.abandoned = True
         for slot in self._supervisor.slots:
             if slot.child is not None and slot.child.flying:
                 slot.child.process.kill()
@@ -177,11 +177,11 @@ class ProcessesPool(Pool):
 
     def stop(self) -> None:
         """Ask the children to exit, and kill those that do not exit in time."""
-        self._end_at = monotonic() + LEAVING
+        self._end_at = monotonic() + EXIT_TIMEOUT
         self._over = True
         self._mail.ring()
         if self._thread is not None:
-            self._thread.join(LEAVING + 1.0)
+            self._thread.join(EXIT_TIMEOUT + 1.0)
         pipe, self._pipe = self._pipe, (-1, -1)
         for end in pipe:
             os.close(end)
@@ -194,9 +194,9 @@ class ProcessesPool(Pool):
             while not self._over:
                 self._turn(monotonic())
                 self._select(self._select_timeout())
-            self._farewell()
+            self._stop_children()
         finally:  # if this thread dies, no child may outlive it and no job may be left unsettled
-            self._collapse()
+            self._kill_children()
             self._selector.close()
 
     def _select(self, timeout: float | None) -> None:
@@ -238,7 +238,7 @@ class ProcessesPool(Pool):
             if child.deadline is not None:
                 times.append(child.deadline)
             if len(child.flying) > 1 or (child.flying and child.running not in child.flying):
-                times.append(now + LOOK)
+                times.append(now + POLL_INTERVAL)
         return max(0.0, min(times) - now) if times else None
 
     # ── running jobs ──
@@ -251,14 +251,14 @@ class ProcessesPool(Pool):
         if number != child.running and number in child.flying:
             self._has_started(slot, child, number, at)
         if child.deadline is not None and now >= child.deadline:
-            self._hear(slot, child, self._force.end(child))
+            self._handle_messages(slot, child, self._enforcement.end(child))
             return
-        if now - child.heard > COMPANY and not child.poked and len(child.flying) > 1:
+        if now - child.heard > BATCH_WINDOW and not child.poked and len(child.flying) > 1:
             child.poked = True
             child.process.send(protocol.frame(protocol.Flush()))
         if not child.revoking and len(child.flying) > 1:
             waiting = next((flight.sent for key, flight in child.flying.items() if key != child.running), now)
-            if now - waiting > HOLD:
+            if now - waiting > MAX_HOLD:
                 self._take_back(child)
 
     def _has_started(self, slot: Slot, child: ChildState, number: int, at: float) -> None:
@@ -266,9 +266,9 @@ class ProcessesPool(Pool):
         child.running = number
         job.started = at
         self._queue.running[slot.place] = job
-        self._force.begun(child, job, at)
+        self._enforcement.begun(child, job, at)
         if job.usable_until == NEVER:  # cancelled, or its lease was lost, while it was in flight
-            self._force.cancel(child)
+            self._enforcement.cancel(child)
 
     def _cancel(self, job: Job, stop: Stop) -> None:
         for slot in self._supervisor.slots:
@@ -281,7 +281,7 @@ class ProcessesPool(Pool):
                 continue
             if child.running != number:
                 self._has_started(slot, child, number, at)
-            self._force.cancel(child, stop)
+            self._enforcement.cancel(child, stop)
 
     # ── messages from children ──
 
@@ -293,16 +293,16 @@ class ProcessesPool(Pool):
             self._supervisor.watch(slot, child)
         if events & selectors.EVENT_READ:
             messages, more = child.process.receive()
-            self._hear(slot, child, messages)
+            self._handle_messages(slot, child, messages)
             if not more:
                 self._dead(slot, child)
 
     def _on_death(self, slot: Slot, child: ChildState, events: int) -> None:
         if not child.dead:
-            self._hear(slot, child, child.process.receive()[0])
+            self._handle_messages(slot, child, child.process.receive()[0])
             self._dead(slot, child)
 
-    def _hear(self, slot: Slot, child: ChildState, messages: Iterable[Any]) -> None:
+    def _handle_messages(self, slot: Slot, child: ChildState, messages: Iterable[Any]) -> None:
         """Process a child's messages in order."""
         child.heard = monotonic()
         child.poked = False
@@ -339,7 +339,7 @@ class ProcessesPool(Pool):
             job.started = message.started
             ran = message.ended - message.started
         if message.progress is not None:
-            self._note(child, message.number, job, Note(message.number, message.progress))
+            self._note(child, message.number, job, ProgressReport(message.number, message.progress))
         self._queue.done(job, message.outcome)
         if blocked_by(message.outcome, job.delivery.partition):
             child.process.send(protocol.frame(protocol.Heard(job.delivery.queue, job.delivery.partition)))
@@ -365,7 +365,7 @@ class ProcessesPool(Pool):
 
     def _withdraw(self) -> None:
         self._awaited = {slot.child for slot in self._supervisor.slots if slot.child is not None and slot.child.flying}
-        self._await_until = monotonic() + ANSWERS
+        self._await_until = monotonic() + WITHDRAW_TIMEOUT
         for child in self._awaited:
             self._take_back(child)
 
@@ -383,12 +383,12 @@ class ProcessesPool(Pool):
         child.dead = True
         self._supervisor.forget(child)
         how = child.process.bury()
-        self._hear(slot, child, child.process.unsent())
+        self._handle_messages(slot, child, child.process.unsent())
         number, at = child.process.box.started()
         if self._supervisor.lost(slot, child, how) and not child.leaving:
-            self._mourn(slot, child, number, at, how)
+            self._settle_dead_child(slot, child, number, at, how)
 
-    def _mourn(self, slot: Slot, child: ChildState, number: int, at: float, how: str) -> None:
+    def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, how: str) -> None:
         """Fail the job that a dead child was running, and return its other jobs without consuming an attempt."""
         victim = child.flying.pop(number, None)
         self._queue.running[slot.place] = None
@@ -402,7 +402,7 @@ class ProcessesPool(Pool):
             job = victim.job
             job.started, job.ended = at, monotonic()
             self._note(child, number, job, child.process.box.noted())
-            self._queue.done(job, self._force.outcome(child, number, job, how))
+            self._queue.done(job, self._enforcement.outcome(child, number, job, how))
         if self._withdrawing:
             self._returned |= rest
             if not self._awaited:
@@ -412,7 +412,7 @@ class ProcessesPool(Pool):
 
     # ── shutdown ──
 
-    def _farewell(self) -> None:
+    def _stop_children(self) -> None:
         """Ask all children to exit, and process their messages until they have."""
         for _, child in self._supervisor.all():
             child.leaving = True
@@ -421,12 +421,12 @@ class ProcessesPool(Pool):
         while (left := self._end_at - monotonic()) > 0 and self._supervisor.all():
             self._select(left)
 
-    def _collapse(self) -> None:
+    def _kill_children(self) -> None:
         """Kill the remaining children and return their jobs as far as possible."""
         for slot, child in self._supervisor.all():
             child.process.kill()
             child.leaving = False
-            self._force.abandoned = self._withdrawing = True
+            self._enforcement.abandoned = self._withdrawing = True
             with suppress(Exception):
                 self._dead(slot, child)
 

@@ -15,7 +15,7 @@ from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
 from taskmq.worker.attempt import Stop
-from taskmq.worker.pools.processes.app_loader import Home
+from taskmq.worker.pools.processes.app_loader import AppLocation
 
 LENGTH = Layout("<I")
 
@@ -31,7 +31,7 @@ class Hello(msgspec.Struct, array_like=True, tag=0):
 
     path: list[str]
     argv: list[str]
-    home: Home
+    home: AppLocation
     log_level: int
     worker: str
     queues: tuple[str, ...] = ()

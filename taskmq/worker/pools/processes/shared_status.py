@@ -34,14 +34,14 @@ _progress = msgspec.msgpack.Decoder(Progress)
 _encoder = msgspec.msgpack.Encoder()
 
 
-class Note(NamedTuple):
+class ProgressReport(NamedTuple):
     """The progress of the job with this number."""
 
     number: int
     progress: Progress
 
 
-class BlackBox:
+class SharedStatus:
     """A view of the shared memory, used by both processes. The child inherits ``fd``.
 
     It is never closed explicitly, because the worker's threads may read it at any time. The memory is released with the
@@ -100,7 +100,7 @@ class BlackBox:
         (memory,) = _NUMBER.unpack_from(self._map, _MEMORY)
         return int(memory)
 
-    def noted(self) -> Note | None:
+    def noted(self) -> ProgressReport | None:
         """Return the latest progress with its job number, or None if there is none or it is being written."""
         number, length, check = _NOTE.unpack_from(self._map, _PROGRESS)
         if not length or length > _OUTCOMES - _PROGRESS - _NOTE.size:
@@ -108,7 +108,7 @@ class BlackBox:
         data = self._map[_PROGRESS + _NOTE.size : _PROGRESS + _NOTE.size + length]
         if zlib.crc32(data, number) != check:
             return None
-        return Note(number, _progress.decode(data))
+        return ProgressReport(number, _progress.decode(data))
 
 
 def shared_memory() -> int:
@@ -122,4 +122,4 @@ def shared_memory() -> int:
     return fd
 
 
-__all__ = ["ROOM", "BlackBox", "Note", "shared_memory"]
+__all__ = ["ROOM", "ProgressReport", "SharedStatus", "shared_memory"]

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("taskmq.worker")
 
-FIRST_PAUSE = 0.4
-LONGEST_PAUSE = 30.0
+MIN_RESTART_DELAY = 0.4
+MAX_RESTART_DELAY = 30.0
 """The maximum seconds before retrying after a child has failed to start."""
-TRIES = 3
+MAX_START_FAILURES = 3
 """If no child has ever started, the worker gives up after this many failures, including one in every slot."""
 
 Listener = Callable[[Slot, ChildState, int], None]
@@ -63,8 +63,8 @@ class Supervisor:
         self._selector = selector
         self._max_tasks = max_tasks
         self._max_memory = max_memory
-        self._leavers: set[ChildState] = set()
-        self._ever = False
+        self._exiting: set[ChildState] = set()
+        self._any_started = False
 
     def open(self) -> None:
         """Encode the first message, which is the same for every child."""
@@ -73,26 +73,26 @@ class Supervisor:
     def all(self) -> list[tuple[Slot, ChildState]]:
         """Return every child that has not exited."""
         alive = [(slot, child) for slot in self.slots for child in (slot.child, slot.next) if child is not None]
-        return alive + [(self.slots[0], child) for child in self._leavers]
+        return alive + [(self.slots[0], child) for child in self._exiting]
 
     def lost(self, slot: Slot, child: ChildState, how: str) -> bool:
         """Remove a child that has exited, and return whether it was active."""
         if child is slot.child:
             slot.child = None
-            self._change_places(-1)
+            self._change_slots(-1)
             self._promote(slot)
             return True
         if child is slot.next:
             slot.next = None
             if not child.ready:
-                self._stillborn(slot, how)
+                self._start_failed(slot, how)
         return False
 
     def _spawn(self, slot: Slot) -> None:
         try:
             child = ChildState(Process(self._hello))
         except OSError as error:  # out of processes or file descriptors
-            self._stillborn(slot, f"cannot be started ({error})")
+            self._start_failed(slot, f"cannot be started ({error})")
             return
         slot.next = child
         self.watch(slot, child)
@@ -115,40 +115,40 @@ class Supervisor:
         it.
         """
         child = slot.child
-        if slot.next is None and now >= slot.not_before and (child is None or self._is_old(child)):
+        if slot.next is None and now >= slot.not_before and (child is None or self._needs_successor(child)):
             self._spawn(slot)
         if child is None:
             self._promote(slot)
             return
         spent = self._max_tasks is not None and child.count >= self._max_tasks
-        if spent or self._is_fat(child):
+        if spent or self._is_over_memory(child):
             child.retiring = True
         if child.retiring and child.idle:
             self._retire(slot, child)
 
-    def _is_old(self, child: ChildState) -> bool:
+    def _needs_successor(self, child: ChildState) -> bool:
         half = None if self._max_tasks is None else self._max_tasks - max(1, self._max_tasks // 2)
-        return (half is not None and child.count >= half) or self._is_fat(child)
+        return (half is not None and child.count >= half) or self._is_over_memory(child)
 
-    def _is_fat(self, child: ChildState) -> bool:
+    def _is_over_memory(self, child: ChildState) -> bool:
         return self._max_memory is not None and child.count > 0 and child.process.box.memory() > self._max_memory
 
     def _promote(self, slot: Slot) -> None:
         """Make the slot's standby child active."""
         if slot.child is None and slot.next is not None and slot.next.ready:
             slot.child, slot.next = slot.next, None
-            self._change_places(1)
+            self._change_slots(1)
 
     def _retire(self, slot: Slot, child: ChildState) -> None:
         log.debug("child %d leaves after %d tasks, with %d MiB", child.process.pid, child.count, _mib(child))
         child.leaving = True
         child.process.send(protocol.frame(protocol.Leave()))
-        self._leavers.add(child)
+        self._exiting.add(child)
         slot.child = None
-        self._change_places(-1)
+        self._change_slots(-1)
         self._promote(slot)
 
-    def _change_places(self, change: int) -> None:
+    def _change_slots(self, change: int) -> None:
         self._queue.places += change
         self._queue.wake()
 
@@ -158,12 +158,12 @@ class Supervisor:
         slot.failures = 0
         took = monotonic() - child.process.started_at
         log.debug("child %d is ready after %.2f s", child.process.pid, took)
-        if not self._ever:
-            self._ever = True
-            self._look_over(message)
+        if not self._any_started:
+            self._any_started = True
+            self._check_first_child(message)
         self._promote(slot)
 
-    def _look_over(self, message: protocol.Ready) -> None:
+    def _check_first_child(self, message: protocol.Ready) -> None:
         """Log the problems that the first child reveals, since they apply to all children."""
         missing = sorted(self._executor.known - set(message.handlers))
         if missing:
@@ -182,19 +182,19 @@ class Supervisor:
 
     def forget(self, child: ChildState) -> None:
         """Stop watching a child."""
-        self._leavers.discard(child)
+        self._exiting.discard(child)
         for source in (child.process.line, child.process.death):
             if source is not None:
                 with suppress(KeyError, ValueError):
                     self._selector.unregister(source)
 
-    def _stillborn(self, slot: Slot, how: str) -> None:
+    def _start_failed(self, slot: Slot, how: str) -> None:
         """Back off after a child failed to start. Raise ConfigError if none has ever started after several tries."""
         slot.failures += 1
         failures = [one.failures for one in self.slots]
-        if not self._ever and all(failures) and sum(failures) >= TRIES:
+        if not self._any_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
             raise ConfigError(f"no child process comes up: {self.complaint or f'each {how}'}")
-        seconds = pause(slot.failures, FIRST_PAUSE, LONGEST_PAUSE)
+        seconds = pause(slot.failures, MIN_RESTART_DELAY, MAX_RESTART_DELAY)
         slot.not_before = monotonic() + seconds
         log.error("a child process never came up: it %s; next try in %.1f s", how, seconds)
 

@@ -15,17 +15,17 @@ from taskmq.worker.attempt import Stop
 from taskmq.worker.failure import interrupted, timed_out
 from taskmq.worker.jobs import Job
 from taskmq.worker.pools.processes import protocol
-from taskmq.worker.pools.processes.child_state import ChildState, ProcessDied, Verdict
-from taskmq.worker.shutdown import LAST_MOMENT
+from taskmq.worker.pools.processes.child_state import ChildState, KillReason, ProcessDied
+from taskmq.worker.shutdown import STOP_DELAY
 
 if TYPE_CHECKING:
     from taskmq.worker.executor import Executor
 
 log = logging.getLogger("taskmq.worker")
 
-UNFROZEN = 0.2
+FREEZE_RETRY_DELAY = 0.2
 """Seconds before retrying to kill a process that did not stop for inspection."""
-COROUTINE_MOMENT = 1.0
+COROUTINE_GRACE = 1.0
 """Extra seconds after its timeout in which a coroutine's own event loop can cancel it."""
 
 
@@ -46,23 +46,23 @@ class Enforcement:
         bound = self._executor.bound(job.delivery)
         if bound is not None:
             seconds, coroutine = bound
-            child.deadline = at + seconds + (COROUTINE_MOMENT if coroutine else 0.0)
+            child.deadline = at + seconds + (COROUTINE_GRACE if coroutine else 0.0)
             error = timed_out(seconds, "the process that ran it was killed")
-            child.verdict = Verdict(child.running, error, Stop.TIMEOUT)
+            child.verdict = KillReason(child.running, error, Stop.TIMEOUT)
 
     def cancel(self, child: ChildState, stop: Stop = Stop.CANCEL) -> None:
         """Ask the child's running job to stop, once, and schedule the kill of its process."""
         if child.verdict is None or child.verdict.stop is Stop.TIMEOUT:
             child.process.send(protocol.frame(protocol.Cancel(child.running, stop)))
-            child.deadline = monotonic() + LAST_MOMENT
-            child.verdict = Verdict(child.running, interrupted("its process was ended"), stop)
+            child.deadline = monotonic() + STOP_DELAY
+            child.verdict = KillReason(child.running, interrupted("its process was ended"), stop)
 
     def end(self, child: ChildState) -> list[Any]:
         """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
         process = child.process
         if not process.freeze():  # unless frozen, it could start the next task between the check and the kill
             process.thaw()
-            child.deadline = monotonic() + UNFROZEN
+            child.deadline = monotonic() + FREEZE_RETRY_DELAY
             return []
         child.deadline = None
         messages, _ = process.receive()
@@ -88,9 +88,9 @@ class Enforcement:
         verdict = child.verdict if child.verdict is not None and child.verdict.number == number else None
         if self.abandoned:
             if verdict is None or verdict.stop is not Stop.CANCEL:
-                verdict = Verdict(number, interrupted("its process was ended"), Stop.SHUTDOWN)
+                verdict = KillReason(number, interrupted("its process was ended"), Stop.SHUTDOWN)
         elif verdict is None or not child.condemned or "SIGKILL" not in how:
-            verdict = Verdict(number, ProcessDied(f"the process that ran it {how}"), None)
+            verdict = KillReason(number, ProcessDied(f"the process that ran it {how}"), None)
         if verdict.stop is not Stop.SHUTDOWN:
             log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
         return self._executor.perished(job.delivery, verdict.error, verdict.stop, job.started)
