@@ -126,7 +126,7 @@ def test_queues_are_on_different_masters(store: RedisClusterTransport) -> None:
 def test_keys_of_two_slots_are_refused_before_they_are_sent(store: RedisClusterTransport) -> None:
     """A command over two slots never leaves this process: a node might write half of it."""
     before = store._cluster.round_trips
-    with pytest.raises(TransportError, match="2 slots"):
+    with pytest.raises(TransportError, match="2 different slots"):
         store._cluster.command("MGET", "a", "b")
     assert store._cluster.round_trips == before
 

@@ -32,7 +32,7 @@ def test_reserve_waits_for_the_due_time(kit: RealTime) -> None:
     assert early == []
 
 
-def test_reserve_treats_past_due_time_as_now(kit: RealTime) -> None:
+def test_reserve_takes_a_time_in_the_past_for_now(kit: RealTime) -> None:
     """A start time in the past means now."""
     kit.publish("A", run_after=Moment(kit.now - 3600 * SECOND, relative=False))
     assert kit.claim() == ["A"]
@@ -59,7 +59,7 @@ def test_reserve_keeps_delayed_tasks_of_every_queue(kit: RealTime) -> None:
     assert (kit.soon(1, "one"), kit.soon(1, "two")) == (["A"], ["B"])
 
 
-def test_reserve_reports_when_partition_unblocks(kit: RealTime) -> None:
+def test_reserve_tells_when_a_blocked_partition_goes_on(kit: RealTime) -> None:
     """A partition that waits for a retry is something to wake up for."""
     kit.publish("A", partition="!x")
     assert kit.soon(1) == ["A"]
@@ -138,7 +138,7 @@ def test_retry_delays_its_own_task_only(kit: RealTime) -> None:
     assert kit.work_off() == ["B"]
 
 
-def test_partition_retry_of_unpartitioned_task_delays_only_it(kit: RealTime) -> None:
+def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
     """``RetryLater(delay, partition=True)`` of an unpartitioned task delays that task only."""
     kit.publish("A", "B")
     kit.claim()

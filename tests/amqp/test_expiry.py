@@ -61,7 +61,7 @@ def test_expires_spares_a_retry_of_what_was_started_in_time(kit: RealTime) -> No
     assert kit.claim() == ["A"]
 
 
-def test_many_expired_tasks_do_not_hide_ready_ones(kit: RealTime) -> None:
+def test_expires_of_a_crowd_hides_no_work(kit: RealTime) -> None:
     """However many have expired, a worker that asks while the claim says ``more`` finds what lives."""
     kit.publish(*names("late ", 50), expires=10)
     kit.publish("A")
@@ -105,7 +105,7 @@ def test_deadline_ends_a_task_when_its_worker_reports_late(kit: RealTime) -> Non
         assert kit.claim() == []
 
 
-def test_late_ack_overrides_deadline(kit: RealTime) -> None:
+def test_deadline_gives_way_to_an_ack(kit: RealTime) -> None:
     """An ack that comes late wins."""
     kit.publish("A", deadline=10)
     kit.claim()

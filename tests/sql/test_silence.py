@@ -115,7 +115,7 @@ def test_recovered_host_is_used_immediately(
 ) -> None:
     """A connection that stays silent when newcomers are heard again is given up, however long an answer may take."""
     for module in (timeouts, pipeline, drivers):
-        monkeypatch.setattr(module, "HUSH", 0.02)
+        monkeypatch.setattr(module, "PROBE_INTERVAL", 0.02)
     with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
         lookout = store._engine._lookout  # type: ignore[attr-defined]
         ask, silences = lookout._is_silent, [True]

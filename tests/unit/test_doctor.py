@@ -153,7 +153,7 @@ def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
 def test_non_wal_journal_is_reported(connection: sqlite3.Connection) -> None:
     """A database whose file system cannot do WAL stays in another mode; that is an error."""
     (finding,) = checkup.journal(connection)
-    assert finding.text.startswith("the database is in journal mode delete although")
+    assert finding.text.startswith("the database is in journal mode delete instead of WAL")
 
 
 def test_integrity_check_is_time_limited(
