@@ -21,4 +21,4 @@ def test_clock_dependent_scenarios_have_real_time_variants() -> None:
     limited |= set(scenarios([family for family in FAMILIES if family in named]))
     asked = _tests(test_delays, test_expiry, test_keys, test_leases)
     assert limited - asked == set(NOT_ASKED)
-    assert asked - limited == {"a_delay_may_be_longer_than_the_ladder"}
+    assert asked - limited == {"delay_can_exceed_longest_delay_queue"}
