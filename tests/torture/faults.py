@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from taskmq.transport.sql.sqlite.lock_owner import holder
 from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.torture import clocks
 from tests.torture.rig import PATIENCE, DidNotHappen, Rig, wait_for
@@ -35,13 +36,18 @@ def kill_producer(rig: Rig) -> None:
 def freeze(rig: Rig) -> None:
     """SIGSTOP in the middle of all handlers, until another worker has started what the frozen one was running."""
     victim = rig.workers[0]
-    rig.seize(victim, lambda: len(rig.scene.look().running[victim.pid]) == rig.threads)
+    rig.seize(victim, lambda: len(rig.scene.look().running[victim.pid]) == rig.threads and not _file_is_locked(rig))
     with rig.fault("freeze", victim):
         begin, starts = time.monotonic(), rig.scene.starts.copy()
         held = set(rig.scene.running[victim.pid])
         wait_for(lambda: any(rig.scene.look().starts[task] > starts[task] for task in held), "nobody takes over")
         time.sleep(max(0.0, begin + 1.2 * rig.lease - time.monotonic()))
         victim.go_on()
+
+
+def _file_is_locked(rig: Rig) -> bool:
+    """Return whether a process holds SQLite's write lock. Freezing that process would stop every other worker too."""
+    return rig.place.url.startswith("sqlite:") and holder(rig.place.url.removeprefix("sqlite:///")) is not None
 
 
 def restart(rig: Rig) -> None:
