@@ -44,20 +44,35 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.order import Key, is_aging
 from taskmq.policy.partition_fairness import after_turn
-
-if TYPE_CHECKING:
-    from taskmq.policy.queue_ranking import Line
 
 CATCH_UP = 10.0
 """The maximum number of turns that a queue may catch up on the leader of its priority level (defaults.md)."""
 
 UNPARTITIONED = ""
 """The code of the flow of all unpartitioned tasks. It sorts before every real code."""
+
+
+class UnopenedQueue(Protocol):
+    """The rank of the best queue that the claim has not opened (queue_ranking.py)."""
+
+    @property
+    def band(self) -> int:
+        """The priority level of the queue's first task."""
+        ...
+
+    @property
+    def top(self) -> float:
+        """The largest ``served / weight`` at that level."""
+        ...
+
+    def key(self, floor: float) -> tuple[float, str]:
+        """Return the key with which the unopened queues compete if the catch-up floor is ``floor``."""
+        ...
 
 
 class Gate(Protocol):
@@ -323,7 +338,7 @@ def choose(
     prefetch: PrefetchFollowers | None = None,
     *,
     runs: bool = True,
-    rival: Line | None = None,
+    rival: UnopenedQueue | None = None,
 ) -> list[Pick]:
     """Return the next ``n`` tasks in order, and update the queues and flows to the state that must be stored.
 
@@ -342,7 +357,9 @@ def choose(
     return picks
 
 
-def _take_heads(picks: list[Pick], queues: Sequence[Queue], n: int, rival: Line | None) -> list[tuple[Queue, Flow]]:
+def _take_heads(
+    picks: list[Pick], queues: Sequence[Queue], n: int, rival: UnopenedQueue | None
+) -> list[tuple[Queue, Flow]]:
     """Pick tasks in turn until there are n or none is eligible. Return the ordered partitions that were claimed."""
     claimed: list[tuple[Queue, Flow]] = []
     gated = any(queue.gate is not None for queue in queues)
@@ -365,7 +382,7 @@ def _take_heads(picks: list[Pick], queues: Sequence[Queue], n: int, rival: Line 
     return claimed
 
 
-def _next_queue(candidates: Sequence[Queue], rival: Line | None) -> Queue:
+def _next_queue(candidates: Sequence[Queue], rival: UnopenedQueue | None) -> Queue:
     """Return the queue whose turn it is, and add the turn to its ``served``."""
     bands = [queue.band() for queue in candidates]
     band = max(bands)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -48,9 +48,6 @@ from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Store, Unblocking
 from taskmq.worker.backoff import Outage
 
-if TYPE_CHECKING:
-    from taskmq.worker.executor import RunnableApp
-
 T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
 
@@ -73,7 +70,14 @@ def root() -> None:
     """The handler of a workflow root. It runs no user code."""
 
 
-def in_thread(work: Callable[..., T], app: RunnableApp, *args: Any) -> Coroutine[Any, Any, T]:
+class HasStore(Protocol):
+    """The part of App that workflows use."""
+
+    @property
+    def store(self) -> Store: ...
+
+
+def in_thread(work: Callable[..., T], app: HasStore, *args: Any) -> Coroutine[Any, Any, T]:
     """Return a coroutine that calls ``work`` with the app's store in a thread."""
     import asyncio  # imported lazily: it takes 35 ms
 
@@ -119,7 +123,7 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
     return Arguments(*wire)
 
 
-async def keep_publishing(app: RunnableApp, delivery: Delivery, envelope: Envelope, value: Any) -> Await:
+async def keep_publishing(app: HasStore, delivery: Delivery, envelope: Envelope, value: Any) -> Await:
     """Retry ``publish`` for up to one lease while the store fails, to avoid running the handler again."""
     import asyncio
 

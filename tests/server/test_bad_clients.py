@@ -19,7 +19,7 @@ from websockets.uri import parse_uri
 
 from taskmq._protocol.codes import SUBPROTOCOL
 from taskmq.server.http import protocols
-from taskmq.server.workers.connection import MAX_UNANSWERED
+from taskmq.server.workers.limits import MAX_UNANSWERED
 from taskmq.transport.sql.sqlite.connection import Settings as Url
 from tests.server.kit import LOOPBACK, Running, Socket, running, token
 

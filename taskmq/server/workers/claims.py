@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any, Protocol
 
 import msgspec
 
@@ -21,11 +22,10 @@ from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.http.params import ID
 from taskmq.server.http.serializers import read_extras, tick_fields
+from taskmq.server.node import Node
 from taskmq.server.workers import messages
-from taskmq.server.workers.session import HeldTask, Session, Token, held_for
-
-if TYPE_CHECKING:
-    from taskmq.server.workers.connection import Connection
+from taskmq.server.workers.outbound import Outbound
+from taskmq.server.workers.session import HeldTask, Session, Socket, Token, held_for
 
 NO_QUEUE_MS = 1000
 """Milliseconds that a worker waits before it claims again, if its patterns match no queue yet."""
@@ -36,15 +36,34 @@ PATTERN_COMPILE_COST = 100
 _decode_args = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
-async def claim_tasks(connection: Connection, session: Session, message: messages.Claim) -> None:
-    """Answer a claim: ``dispatch``, ``empty`` or ``error``."""
+class Claimant(Socket, Protocol):
+    """The part of ``Connection`` that a claim uses."""
+
+    node: Node
+    token: str | None
+    outbound: Outbound
+
+    def answer(self, kind: str, ref: int, fields: dict[str, Any]) -> None: ...
+
+    def answered(self) -> None: ...
+
+    def fail(self, ref: int, error: BaseException) -> None: ...
+
+
+async def claim_tasks(
+    connection: Claimant, session: Session, message: messages.Claim, on_new_queues: Callable[[Session], None]
+) -> None:
+    """Reply to a claim with ``dispatch``, ``empty`` or ``error``.
+
+    ``on_new_queues`` is called if the session has not claimed from one of the queues before.
+    """
     node, ref = connection.node, message.ref
     try:
         queues = await _queues(connection, session, message.queues)
         claimed = {queue.queue_id for queue in queues}
         if not claimed <= session.queues:
             session.queues |= claimed
-            connection.hub.shown.pop(session.environment_id, None)
+            on_new_queues(session)
         if session.draining or node.closing:
             raise Draining
         if not queues:
@@ -83,7 +102,7 @@ async def claim_tasks(connection: Connection, session: Session, message: message
             await _answer_empty(connection, session, message)
 
 
-async def _answer_empty(connection: Connection, session: Session, message: messages.Claim) -> None:
+async def _answer_empty(connection: Claimant, session: Session, message: messages.Claim) -> None:
     """Reply with ``empty``, or with an error if a queue was deleted or access was revoked during the wait."""
     try:
         paused = all(queue.settings.paused for queue in await _queues(connection, session, message.queues))
@@ -94,7 +113,7 @@ async def _answer_empty(connection: Connection, session: Session, message: messa
     connection.answer("empty", message.ref, {"reason": reason, "retry_after_ms": 0})
 
 
-async def _queues(connection: Connection, session: Session, names: list[str]) -> list[QueueRecord]:
+async def _queues(connection: Claimant, session: Session, names: list[str]) -> list[QueueRecord]:
     """Resolve queue ids, names and patterns. A pattern matches only queues that the session may consume."""
     patterns = [name for name in names if "*" in name]
     found = [await _queue(connection, session, name) for name in names if name not in patterns]
@@ -109,7 +128,7 @@ async def _queues(connection: Connection, session: Session, names: list[str]) ->
     return found
 
 
-async def _queue(connection: Connection, session: Session, name: str) -> QueueRecord:
+async def _queue(connection: Claimant, session: Session, name: str) -> QueueRecord:
     """Return the queue with this id or name. Raise ApiError if it is missing or the session may not consume it."""
     node, environment = connection.node, session.environment_id
     try:
@@ -143,7 +162,7 @@ def _refused(code: str, limit: int) -> ApiError:
 
 
 async def _prepare(
-    connection: Connection, session: Session, claim: Claim, deliveries: list[Delivery], queues: list[QueueRecord]
+    connection: Claimant, session: Session, claim: Claim, deliveries: list[Delivery], queues: list[QueueRecord]
 ) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
     """Encode claimed tasks. Hand them back and raise if that fails, or if the token has lost access during the wait."""
     if not deliveries:
@@ -184,7 +203,7 @@ def _encode(
 
 
 def _send(
-    connection: Connection, session: Session, ref: int, held: dict[Token, HeldTask], packed: list[list[bytes]]
+    connection: Claimant, session: Session, ref: int, held: dict[Token, HeldTask], packed: list[list[bytes]]
 ) -> None:
     """Dispatch tasks in as many messages as they need."""
     session.held.update(held)

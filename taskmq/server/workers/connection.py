@@ -25,8 +25,9 @@ import contextlib
 import logging
 import time
 from collections import deque
+from collections.abc import Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from msgspec import UNSET
 from starlette.types import Receive, Send
@@ -37,22 +38,17 @@ from taskmq.errors import TaskMQError
 from taskmq.server.authorization import CONSUME
 from taskmq.server.claims.batcher import Result
 from taskmq.server.errors import ApiError, as_api_error, invalid
+from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.server.workers import lifecycle, messages
 from taskmq.server.workers.claims import claim_tasks
+from taskmq.server.workers.limits import ERROR_WINDOW, MAX_ERRORS, MAX_UNANSWERED
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
+from taskmq.state import Progress
 from taskmq.transport.server_store import HandBack, Step
 
-if TYPE_CHECKING:
-    from taskmq.server.workers.hub import Hub
-
 log = logging.getLogger("taskmq.server")
-
-MAX_UNANSWERED = 64
-MAX_ERRORS, ERROR_WINDOW = 10, 60.0
-"""A connection is closed after this many invalid messages within this many seconds."""
-DRAINED_TIMEOUT = 30.0
 
 Reply = dict[str, Any]
 Work = Step | Reply
@@ -68,11 +64,37 @@ class Closed(Exception):
         self.reason = reason
 
 
+class SessionManager(Protocol):
+    """The part of ``Hub`` that a connection uses."""
+
+    node: Node
+
+    async def welcome(self, connection: Connection, hello: messages.Hello) -> Reply: ...
+
+    def left(self, connection: Connection) -> None: ...
+
+    async def renew(
+        self, session: Session, items: Sequence[messages.Item], progress: dict[tuple[str, int], Progress]
+    ) -> Reply: ...
+
+    def queues_changed(self, session: Session) -> None: ...
+
+    def freed(self, session: Session, queues: Collection[str] | None) -> None: ...
+
+    async def give_back_reservations(self, session: Session) -> None: ...
+
+
 class Connection:
     """A worker's WebSocket connection, from the upgrade until it closes."""
 
     def __init__(
-        self, hub: Hub, receive: Receive, send: Send, token: str | None, peer: str, application_id: str | None
+        self,
+        hub: SessionManager,
+        receive: Receive,
+        send: Send,
+        token: str | None,
+        peer: str,
+        application_id: str | None,
     ) -> None:
         self.hub = hub
         self.node = hub.node
@@ -312,7 +334,7 @@ class Connection:
             raise ApiError("FAILED_PRECONDITION", "a claim of this connection is pending", details=details)
         if message.n > session.capacity:
             raise invalid("n exceeds the worker's capacity", "n")
-        self.claiming = self._spawn(claim_tasks(self, session, message))
+        self.claiming = self._spawn(claim_tasks(self, session, message, self.hub.queues_changed))
 
     # ── steps ──
 

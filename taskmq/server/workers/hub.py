@@ -31,8 +31,9 @@ from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.server.task_waiters import until
 from taskmq.server.workers import leases, lifecycle, limits, messages
-from taskmq.server.workers.connection import DRAINED_TIMEOUT, Connection
+from taskmq.server.workers.connection import Connection
 from taskmq.server.workers.connection_limits import ConnectionSlots, connection_limit_error
+from taskmq.server.workers.limits import DRAINED_TIMEOUT
 from taskmq.server.workers.session import HeldTask, Session, held_of, until_of
 from taskmq.state import Progress
 from taskmq.transport.base import WorkerInfo
@@ -320,6 +321,10 @@ class Hub:
             return
         for lost in fields["lost"]:  # ended here, or earlier by the sweeper
             self.cancel(session.session_id, lost["task_id"], lost["epoch"], beyond[lost["task_id"], lost["epoch"]])
+
+    def queues_changed(self, session: Session) -> None:
+        """Update the store's worker list at the next periodic check, because the session claims from more queues."""
+        self.shown.pop(session.environment_id, None)
 
     def cancel(self, session_id: str | None, task_id: str, epoch: int, reason: str) -> None:
         """Send ``cancel`` if the worker is connected to this node. Otherwise its next renewal reports it."""

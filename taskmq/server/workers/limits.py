@@ -10,7 +10,11 @@ from msgspec import Meta
 from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq.server.settings import Settings
 from taskmq.server.workers import lifecycle, messages
-from taskmq.server.workers.connection import DRAINED_TIMEOUT, ERROR_WINDOW, MAX_ERRORS, MAX_UNANSWERED
+
+MAX_UNANSWERED = 64
+MAX_ERRORS, ERROR_WINDOW = 10, 60.0
+"""A connection is closed after this many invalid messages within this many seconds."""
+DRAINED_TIMEOUT = 30.0
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):

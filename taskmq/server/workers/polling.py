@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Annotated, Any, Union, cast
+from typing import Annotated, Any, Union, cast
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -29,11 +29,9 @@ from taskmq.server.http.responses import ErrorContent
 from taskmq.server.permissions import Identity
 from taskmq.server.workers import messages, replies
 from taskmq.server.workers.connection import Connection
+from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
-
-if TYPE_CHECKING:
-    from taskmq.server.workers.hub import Hub
 
 Answer = dict[str, msgspec.Raw]
 _read = msgspec.json.Decoder(Answer).decode
@@ -107,6 +105,8 @@ class _CapturedOutbound(Outbound):
 
 class RequestConnection(Connection):
     """A connection without a socket, for one HTTP request or for the server's own work as a worker."""
+
+    hub: Hub
 
     def __init__(
         self, hub: Hub, token: str, application_id: str, session: Session | None = None, caller: Identity | None = None
