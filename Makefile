@@ -14,7 +14,9 @@ N    ?= $(shell $(PYTHON) -c 'import os; print(min(8, 2 * os.cpu_count()))')
 unexport PYTHONDONTWRITEBYTECODE
 
 SOURCES := taskmq tests bench $(wildcard docs/*.py) $(wildcard examples)
-QUICK   := tests/unit $(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
+QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers importer policy testing utils) \
+	$(addprefix tests/worker/test_,executor.py local_queue.py outcome_buffer.py prefetch.py) \
+	$(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
 	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
@@ -44,7 +46,7 @@ pytest: $(VENV)/ready  ## the test suite alone; ARGS="-k word" selects, N=0 runs
 	$(BIN)/pytest -n $(N) --dist loadgroup $(ARGS)
 
 test-redis-cluster: $(VENV)/ready  ## the tests of a cluster alone, on three masters of their own
-	$(BIN)/pytest -n $(N) tests/test_redis_cluster.py tests/integration/test_redis_cluster_moves.py $(ARGS)
+	$(BIN)/pytest -n $(N) tests/transport/redis/test_cluster.py tests/transport/redis/test_cluster_changes.py $(ARGS)
 
 redis-cluster-up: $(VENV)/ready  ## three masters on ports 7380 to 7382, to try things by hand
 	@$(BIN)/python -m tests.support.redis_cluster up

@@ -24,34 +24,35 @@ HOME = Path(__file__).resolve().parent.parent
 FOLDER = HOME / ".servers"
 MAKERS = ("micromamba", "mamba", "conda")
 
-_ACCESS = "tests/integration/test_redis_access.py"
+_ACCESS = "tests/transport/redis/test_access.py"
 _NO_SCRIPTS = "test_server_without_scripting_suggests_lua_off"
 _OLD_REDIS = (
     *("tests/conformance/test_redis.py", "tests/conformance/test_redis_nolua.py"),
-    "tests/integration/test_redis_app.py",
+    "tests/transport/redis/test_app.py",
 )
 _REDIS = (
-    *(*_OLD_REDIS, "tests/conformance/test_redis_cluster.py", "tests/test_redis_cluster.py"),
+    *(*_OLD_REDIS, "tests/conformance/test_redis_cluster.py", "tests/transport/redis/test_cluster.py"),
     _ACCESS,
-    *("tests/integration/test_redis_watch.py", "tests/integration/test_redis_outages.py"),
-    *("tests/integration/test_redis_failover.py", "tests/integration/test_redis_sentinel.py"),
-    "tests/integration/test_redis_bad_days.py",
+    *("tests/transport/redis/test_watch.py", "tests/transport/redis/test_outages.py"),
+    *("tests/transport/redis/test_failover.py", "tests/transport/redis/test_sentinel.py"),
+    "tests/transport/redis/test_server_errors.py",
 )
 _SERVED = (
-    "tests/sql/test_transactional.py",
-    "tests/sql/test_released.py",
+    "tests/transport/sql/test_transactional.py",
+    "tests/transport/sql/test_released.py",
     "tests/server/test_database_servers.py",
-    "tests/sql/test_shortlist.py",
+    "tests/transport/sql/test_shortlist.py",
 )
 _POSTGRESQL = (
-    *("tests/conformance/test_postgresql.py", "tests/sql/test_postgresql_plans.py"),
-    *("tests/sql/test_postgresql_keys.py", *_SERVED),
+    *("tests/conformance/test_postgresql.py", "tests/transport/sql/test_postgresql_plans.py"),
+    *("tests/transport/sql/test_postgresql_keys.py", *_SERVED),
 )
 _MYSQL = ("tests/conformance/test_mariadb.py", *_SERVED)
-_AMQP = ("tests/conformance/test_amqp.py", "tests/conformance/test_amqp_state.py", "tests/amqp")
+_AMQP = ("tests/conformance/test_amqp.py", "tests/conformance/test_amqp_state.py", "tests/transport/amqp")
 _PYTHON = (
-    *("tests/unit", "tests/cli", "tests/integration/test_pool_processes.py", "tests/integration/test_pool_asyncio.py"),
-    *("tests/conformance/test_sqlite.py", "tests/server/test_client.py", "tests/server/test_worker.py"),
+    *sorted(f"tests/{path.name}" for path in HOME.glob("tests/test_*.py")),
+    *(f"tests/{name}" for name in ("cli", "config", "handlers", "importer", "policy", "testing", "utils", "worker")),
+    *("tests/conformance/test_sqlite.py", "tests/client/test_client.py", "tests/client/test_worker.py"),
 )
 _TOOLS = (
     "pytest-timeout pytest-xdist aiomysql aiosqlite greenlet jsonschema-rs pydantic django django-tasks "
@@ -59,16 +60,29 @@ _TOOLS = (
 )
 """What the next tests need of the extra ``dev``, whose linters ask for newer libraries than taskmq does."""
 _LIBRARIES = (
-    *("tests/integration/test_redis_app.py", "tests/integration/test_redis_watch.py", _ACCESS),
-    *("tests/integration/test_redis_sentinel.py", "tests/integration/test_strangers.py"),
-    *("tests/sql/test_refusals.py", "tests/sql/test_mariadb_tls.py", "tests/sql/test_mariadb_bad_days.py"),
-    *("tests/sql/test_outages.py", "tests/sql/test_pgbouncer.py", "tests/sql/test_async_sqlalchemy.py", *_SERVED),
-    *("tests/amqp/test_work.py", "tests/amqp/test_state.py", "tests/amqp/test_errors.py"),
-    *("tests/server/test_client.py", "tests/server/test_worker.py", "tests/server/test_ui.py"),
+    *("tests/transport/redis/test_app.py", "tests/transport/redis/test_watch.py", _ACCESS),
+    *("tests/transport/redis/test_sentinel.py", "tests/transport/test_server_probe.py"),
+    *(
+        "tests/transport/sql/test_open_errors.py",
+        "tests/transport/sql/test_mariadb_tls.py",
+        "tests/transport/sql/test_mariadb_errors.py",
+    ),
+    *(
+        "tests/transport/sql/test_outages.py",
+        "tests/transport/sql/test_pgbouncer.py",
+        "tests/transport/sql/test_async_sqlalchemy.py",
+        *_SERVED,
+    ),
+    *(
+        "tests/transport/amqp/test_workers.py",
+        "tests/transport/amqp/test_state.py",
+        "tests/transport/amqp/test_errors.py",
+    ),
+    *("tests/client/test_client.py", "tests/client/test_worker.py", "tests/server/test_ui.py"),
     *("tests/server/test_worker_protocol.py", "tests/server/test_bad_clients.py", "tests/server/test_http.py"),
-    *("tests/unit/test_signature.py", "tests/unit/test_pytest_plugin.py", "tests/cli/test_dev.py"),
-    *("tests/unit/test_conversion.py", "tests/unit/test_cron.py", "tests/cli/test_enqueue_rows.py"),
-    *("tests/cli/test_command.py", "tests/web/test_served.py", "tests/monitoring"),
+    *("tests/handlers/test_signature.py", "tests/testing/test_pytest_plugin.py", "tests/cli/test_dev.py"),
+    *("tests/handlers/test_conversion.py", "tests/policy/test_cron.py", "tests/cli/test_enqueue_rows.py"),
+    *("tests/cli/test_command.py", "tests/web/test_queue_order.py", "tests/monitoring"),
 )
 
 

@@ -11,8 +11,8 @@ import pytest
 from taskmq import App
 from taskmq.worker import health
 from tests.cli.project import Taskmq
-from tests.integration.redis_help import own_server
 from tests.support.guarded import freeze
+from tests.transport.redis.helpers import own_server
 
 SHOP = """
 import os, time

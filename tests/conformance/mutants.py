@@ -1,9 +1,9 @@
 """Memory stores with one fault each: proof that the suite can fail.
 
 A mutant is a function that plants its fault with a monkeypatch; ``@mutant`` names the families that must notice. They
-are in claim_mutants.py (who is next), gate_mutants.py, limit_mutants.py (who may start), end_mutants.py (what becomes
-of it), sight_mutants.py (who sees what), schedule_mutants.py and flow_mutants.py. A mutant that only makes the store
-crash proves nothing, and fails.
+are in claim_mutants.py (who is next), queue_limit_mutants.py, limit_mutants.py (who may start), settle_mutants.py (what
+becomes of it), inspection_mutants.py (who sees what), schedule_mutants.py and workflow_mutants.py. A mutant that only
+makes the store crash proves nothing, and fails.
 """
 
 from __future__ import annotations

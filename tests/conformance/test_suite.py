@@ -17,12 +17,12 @@ from taskmq.testing.conformance import FAMILIES, conformance, run, scenarios
 from taskmq.transport.memory import MemoryTransport
 from tests.conformance import (  # noqa: F401
     claim_mutants,
-    end_mutants,
-    flow_mutants,
-    gate_mutants,
+    inspection_mutants,
     limit_mutants,
+    queue_limit_mutants,
     schedule_mutants,
-    sight_mutants,
+    settle_mutants,
+    workflow_mutants,
 )
 from tests.conformance.mutants import MUTANTS
 

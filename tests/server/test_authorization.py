@@ -30,7 +30,7 @@ from taskmq.transport.server_store import Search
 from tests.server.kit import Running, Socket, running
 from tests.server.targets import IN_A_YEAR, MESSAGES, REQUESTS, Target, encoded, message, worker_row
 from tests.sizes import TEST_ALL
-from tests.waiting import until
+from tests.support.waiting import until
 
 QUEUE_SCOPES = tuple(scope for scope in SCOPES if scope not in ADMIN)
 TOGETHER = sorted({tuple(row) for row in MATRIX.values() if "&" in row.values()})

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 
 from taskmq.cli.main import cli
 from taskmq.cli.server import limits
-from tests.sql.sides import own
+from tests.transport.sql.server_faults import own
 
 ROOT = Path(__file__).parents[2]
 PLACE = ("--application", "a", "--namespace", "n", "--environment", "e", "--queue", "initial")

@@ -25,8 +25,8 @@ from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.server.claims.scheduler import ClaimPool, Start
 from taskmq.transport.base import Publish
+from tests.server.databases import database
 from tests.server.kit import Running, Socket, running, token
-from tests.server.places import database
 from tests.server.test_command_line import ROOT
 
 LINES = "submitted_priorities=0,9,4 executed_priorities=9,4,0\ncompleted=3 attempts_per_task=1 worker_drained=true\n"

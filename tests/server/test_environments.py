@@ -19,7 +19,7 @@ from taskmq.transport.base import Publish
 from tests.server.kit import Running
 from tests.server.test_http import error
 from tests.server.test_tokens import READ, make, pages
-from tests.waiting import until
+from tests.support.waiting import until
 
 DAY = 86_400_000_000
 HOURLY = {"task": {"queue": "initial", "handler": "h"}, "trigger": {"type": "interval", "every_ms": 3_600_000}}

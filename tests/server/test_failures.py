@@ -21,7 +21,7 @@ from tests.server.kit import Running, Socket, running, token
 from tests.server.test_command_line import environment, server
 from tests.server.test_loss_points import end_lease
 from tests.support.faulty import Faulty
-from tests.waiting import until
+from tests.support.waiting import until
 
 TASK = {"queue": "initial", "handler": "h"}
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.server import places
+from tests.server import databases
 from tests.server.kit import Running, running
 from tests.sizes import size
 
@@ -20,11 +20,13 @@ ODD: list[Any] = [
 ]  # fmt: skip
 
 
-@pytest.fixture(scope="module", params=size(places.KINDS[:1], places.KINDS))
+@pytest.fixture(scope="module", params=size(databases.KINDS[:1], databases.KINDS))
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     """Run a server on each database: PostgreSQL and MariaDB reject values that SQLite stores."""
     path = tmp_path_factory.mktemp("generated")
-    with running(path, database_url=places.database(request.param, path), request_rate=1e6, request_burst=10**6) as one:
+    with running(
+        path, database_url=databases.database(request.param, path), request_rate=1e6, request_burst=10**6
+    ) as one:
         yield one
 
 

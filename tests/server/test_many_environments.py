@@ -16,9 +16,9 @@ from taskmq.server.claims import driver
 from taskmq.server.database import migrations
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Maintain, Publish, Wait
+from tests.server.databases import KINDS, database
 from tests.server.kit import Running, running
-from tests.server.places import KINDS, database
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -13,7 +13,7 @@ from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.schema.migrations import Step
-from tests.server.places import KINDS, database, shape
+from tests.server.databases import KINDS, database, shape
 
 
 @pytest.fixture(params=KINDS)

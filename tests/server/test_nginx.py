@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from taskmq.client import Client, Execution, Worker
-from tests.server.places import database
+from tests.server.databases import database
 from tests.server.test_command_line import PLACE, ROOT, run, server
 from tests.support.servers import free_port, missing
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @contextmanager

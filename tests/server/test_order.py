@@ -9,9 +9,9 @@ import pytest
 from sqlalchemy import inspect, text
 from sqlalchemy.exc import DBAPIError
 
+from tests.server.databases import KINDS, database
 from tests.server.kit import Running, Socket, running, token
-from tests.server.places import KINDS, database
-from tests.waiting import until
+from tests.support.waiting import until
 
 SECOND = 1_000_000
 

@@ -13,7 +13,7 @@ import pytest
 
 from taskmq.server.database import sessions as session_rows
 from tests.server.kit import Running, Socket, running, token
-from tests.waiting import until
+from tests.support.waiting import until
 
 WORKER = {"worker_id": "w-1", "capabilities": [{"handler": "h"}], "queues": ["initial"]}
 

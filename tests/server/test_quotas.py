@@ -20,7 +20,7 @@ from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from tests.server.kit import Running, Socket, running, token
 from tests.server.test_http import TASK, error, post
-from tests.waiting import until
+from tests.support.waiting import until
 
 HOURLY = {"count": 2, "period_ms": 3_600_000}
 SCOPES = [Grant(scope) for scope in (*BOOTSTRAP, *WORKER, "limits:manage")]

@@ -21,7 +21,7 @@ from taskmq.server.quotas import KnownQuotas
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.server_store import Begin, End, QuotaReached
-from tests.server.places import KINDS, database
+from tests.server.databases import KINDS, database
 
 CROWD = 50
 HOUR = 3_600_000

@@ -11,7 +11,7 @@ import pytest
 from taskmq.server.permissions import Grant
 from tests.server.kit import Running, Socket
 from tests.server.test_http import directory_name, error
-from tests.waiting import until
+from tests.support.waiting import until
 
 TASK = {
     "queue": "initial",

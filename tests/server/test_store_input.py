@@ -16,7 +16,7 @@ import pytest
 from taskmq._protocol import strict_json
 from taskmq._utils.ids import new_id
 from taskmq.server.store_api.routes import ROUTES
-from tests.server import places
+from tests.server import databases
 from tests.server.kit import Running, running
 from tests.server.targets import Target, encoded, message, worker_row
 from tests.server.test_generated_input import ODD
@@ -35,11 +35,11 @@ class Encoded(dict[str, Any]):
     """A task's body, whose fields are mutated before it is encoded."""
 
 
-@pytest.fixture(scope="module", params=size(("postgresql",), places.KINDS))
+@pytest.fixture(scope="module", params=size(("postgresql",), databases.KINDS))
 def target(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     path = tmp_path_factory.mktemp("input")
     limits = {"request_rate": 1e6, "request_burst": 10**6, "empty_claims": 10**6, "empty_answers": 0}
-    with running(path, database_url=places.database(request.param, path), **limits) as server:
+    with running(path, database_url=databases.database(request.param, path), **limits) as server:
         made = Target(server, "fuzz", "data")
         assert all((made.queued, made.failed, made.running))
         yield made

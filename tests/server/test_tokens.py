@@ -13,7 +13,7 @@ from taskmq.server.database import tenants
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from tests.server.kit import Running, Socket
 from tests.server.test_http import directory_name, error
-from tests.waiting import until
+from tests.support.waiting import until
 
 READ, SUBMIT = {"scope": "tasks:read", "queues": "*"}, {"scope": "tasks:submit", "queues": "*"}
 

@@ -12,7 +12,7 @@ import pytest
 from taskmq.server.database import tenants
 from taskmq.server.permissions import Grant
 from tests.server.kit import Running, running
-from tests.waiting import until
+from tests.support.waiting import until
 
 OWN = {"sec-fetch-site": "same-origin"}
 

@@ -21,10 +21,10 @@ from taskmq.outcome import Ack, Outcome
 from taskmq.server.permissions import Grant
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.worker.workflows import publish
+from tests.docs.test_manual import blocks
 from tests.server.kit import Running
 from tests.server.test_http import error
 from tests.server.test_schedules import data
-from tests.test_manual import blocks
 
 Steps = list[dict[str, Any]]
 

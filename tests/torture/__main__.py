@@ -21,7 +21,7 @@ import pytest
 from tests.torture.cell import torment
 from tests.torture.checker import Verdict
 from tests.torture.faults import FAULTS, ONCE
-from tests.torture.places import PLACES, suffers
+from tests.torture.stores import PLACES, suffers
 from tests.torture.workloads import WORKLOADS, supported
 
 TOLD = 5

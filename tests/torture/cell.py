@@ -8,8 +8,8 @@ from pathlib import Path
 from tests.torture.checker import Verdict, judge
 from tests.torture.faults import FAULTS
 from tests.torture.history import read
-from tests.torture.places import LEASE, PLACES
 from tests.torture.rig import DidNotHappen, Rig
+from tests.torture.stores import LEASE, PLACES
 
 
 def torment(store: str, faults: Sequence[str], folder: Path, workloads: Sequence[str] = ()) -> Verdict:

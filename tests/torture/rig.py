@@ -19,7 +19,7 @@ from taskmq.transport.base import Line, QueueStats
 from tests.support.guarded import GuardedProcess, freeze
 from tests.torture import clocks, workloads
 from tests.torture.history import Journal, Scene
-from tests.torture.places import Place
+from tests.torture.stores import Place
 from tests.torture.worker import THREADS
 
 ROOT = Path(__file__).parents[2]

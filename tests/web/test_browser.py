@@ -19,7 +19,7 @@ from taskmq.web.signin import add_user
 from tests.sizes import exhaustive
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import missing
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.web.shop import end, fill, make_app, worker
 
 DEAD = 30

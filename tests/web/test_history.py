@@ -17,7 +17,7 @@ from taskmq.web.charts import path
 from taskmq.web.history import HOURS, WEEK, History, Point, Sample, sample, series
 from taskmq.web.snapshot import Shared, Snapshot
 from tests.support.guarded import GuardedProcess
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.web.shop import worker
 
 

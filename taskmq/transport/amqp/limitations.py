@@ -1,6 +1,6 @@
 """The conformance families and scenarios that RabbitMQ does not support, with the reasons.
 
-``tests/amqp`` covers those with the reason ``CLOCK`` in real time.
+``tests/transport/amqp`` covers those with the reason ``CLOCK`` in real time.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ OTHERS = "redis://, postgresql://, mysql:// and sqlite:// support this"
 
 STATE = "add ?state=postgresql://… to the URL"
 
-CLOCK = "the broker's clock cannot be faked; tests/amqp checks this in real time"
+CLOCK = "the broker's clock cannot be faked; tests/transport/amqp checks this in real time"
 NO_RECORDS = "a broker cannot list waiting tasks or look them up by id, and keeps no record of finished tasks"
 WAITING = "a broker cannot list waiting tasks or look them up by id"
 NO_GLOBAL_RULES = "a broker cannot enforce aging, limits, rates or partition fairness across workers"

@@ -3,8 +3,8 @@
 -- everything that it reads and changes, which for a single task costs more than the work itself.
 --
 -- A call that finds anything else returns nil before its first write and takes the general path (publish.lua,
--- reserve.lua, settle.lua). tests/integration/test_redis_fast_path.py checks that both paths write the same data.
--- These are the reasons to fall back, each with a case in tests/integration/test_redis_leaves_fast_path.py:
+-- reserve.lua, settle.lua). tests/transport/redis/test_fast_path.py checks that both paths write the same data.
+-- These are the reasons to fall back, each with a case in tests/transport/redis/test_fast_path_fallback.py:
 --
 --   any call
 --     something_due           something in the queue is due

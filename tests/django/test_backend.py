@@ -1,0 +1,589 @@
+"""The backend of Django's Tasks framework, and the example for it, whose settings Django has here."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from datetime import UTC, date, datetime, timedelta
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote_plus
+
+import pytest
+
+from taskmq import App, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState
+from taskmq.testing import Sandbox
+from tests.support.mariadb_server import mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.sql_servers import postgres_server
+
+ROOT = Path(__file__).parents[2]
+DJANGO = "examples.with_django"
+
+Settings = Callable[..., AbstractContextManager[App]]
+
+
+@pytest.fixture(scope="session")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """The example, with a database of its own."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DATABASE", str(tmp_path_factory.mktemp("site") / "shop.db"))
+        patch.delenv("TASKMQ_URL", raising=False)
+        example = import_module(DJANGO)
+        from django.core.management import call_command
+        from django.db import connections
+
+        call_command("migrate", verbosity=0)
+        yield example
+        connections.close_all()
+
+
+@pytest.fixture
+def tasks(site: Any) -> Any:
+    return import_module("tests.django.django_tasks")
+
+
+@pytest.fixture
+def backend(tasks: Any) -> Settings:
+    """Have these OPTIONS in TASKS; gives the app."""
+
+    @contextmanager
+    def settings(**options: Any) -> Iterator[App]:
+        from django.test import override_settings
+
+        from taskmq.django.framework import task_backends
+
+        chosen = {"BACKEND": "taskmq.django.TaskmqBackend", "QUEUES": ["default", "mail"], "OPTIONS": options}
+        with override_settings(TASKS={"default": chosen}), task_backends["default"].app as app:
+            yield app
+
+    return settings
+
+
+@contextmanager
+def django_test_run() -> Iterator[None]:
+    """Set up the process as Django's test runner and pytest-django do."""
+    from django.test.utils import setup_test_environment, teardown_test_environment
+
+    setup_test_environment()
+    try:
+        yield
+    finally:
+        teardown_test_environment()
+
+
+def work_off(app: App) -> None:
+    with app.worker(concurrency=1) as worker:
+        assert worker.drain(60)
+
+
+def test_example_project_runs(site: Any) -> None:
+    """Who signs up is checked by a worker, in a child process that sets Django up anew, and it ends well on SIGTERM."""
+    from django.test import Client
+
+    client = Client(headers={"host": "localhost"})
+    check = client.post("/accounts", {"name": "Ada", "email": "ada@example.org"}).json()["check"]
+    command = [sys.executable, "-m", DJANGO, "taskmq", "worker", "--pool", "processes", "--concurrency", "1"]
+    with subprocess.Popen(command, cwd=ROOT) as worker:
+        assert site.check_account.get_backend().app.store.watch(check, 60)
+        worker.terminate()
+    assert worker.returncode == 0
+    assert client.get(f"/checks/{check}").json() == {"status": "SUCCESSFUL", "errors": 0}
+    assert site.User.objects.get(username="Ada").is_active
+
+
+def sqlite(folder: Path) -> dict[str, Any]:
+    return {"ENGINE": "django.db.backends.sqlite3", "NAME": folder / "t.db"}
+
+
+def postgresql(_: Path) -> dict[str, Any]:
+    server, name = postgres_server(), f"django{uuid.uuid4().hex}"
+    server.execute(f"CREATE SCHEMA {name}")
+    options = {"options": f"-csearch_path={name}"}
+    words = {"HOST": server.folder, "USER": "postgres", "NAME": "postgres", "OPTIONS": options}
+    return {"ENGINE": "django.db.backends.postgresql", **words}
+
+
+def mariadb(_: Path) -> dict[str, Any]:
+    need_mysqldb()
+    server, name = mariadb_server(), f"django{uuid.uuid4().hex}"
+    server.execute(f"CREATE DATABASE {name}")
+    words = {"HOST": server.socket, "USER": "root", "NAME": name}
+    return {"ENGINE": "django.db.backends.mysql", **words}
+
+
+def place(alias: str, database: dict[str, Any]) -> Any:
+    """Make it one of Django's DATABASES; its connection."""
+    from django.db import connections
+
+    connections.settings[alias] = connections.configure_settings({"default": {}, alias: database})[alias]
+    return connections[alias]
+
+
+@pytest.mark.parametrize("database", [sqlite, postgresql, mariadb])
+def test_a_task_is_a_part_of_the_transaction(
+    tasks: Any, backend: Settings, tmp_path: Path, database: Callable[[Path], dict[str, Any]]
+) -> None:
+    """In Django's own database a task exists if and only if the transaction commits in which it was enqueued."""
+    from django.core.management import call_command
+    from django.db import transaction
+
+    from taskmq.django.framework import TaskResultDoesNotExist
+
+    alias = database.__name__
+    connection = place(alias, database(tmp_path))
+    with backend(database=alias) as app:
+        call_command("migrate", database=alias, verbosity=0)
+        with suppress(ZeroDivisionError), transaction.atomic(using=alias):
+            lost = tasks.add.enqueue(1)
+            _ = 1 / 0
+        with transaction.atomic(using=alias):
+            kept = tasks.add.enqueue(1, other=2)
+            assert not app.store.get([kept.id])[0]
+        alone = tasks.add.enqueue(3)
+        work_off(app)
+        with pytest.raises(TaskResultDoesNotExist):
+            tasks.add.get_result(lost.id)
+        for result, value in ((kept, 3), (alone, 4)):
+            result.refresh()
+            assert result.return_value == value
+    connection.close()
+
+
+def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where the address or the driver is not to be had, the error says which database it is and what to do."""
+    from django.core.exceptions import ImproperlyConfigured
+
+    from taskmq.django.database import store_url
+
+    need_mysqldb()
+    options = {"read_default_file": "my.cnf"}
+    place("filed", {"ENGINE": "django.db.backends.mysql", "OPTIONS": options})
+    place("old", {"ENGINE": "django.db.backends.postgresql", "NAME": "shop"})
+    monkeypatch.setitem(sys.modules, "psycopg.pq", None)
+    for alias, said in (
+        ("filed", "'filed': its address is in a MySQL option file"),
+        ("old", r"'old': that needs psycopg 3.*url"),
+    ):
+        with pytest.raises(ImproperlyConfigured, match=said):
+            store_url(alias)
+
+
+def test_another_store_gets_a_task_after_the_commit(tasks: Any, backend: Settings) -> None:
+    """What is enqueued in a transaction waits for its commit; what is enqueued outside of one does not."""
+    from django.db import transaction
+
+    with backend(url="memory://") as app:
+        with suppress(ZeroDivisionError), transaction.atomic():
+            tasks.add.enqueue(1)
+            _ = 1 / 0
+        with transaction.atomic():
+            kept = tasks.add.enqueue(2)
+            assert not list(app.tasks())
+        alone = tasks.add.enqueue(3)
+        assert {task.id for task in app.tasks()} == {kept.id, alone.id}
+
+
+def test_a_test_run_leaves_the_database_alone(tasks: Any, backend: Settings) -> None:
+    """Django's tests have their tasks in memory: a server drops no database to which a store is connected."""
+    with django_test_run(), backend(namespace="tests") as app:
+        tasks.add.enqueue(1)
+        assert app.store.name == "memory"
+
+
+def test_results_follow_django_task_api(tasks: Any, backend: Settings) -> None:
+    """A result has what Django promises of it, and a decorator may have options of taskmq's, before those of TASKS."""
+    from asgiref.sync import async_to_sync
+
+    from taskmq.django.framework import TaskResultDoesNotExist, TaskResultStatus
+
+    with backend(url="memory://", retry=Retry(max_attempts=2, base=0.001, jitter=False)) as app:
+        lucky = tasks.unlucky_once.enqueue("Ada")
+        failed = tasks.fail.enqueue()
+        day = tasks.due.using(queue_name="mail", priority=-30).enqueue(date(2026, 12, 24))
+        users = async_to_sync(tasks.count_users.aenqueue)()
+        later = tasks.add.using(run_after=datetime.now(UTC) + timedelta(days=1)).enqueue(1)
+        assert (lucky.status, lucky.args, lucky.attempts) == (TaskResultStatus.READY, ["Ada"], 0)
+        with app.worker() as worker:
+            for result in (lucky, failed, day, users):
+                assert app.store.watch(result.id, 60)
+                result.refresh()
+            worker.drain(60)
+        assert (lucky.return_value, lucky.attempts) == ("Ada: Unlucky", 2)
+        assert (failed.status, failed.attempts) == (TaskResultStatus.FAILED, 2)
+        assert [error.exception_class for error in failed.errors] == [ValueError, ValueError]
+        assert 'raise ValueError("no")' in failed.errors[-1].traceback
+        assert lucky.enqueued_at <= lucky.started_at <= lucky.last_attempted_at <= lucky.finished_at
+        assert (day.args, day.return_value) == (["2026-12-24"], "Thursday")
+        assert users.return_value[0] == 1
+        found = tasks.due.get_result(day.id).task
+        assert (found.queue_name, found.priority) == ("mail", -50)
+        assert tasks.add.get_result(later.id).task.run_after == later.task.run_after
+        app.store.cancel([later.id])
+        later.refresh()
+        assert (later.status, later.errors[0].traceback) == (TaskResultStatus.FAILED, "CANCELLED")
+        closing = tasks.close.enqueue(7)
+        assert tasks.close.enqueue(7).id == closing.id
+        work_off(app)
+        closing.refresh()
+        assert closing.attempts == 1
+        for unknown in ("7" * 32, "no id"):
+            with pytest.raises(TaskResultDoesNotExist):
+                tasks.add.get_result(unknown)
+
+
+def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings) -> None:
+    """Each task is announced three times, the last time when it has ended; its thread keeps no stale connection."""
+    from django.db import connection
+
+    from taskmq.django.framework import task_enqueued, task_finished, task_started
+
+    seen = []
+
+    def note(sender: Any, task_result: Any, **_: Any) -> None:
+        seen.append((task_result.status, task_result.attempts, len(task_result.errors)))
+
+    for signal in (task_enqueued, task_started, task_finished):
+        signal.connect(note)
+    with backend(url="memory://", retry=Retry(max_attempts=1)) as app:
+        tasks.fail.enqueue()
+        open_after = []
+        app.hooks.add("after_run", lambda *_: open_after.append(connection.connection))
+        work_off(app)
+    for signal in (task_enqueued, task_started, task_finished):
+        signal.disconnect(note)
+    assert seen == [("READY", 0, 0), ("RUNNING", 1, 0), ("FAILED", 1, 1)]
+    assert open_after == [None]
+
+
+def test_django_priority_order_is_preserved(site: Any) -> None:
+    """The order of Django's priorities is kept, and 0 has a level of its own above; each level leads back to itself."""
+    from taskmq.django.mapping import from_priority, to_priority
+
+    levels = [to_priority(priority) for priority in range(-100, 101)]
+    assert levels == sorted(levels)
+    assert set(levels) == set(range(10))
+    assert levels[99] < levels[100] < levels[101]
+    assert [to_priority(from_priority(level)) for level in range(10)] == list(range(10))
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [({"leese": 3}, "did you mean 'lease'"), ({"url": "nowhere"}, "is not a store's URL"), ({"retry": 3}, "retry 3")],
+)
+def test_system_check_reports_invalid_options(
+    tasks: Any, backend: Settings, options: dict[str, Any], said: str
+) -> None:
+    """``manage.py check`` says what is wrong in OPTIONS."""
+    from django.core.checks import run_checks
+    from django.test import override_settings
+
+    with override_settings(TASKS={"default": {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": options}}):
+        assert said in next(message.msg for message in run_checks() if message.id == "taskmq.E001")
+
+
+def test_mail_outbox_is_not_taken_for_a_test_run(
+    tasks: Any, backend: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from django.core import mail
+
+    monkeypatch.setattr(mail, "outbox", [], raising=False)
+    with backend(namespace="staging") as app:
+        assert app.store.name == "sqlite"
+
+
+def test_tests_reach_a_real_store_only_through_test_url(tasks: Any, backend: Settings, tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/real.db"
+    with backend(url=url) as app:
+        before = tasks.add.enqueue(1)  # as during an import, before the test runner has set up
+        with django_test_run():
+            tasks.add.enqueue(2)
+            assert app.store.name == "memory"
+    with django_test_run(), backend(url="memory://", test_url=url) as app:
+        assert [task.id for task in app.tasks()] == [before.id]
+
+
+def test_sandbox_runs_tasks_inside_a_test_case(tasks: Any, backend: Settings) -> None:
+    """Handlers see the test's uncommitted rows, and the application's own atomic() blocks commit or roll back."""
+    from django.contrib.auth.models import User
+    from django.db import transaction
+    from django.test import TestCase
+
+    atomics = TestCase._enter_atomics()
+    try:
+        with django_test_run(), backend(namespace="case") as app, Sandbox(app) as sandbox:
+            User.objects.create(username="uncommitted")
+            users = User.objects.count()
+            counted = tasks.count_users.enqueue()
+            with suppress(ZeroDivisionError), transaction.atomic():
+                tasks.add.enqueue(1)
+                _ = 1 / 0
+            with transaction.atomic():
+                tasks.add.enqueue(2)
+                assert len(sandbox.enqueued()) == 1
+            assert sandbox.run() == 2
+            counted.refresh()
+            assert counted.return_value == [1, users]
+            assert User.objects.count() == users
+    finally:
+        TestCase._rollback_atomics(atomics)
+
+
+def test_sandbox_assertions_accept_django_tasks(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="asserted") as app, Sandbox(app) as sandbox:
+        tasks.add.using(queue_name="mail", priority=100).enqueue(1)
+        tasks.greet.enqueue("ada")
+        sandbox.assert_enqueued(tasks.add, one=1)
+        sandbox.assert_enqueued(tasks.add.using(queue_name="mail", priority=100), 1)
+        assert [one.arguments for one in sandbox.enqueued(tasks.greet)] == [{"name": "ada"}]
+        assert sandbox.enqueued(tasks.add.using(priority=-100)) == []
+
+
+def test_schedule_decorator_accepts_a_django_task(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="scheduled") as app:
+        assert app.cron("@daily", name="daily", args=("ada",))(tasks.greet) is tasks.greet
+        with Sandbox(app):
+            handle = app.schedule("daily").run()
+            assert (handle.queue, handle.result()) == ("mail", "ada")
+
+
+def test_each_async_attempt_has_its_own_orm_thread(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="threads") as app, app.worker(pool="asyncio"):
+        handles = [app.handle(tasks.orm_thread.enqueue().id) for _ in range(2)]
+        assert len({handle.result(timeout=60) for handle in handles}) == 2
+
+
+@pytest.mark.parametrize("database", [sqlite, postgresql, mariadb, None])
+def test_every_way_to_enqueue_joins_the_transaction(
+    tasks: Any, backend: Settings, tmp_path: Path, database: Callable[[Path], dict[str, Any]] | None
+) -> None:
+    """Reads inside the transaction see its tasks, and waiting for them fails immediately. None: a separate store."""
+    from asgiref.sync import async_to_sync
+    from django.core.management import call_command
+    from django.db import transaction
+
+    alias = f"joined_{getattr(database, '__name__', 'other')}"
+    connection = place(alias, (database or sqlite)(tmp_path))
+    with backend(database=alias, **{} if database else {"url": "memory://"}) as app:
+        call_command("migrate", "contenttypes", database=alias, verbosity=0)
+        double = app.task(name="double")(lambda number: 2 * number)
+        schedule = app.schedule("yearly", double.message(5), cron="@yearly")
+
+        async def step_ids(workflow: Any) -> list[str]:
+            return [step.id async for step in workflow.asteps()]
+
+        def enqueue() -> list[Any]:
+            result = tasks.add.enqueue(1)
+            result.refresh()
+            assert result.status == "READY"
+            workflow = app.start(double.step(double.step(1)))
+            handles = [double.enqueue(3), async_to_sync(double.aenqueue)(4), schedule.run(), workflow]
+            assert handles[0].state() is TaskState.QUEUED
+            with pytest.raises(TaskMQError, match="before the current transaction commits"):
+                handles[0].result(timeout=5)
+            assert app.handle(handles[0].id).state() is TaskState.QUEUED
+            assert "has not committed" in app.why(handles[0].id)
+            with pytest.raises(TaskMQError, match="before the current transaction commits"):
+                async_to_sync(handles[0].aresult)(timeout=5)
+            steps = [step.id for step in workflow.steps()]
+            assert [app.get(step).handler for step in steps] == ["double", "double"]
+            assert async_to_sync(step_ids)(workflow) == steps
+            assert not list(handles[0].steps())
+            if database is sqlite:
+                assert double.enqueue(0).cancel() is TaskState.CANCELLED
+            else:
+                with pytest.raises(TaskMQError, match=r"cannot cancel task \w+ before the current transaction"):
+                    handles[0].cancel()
+            return handles
+
+        with suppress(ZeroDivisionError), transaction.atomic(using=alias):
+            handles = enqueue()
+            _ = 1 / 0
+        assert not list(app.tasks())
+        for read in (handles[0].state, handles[0].result):
+            with pytest.raises(TaskNotFound):
+                read()
+        with transaction.atomic(using=alias):
+            handles = enqueue()
+        with app.worker(concurrency=1):
+            assert [handle.result(timeout=60) for handle in handles] == [6, 8, 10, 4]
+    connection.close()
+
+
+def test_store_works_with_pymysql_installed_as_mysqldb(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Many Django projects call ``pymysql.install_as_MySQLdb()``, and their store's URL names ``+mysqldb``."""
+    from taskmq.transport.sql.mysql.drivers import driver_of, pymysql_driver
+
+    monkeypatch.setitem(sys.modules, "MySQLdb", import_module("pymysql"))
+    assert driver_of("mysql+mysqldb") is pymysql_driver()
+
+
+def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Settings, tmp_path: Path) -> None:
+    """Store operations inside them do not deadlock. The system check warns about an explicit DEFERRED."""
+    from django.core.checks import run_checks
+    from django.db import transaction
+
+    connection = place("locking", sqlite(tmp_path))
+    with backend(database="locking", queues={"default": QueueConfig(weight=2)}) as app:
+        with transaction.atomic(using="locking"):
+            handle = app.handle(tasks.add.enqueue(1).id)  # the first use of the store, which has no tables yet
+            assert connection.transaction_mode == "IMMEDIATE"
+            assert handle.cancel() is TaskState.CANCELLED
+            app.schedule("nightly", app.ref("clean").message(), cron="0 3 * * *").pause()
+        assert (handle.state(), app.schedule("nightly").info().status) == (TaskState.CANCELLED, "paused")
+        assert "taskmq.W001" not in [message.id for message in run_checks()]
+        connection.settings_dict["OPTIONS"]["transaction_mode"] = "DEFERRED"
+        assert "taskmq.W001" in [message.id for message in run_checks()]
+    connection.close()
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_sqlite_commit_renews_the_lease_or_is_rejected(
+    tasks: Any, backend: Settings, tmp_path: Path, lost: bool
+) -> None:
+    """A transaction that outlasts the lease is not run again. One whose task was reclaimed is rolled back."""
+    from django.db import connections, transaction
+
+    from taskmq.transport.base import Reserve
+    from taskmq.worker.executor import Executor
+
+    alias = f"slow{lost}"
+    connection = place(alias, sqlite(tmp_path))
+    connection.cursor().execute("CREATE TABLE payments (n)")
+    with backend(database=alias) as app:
+
+        def claim(lease: int) -> Any:
+            return app.store.reserve(Reserve(queues=["default"], limit=1, worker="w", lease=lease)).deliveries
+
+        @app.task
+        def pay() -> None:
+            if lost:
+                time.sleep(1.05)
+                assert claim(60_000_000)
+            with transaction.atomic(using=alias):
+                connections[alias].cursor().execute("INSERT INTO payments VALUES (1)")
+                time.sleep(0 if lost else 1.05)
+            assert not claim(60_000_000)
+
+        pay.enqueue()
+        ended = Executor(app, lambda: pytest.fail("no loop is needed")).run(claim(1_000_000)[0])
+    assert ("lost its lease" in str(ended)) if lost else type(ended).__name__ == "Ack"
+    assert connection.cursor().execute("SELECT count(*) FROM payments").fetchone() == (0 if lost else 1,)
+    connection.close()
+
+
+def test_safe_and_lazy_strings_are_sent_as_text(tasks: Any, backend: Settings) -> None:
+    from django.utils.safestring import mark_safe
+    from django.utils.translation import gettext_lazy
+
+    with backend(url="memory://", namespace="strings") as app:
+        for text in (mark_safe("Hello"), gettext_lazy("Hello")):
+            assert tasks.greet.enqueue(text).args == ["Hello"]
+            assert app.ref("any").enqueue({text: [text]}).info().args == [{"Hello": ["Hello"]}]
+        with pytest.raises(TypeError, match="cannot be sent as JSON"):
+            tasks.greet.enqueue(object())
+
+
+def test_enqueue_and_get_result_return_equal_results(tasks: Any, backend: Settings) -> None:
+    with backend(namespace="equal"):
+        result = tasks.add.enqueue(1, other=2)
+        assert tasks.add.get_result(result.id) == result
+
+
+def test_schedules_use_the_project_zone_and_priority(
+    tasks: Any, backend: Settings, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A schedule that an earlier release stored in UTC keeps its times, with a warning."""
+    from django.test import override_settings
+
+    from taskmq._scheduler import declare
+
+    with override_settings(TIME_ZONE="Asia/Tokyo"), backend(url="memory://", namespace="zones") as app:
+        for name in ("new", "old"):
+            app.cron("30 8 * * *")(app.task(name=name)(lambda: None))
+        earlier = App("memory://")
+        earlier.cron("30 8 * * *")(earlier.task(name="old")(lambda: None))
+        declare(app.store, {"old": earlier.declared["old"]()})
+        definitions = {name: define() for name, define in app.declared.items()}
+        assert {name: one.zone for name, one in definitions.items()} == {"new": "Asia/Tokyo", "old": "UTC"}
+        assert definitions["new"].task.priority == app.handlers["new"].priority == 4
+        assert "schedule old is stored in UTC" in caplog.text
+        made = app.schedule("made", app.ref("new").message(), cron="30 8 * * *")
+        assert made.info().version.definition.zone == "Asia/Tokyo"
+
+
+def test_keys_from_before_the_default_priority_still_match(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", namespace="keys") as app:
+        keyed = app.task(name="keyed", key="k")(lambda: None)
+        assert keyed.using(priority=0).enqueue().id == keyed.enqueue().id
+
+
+def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) -> None:
+    """Without QUEUES, the queues that decorators name are valid and served, and others are rejected."""
+    from django.test import override_settings
+
+    from taskmq.django.framework import InvalidTask, task_backends
+
+    bulk = {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": {"url": "memory://"}}
+    with override_settings(TASKS={"default": bulk, "bulk": bulk}), task_backends["bulk"].app as app:
+        assert tasks.greet.queue_name == "mail"
+        assert "tests.django.django_tasks.greet" in app.handlers
+        result = tasks.greet.using(backend="bulk").enqueue("Ada")
+        work_off(app)
+        result.refresh()
+        assert result.return_value == "Ada"
+        with pytest.raises(InvalidTask, match="QUEUES"):
+            tasks.greet.using(queue_name="typo")
+
+
+@GROUP
+@pytest.mark.parametrize("state", [False, True])
+def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
+    from taskmq.django.framework import task_finished
+    from tests.support.signals import Record
+
+    finished = Record[Any]()
+
+    def note(task_result: Any, **_: Any) -> None:
+        finished.add(task_result.return_value)
+
+    task_finished.connect(note)
+    url = rabbitmq_server().url(**{"state": f"sqlite:///{tmp_path}/state.db"} if state else {})
+    with backend(url=url, namespace=f"django{uuid.uuid4().hex[:8]}") as app, app.worker(queues=["default"]):
+        assert not tasks.own_id.get_backend().supports_get_result
+        assert [tasks.own_id.enqueue().id] == finished.wait()
+    task_finished.disconnect(note)
+
+
+@pytest.mark.parametrize(
+    ("engine", "options", "expected"),
+    [
+        ("postgresql", {"assume_role": "shop owner"}, r"options=-c role=shop\ owner"),
+        ("mysql", {"ssl_mode": "VERIFY_CA", "ssl": {"ca": "ca.pem"}}, "ssl_ca=ca.pem&ssl_verify_identity=off"),
+        ("mysql", {"connect_timeout": 3, "charset": "utf8mb4"}, "?connect_timeout=3"),
+        ("mysql", {"ssl_mode": "VERIFY_IDENTITY"}, "only with a CA file"),
+        ("mysql", {"ssl": {"capath": "/certs"}}, "cannot apply the ssl option 'capath'"),
+        ("mysql", {"auth_plugin": "other"}, "cannot apply the option 'auth_plugin'"),
+    ],
+)
+def test_database_options_are_passed_on_or_rejected(
+    site: Any, engine: str, options: dict[str, Any], expected: str
+) -> None:
+    from django.core.exceptions import ImproperlyConfigured
+
+    from taskmq.django.database import store_url
+
+    need_mysqldb()
+    alias = uuid.uuid4().hex
+    place(alias, {"ENGINE": f"django.db.backends.{engine}", "NAME": "shop", "OPTIONS": options})
+    try:
+        found = unquote_plus(store_url(alias))
+    except ImproperlyConfigured as error:
+        found = str(error)
+    assert expected in found

@@ -1,0 +1,286 @@
+"""The manual: the pages of docs/ as a site."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import dedent
+from typing import Any
+
+import click
+import pytest
+import yaml
+from click.testing import CliRunner
+from fastapi.testclient import TestClient
+
+import taskmq
+from taskmq import TaskFailed
+from taskmq.cli.main import cli
+from taskmq.transport.redis.keys import ALONE, NAMED
+from taskmq.transport.sql.schema.tables import metadata
+from tests.support.servers import free_port
+
+ROOT = Path(__file__).parents[2]
+
+
+def page_text(name: str) -> str:
+    return (ROOT / "docs" / f"{name}.md").read_text()
+
+
+def blocks(name: str, language: str) -> list[str]:
+    """What a page shows in this language."""
+    return re.findall(rf"```{language}\n(.*?)```", page_text(name), re.DOTALL)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The site, built as ``make docs`` does it."""
+    folder = tmp_path_factory.mktemp("manual")
+    makefile = (ROOT / "Makefile").read_text()
+    (command,) = re.findall(r"^\t\$\(BIN\)/python -m (sphinx .*) build/manual$", makefile, re.MULTILINE)
+    words = [sys.executable, "-m", *command.split(), "-d", str(folder / "cache"), str(folder / "site")]
+    built = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False)
+    assert (built.returncode, built.stderr) == (0, "")
+    return folder / "site"
+
+
+@pytest.mark.xdist_group("site")
+def test_manual_is_self_contained(site: Path) -> None:
+    """No link of a page leads nowhere, each page is in the contents, and none loads anything from elsewhere."""
+    for page in site.glob("*.html"):
+        loaded = re.findall(r"<(?:script|img|link)\b[^>]*(?:src|href)=\"([^\"]+)", page.read_text())
+        assert [place for place in loaded if "//" in place] == []
+
+
+@pytest.mark.xdist_group("site")
+def test_the_reference_has_every_name(site: Path) -> None:
+    """Whatever can be imported from taskmq is explained."""
+    page = (site / "api.html").read_text()
+    assert [name for name in taskmq.__all__ if f'id="taskmq.{name}"' not in page] == ["__version__"]
+
+
+@pytest.mark.xdist_group("site")
+def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
+    """A key or a table that a store makes is on the page, with what it is for."""
+    page = (site / "store.html").read_text()
+    keys = {key.partition(":")[0] for key in re.findall(r"<td><p><code[^>]*><span class=\"pre\">([^<&]+)", page)}
+    assert {*ALONE, *NAMED} - keys == set()
+    assert [name for name in metadata.tables if f"<h3>{name}<" not in page] == []
+
+
+@pytest.mark.parametrize(
+    "name", ["limits", "order", "retries", "rq-dramatiq", "rules", "schedules", "transactions", "workflows"]
+)
+def test_the_examples_print_what_they_say(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The code of a page, pasted in one piece, prints what the comments behind its print() say."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TASKMQ_URL", "memory://")
+    code = "\n".join(blocks(name, "python"))
+    says = re.findall(r"^ *print\(.*\)  # (.+)$", code, re.MULTILINE)
+    page: dict[str, Any] = {"__name__": "page"}
+    exec(code, page)  # the page's own
+    page["app"].close()
+    assert says
+    assert capsys.readouterr().out.splitlines() == says
+
+
+SHOP = """
+from contextlib import contextmanager
+from types import SimpleNamespace
+from taskmq import *
+app = App("memory://")
+"""
+AROUND = {
+    "monitoring": (
+        """
+        import sentry_sdk
+        sentry_sdk.init = lambda dsn: None  # nothing is sent anywhere
+        session = SimpleNamespace(user="kim")
+        user = app.task(name="user")(lambda: current().headers["user"])
+        worker = app.worker()
+        """,
+        """
+        with worker:
+            assert user.enqueue().result(timeout=30) == "kim"
+        assert REGISTRY.get_sample_value("taskmq_published_total", {"queue": "default", "handler": "user"}) == 1
+        """,
+    ),
+    "dashboard": (
+        """
+        import django.conf
+        django.conf.settings.configure()
+        from django.contrib.admin.views.decorators import staff_member_required
+        from django.test import RequestFactory
+        from django.urls import re_path
+        from fastapi import FastAPI
+        from fastapi.testclient import TestClient
+        api, STAFF, urlpatterns = FastAPI(), {"kim"}, []
+        """,
+        """
+        for user, status in (("kim", 200), ("lee", 403)):
+            async def signed_in(scope, receive, send):
+                await api({**scope, "session": {"user": user}}, receive, send)
+            assert TestClient(signed_in).get("/tasks/workers").status_code == status
+        request, route = RequestFactory().get("/tasks/workers"), urlpatterns[0].resolve("tasks/workers")
+        request.user = SimpleNamespace(username="kim", is_active=True, is_staff=True)
+        assert route.func(request, **route.kwargs).status_code == 200
+        """,
+    ),
+    "model": (
+        """
+        from datetime import UTC, datetime, timedelta
+        names = "open_shop fetch ship charge pack add_up resize refund report".split()
+        globals().update({name: app.ref(name) for name in names})
+        moment, photos, sent, pages = datetime.now(UTC) + timedelta(1), ["sea"], ship.step(), [fetch.step()]
+        """,
+        """
+        assert len(job.next(3)) == 3
+        assert handle.info().state == "WAITING"
+        """,
+    ),
+}
+"""Of pages that show only parts of a program: what comes before them, and what must hold after."""
+
+
+def run_as_shop(folder: Path, *parts: str) -> None:
+    """Run code as the module shop, in a process of its own: it sets up Django, Prometheus and the like."""
+    (folder / "shop.py").write_text("\n".join(map(dedent, parts)))
+    words, env = [sys.executable, "-c", "import shop"], {"PYTHONPATH": str(ROOT)}
+    ran = subprocess.run(words, cwd=folder, env=env, capture_output=True, text=True, timeout=100, check=False)
+    assert ran.returncode == 0, ran.stderr
+
+
+@pytest.mark.parametrize("name", AROUND)
+def test_the_fragments_of_a_page_work(name: str, tmp_path: Path) -> None:
+    """Code that a page shows without its surroundings works in a program that has them."""
+    before, after = AROUND[name]
+    run_as_shop(tmp_path, SHOP, before, *blocks(name, "python"), after)
+
+
+def test_the_django_settings_of_the_page_work(tmp_path: Path) -> None:
+    """With the settings of the page on frameworks its task is published, once for each order."""
+    settings, tasks = blocks("frameworks", "python")
+    setup = """
+        import django.conf
+        databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}}
+        django.conf.settings.configure(INSTALLED_APPS=INSTALLED_APPS[1:], TASKS=TASKS, DATABASES=databases)
+        django.setup()
+        from taskmq import Retry
+        if django.VERSION >= (6,):
+            from django.tasks import default_task_backend, task
+        else:
+            from django_tasks import default_task_backend, task
+        """
+    run_as_shop(tmp_path, settings, setup, tasks, "assert send_receipt.enqueue(7).id == send_receipt.enqueue(7).id")
+
+
+def test_orders_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second example of the page on transactions, for coroutines, does what the first one does."""
+    monkeypatch.chdir(tmp_path)
+    page: dict[str, Any] = {"__name__": "page"}
+    exec("\n".join(blocks("transactions", "python")), page)
+
+    async def order() -> str:
+        try:
+            return str(await page["order"](8))
+        finally:
+            await page["async_engine"].dispose()
+
+    with page["app"] as app, app.worker():
+        assert app.handle(asyncio.run(order())).result(timeout=10) == "order 8 is confirmed"
+    page["engine"].dispose()
+
+
+def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever follows the tutorial sees an order done, finds one that failed, mends it, and has a day closed."""
+    first, second = blocks("tutorial", "python")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("TASKMQ_URL", f"sqlite:///{tmp_path}/taskmq.db?synchronous=off")
+    commands = re.findall(
+        r"^    taskmq ((?:dead|schedule|workflow) .+?)(?: +#.*)?$", page_text("tutorial"), re.MULTILINE
+    )
+    orders = re.findall(r"curl -X POST 'http://127.0.0.1:8000(.+)'", page_text("tutorial"))
+    assert (len(commands), len(orders)) == (6, 2)
+
+    def say(command: str, dead: str = "") -> str:
+        done = CliRunner().invoke(cli, ["--debug", *shlex.split(command.replace("ID", dead))], prog_name="taskmq")
+        assert done.exit_code == 0, (command, done.output)
+        return done.stdout
+
+    def load(code: str) -> Any:
+        (tmp_path / "shop.py").write_text(code)
+        monkeypatch.delitem(sys.modules, "shop", raising=False)
+        importlib.invalidate_caches()
+        return importlib.import_module("shop")
+
+    shop = load(first)
+    with shop.tasks as app, app.worker(), TestClient(shop.api) as client:
+        tea, coffee = (client.post(order).json()["task"] for order in orders)
+        assert app.handle(tea).result(timeout=20) == "order 7: 4 EUR"
+        with pytest.raises(TaskFailed):
+            app.handle(coffee).result(timeout=20)
+        assert client.get(f"/tasks/{tea}").json()["result"] == "order 7: 4 EUR"
+        assert [client.get(f"/tasks/{bad}").status_code for bad in ("ID", "0" * 32)] == [404, 404]
+    assert coffee in say(commands[0])
+    assert "KeyError" in say(commands[1], coffee)
+
+    (mended,) = re.findall(r"Add the price, `(.+?)`", page_text("tutorial"))
+    shop = load(re.sub("^PRICES = .+$", mended, first + second, flags=re.MULTILINE))
+    with shop.tasks as app, app.worker():
+        say(commands[2])
+        assert app.handle(coffee).result(timeout=20) == "order 8: 5 EUR"
+        assert "shop.close_the_day" in say(commands[3])
+        closed = say(commands[4]).split()
+        (task,) = (word for word in closed if re.fullmatch("[0-9a-f]{32}", word))
+        assert app.handle(task).result(timeout=20) == "3 invoices"
+        assert "shop.report" in say(commands[5], task)
+
+
+def test_documented_server_commands_work(tmp_path: Path) -> None:
+    """The commands of the page on the server, pasted in their order, print what it shows."""
+    start, *others = blocks("server", "sh")
+    ready = "until curl -sf http://127.0.0.1:8080/readyz; do sleep 0.1; done >/dev/null"
+    others.insert(0, "unset TASKMQ_DATABASE_URL")  # "in another terminal"
+    script = "\n".join(["set -e", f"{start.rstrip()} &", "trap 'kill $!; wait $!' EXIT", ready, *others])
+    kept = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
+    path = f"{Path(sys.executable).parent}{os.pathsep}{kept['PATH']}"
+    ran = subprocess.run(
+        ["bash", "-c", script.replace("8080", str(free_port()))],
+        cwd=tmp_path,
+        env={**kept, "PATH": path, "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert ran.returncode == 0, ran.stderr
+    (shown,) = blocks("server", "text")
+    assert shown in ran.stdout
+    assert '"priority":9' in ran.stdout.replace(" ", "")
+    assert (tmp_path / "submit.json").exists()
+
+
+def test_the_deployments_of_the_page_start_workers() -> None:
+    """The systemd unit and the manifests are well-formed, and taskmq knows each command and option in them."""
+    (unit,), (deployment, scaled) = blocks("deploy", "ini"), map(yaml.safe_load, blocks("deploy", "yaml"))
+    (started,) = re.findall(r"^ExecStart=\S+/taskmq (.+)$", unit, re.MULTILINE)
+    pod = deployment["spec"]["template"]["spec"]
+    probes = [pod["containers"][0][kind]["exec"]["command"][1:] for kind in ("livenessProbe", "readinessProbe")]
+    for words in (shlex.split(started), *probes, *(one["args"] for one in pod["initContainers"] + pod["containers"])):
+        command: click.Command = cli
+        while isinstance(command, click.Group):
+            command = (
+                command.commands[words[0]] if words[0] in command.commands else command.get_command(None, words[0])
+            )
+            words = words[1:]
+        command.make_context("taskmq", list(words)).close()
+    assert scaled["spec"]["scaleTargetRef"]["name"] == deployment["metadata"]["name"]

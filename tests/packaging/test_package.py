@@ -1,0 +1,120 @@
+"""The package, as somebody gets it who has no checkout."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+import re
+import subprocess
+import sys
+import tarfile
+import tomllib
+import zipfile
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from taskmq import __version__
+from taskmq._utils.extras import EXTRAS
+from tests.sizes import exhaustive
+
+ROOT = Path(__file__).parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+NAME = PROJECT["name"]
+
+
+def run(folder: Path, *words: str | Path, **more: str) -> str:
+    """What a command prints that works in this folder, where nothing leads to the checkout."""
+    env = {
+        name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV", "TASKMQ_"))
+    }
+    ran = subprocess.run(words, cwd=folder, env=env | more, capture_output=True, text=True, timeout=200, check=False)
+    assert ran.returncode == 0, ran.stderr
+    return ran.stdout
+
+
+def tracked(*folders: str) -> list[str]:
+    """The files of the repository in these folders."""
+    return run(ROOT, "git", "-c", "safe.directory=*", "ls-files", *folders).splitlines()
+
+
+@pytest.fixture(scope="module")
+def built(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
+    """The wheel and the sdist."""
+    folder = tmp_path_factory.mktemp("dist")
+    run(ROOT, sys.executable, "-m", "hatchling", "build", "-d", folder)
+    (wheel,), (sdist,) = folder.glob("*.whl"), folder.glob("*.tar.gz")
+    return wheel, sdist
+
+
+def test_the_wheel_has_every_file(built: tuple[Path, Path]) -> None:
+    """Templates, scripts, SQL files and py.typed of the repository are in the wheel, and in the sdist."""
+    wheel, sdist = built
+    files = set(tracked("taskmq"))
+    assert {"taskmq/py.typed", "taskmq/web/static/taskmq.css"} < files
+    assert files - set(zipfile.ZipFile(wheel).namelist()) == set()
+    with tarfile.open(sdist) as archive:
+        assert {f"{NAME}-{__version__}/{file}" for file in files} - set(archive.getnames()) == set()
+
+
+@pytest.fixture(scope="module")
+def needed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with what the package declares to need, and nothing else."""
+    folder = tmp_path_factory.mktemp("needed")
+    waiting, seen = [Requirement(line) for line in PROJECT["dependencies"]], set()
+    while waiting:
+        one = waiting.pop()
+        if one.name in seen or (one.marker and not one.marker.evaluate({"extra": ""})):
+            continue
+        seen.add(one.name)
+        distribution = importlib.metadata.distribution(one.name)
+        waiting += map(Requirement, distribution.requires or [])
+        for top in {file.parts[0] for file in distribution.files or []} - {"..", "__pycache__"}:
+            (folder / top).symlink_to(distribution.locate_file(top))
+    return folder
+
+
+@pytest.mark.parametrize("source", ["wheel", *(pytest.param(name, marks=exhaustive) for name in ("sdist", "git"))])
+def test_the_quick_start_runs_from_each_package(
+    source: str, built: tuple[Path, Path], needed: Path, tmp_path: Path
+) -> None:
+    """The README's program runs where only the package is installed, with what it declares to need."""
+    place = {"wheel": str(built[0]), "sdist": str(built[1]), "git": f"git+file://{ROOT}"}[source]
+    pip = (
+        sys.executable,
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--no-index",
+        "--no-compile",
+    )
+    run(tmp_path, *pip, "--no-deps", "--no-build-isolation", "--target", tmp_path / "installed", place)
+    (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    (tmp_path / "shop.py").write_text(code)
+    paths = {"PYTHONPATH": f"{tmp_path / 'installed'}{os.pathsep}{needed}"}
+    assert "Hello Ada! Hello Ada! True" in run(tmp_path, sys.executable, "-S", "shop.py", **paths).splitlines()
+    assert run(tmp_path, tmp_path / "installed/bin/taskmq", "--version", **paths) == f"taskmq {__version__}\n"
+
+
+def test_install_hints_match_extras() -> None:
+    """What messages say to install is what pyproject.toml has for the extra."""
+    extras = {
+        name: {what for what in brings if not what.startswith(NAME)}
+        for name, brings in PROJECT["optional-dependencies"].items()
+    }
+    assert {name: set(brings) for name, brings in EXTRAS.items()} == {name: extras[name] for name in EXTRAS}
+
+
+def test_no_file_recommends_unrelated_distribution() -> None:
+    """No file says to install a distribution called taskmq, or this one from an index."""
+    wrong = re.compile(rf"pip install [^\n]*(?<![\w./-])(taskmq|{NAME})(?!\S*( @ |\.git))[\[\s`'\"]")
+    told = [
+        name
+        for name in tracked("*.md", "*.py", "*.toml", "*.yaml", "*.html")
+        if wrong.search((ROOT / name).read_text())
+    ]
+    assert told == []
+    assert f"called **{NAME}**" in (ROOT / "docs/install.md").read_text()

@@ -1,0 +1,79 @@
+"""Servers and workers that decide the ticks of one place together, while some of them stand still or die."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from taskmq import App
+from taskmq.server.database import migrations, tenants
+from taskmq.server.database.engine import Database
+from tests.server.databases import database
+from tests.server.test_command_line import ROOT
+from tests.support.guarded import GuardedProcess, freeze
+from tests.support.servers import redis_server
+from tests.support.waiting import until
+from tests.torture import clocks
+
+PATIENCE = 90.0
+SECOND = 1_000_000
+APART = 600.0
+
+
+def environment(url: str) -> str:
+    """A new environment of a server's database."""
+    migrations.up(url)
+    with closing(Database(url)) as opened, opened.write() as connection:
+        return tenants.make_scope(connection, "app", "ns", "test").environment_id
+
+
+@pytest.mark.parametrize(("store", "crew"), [("postgresql", "server worker " * 3), ("redis", "worker worker")])
+def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Path) -> None:
+    """Clocks are ten minutes apart; who decides the ticks is stopped for some of them, goes on, and is killed."""
+    if store == "redis":
+        url, namespace = redis_server().url(f"{uuid4().hex}:"), "default"
+    else:
+        url = database(store, tmp_path)
+        namespace = environment(url)
+    with ExitStack() as stack:
+        app = stack.enter_context(App(url, namespace=namespace))
+        message = app.ref("h", queue="q").message()
+        app.schedule("s", message, every="1s", misfire="all", overlap="allow")
+
+        def ticks() -> list[int]:
+            return sorted(task.tick.at // SECOND for task in app.tasks(tag="schedule:s") if task.tick)
+
+        def start(number: int, kind: str) -> GuardedProcess:
+            clock = tmp_path / f"{number}.clock"
+            clocks.make(clock)
+            clocks.jump(clock, APART * (number % 3 - 1))
+            command = [sys.executable, "-m", "tests.server.scheduler_process", kind, url, namespace, str(clock)]
+            log = stack.enter_context((tmp_path / f"{number}.log").open("wb"))
+            process = GuardedProcess(command, str(tmp_path), cwd=ROOT, stdout=log, stderr=log)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            return process
+
+        def go_on() -> None:
+            seen = len(ticks())
+            until(lambda: len(ticks()) > seen + 1, f"no further ticks; see {tmp_path}", PATIENCE)
+
+        first, *rest = crew.split()
+        deciding = start(0, first)  # alone, so it has the right to
+        go_on()
+        for number, kind in enumerate(rest, 1):
+            start(number, kind)
+        freeze(deciding)
+        go_on()
+        deciding.send_signal(signal.SIGCONT)
+        go_on()
+        deciding.kill()
+        go_on()
+        app.schedule("s").pause()
+        found = ticks()
+    assert found == list(range(found[0], found[-1] + 1)), "each second once"

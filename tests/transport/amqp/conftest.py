@@ -1,0 +1,21 @@
+"""A broker for these tests, and the words of the conformance suite in real time."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.stores import rabbitmq
+from tests.transport.amqp.real_time import RealTime
+
+
+@pytest.fixture
+def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealTime]:
+    """A namespace of its own; a parameter names another factory than that of a broker alone."""
+    place = tmp_path / f"q{uuid.uuid4().hex[:16]}"
+    place.mkdir()
+    with RealTime(place, getattr(request, "param", rabbitmq)) as made:
+        yield made

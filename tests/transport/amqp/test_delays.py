@@ -1,0 +1,199 @@
+"""Delays and retries in real time."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from taskmq._utils.durations import Moment
+from taskmq.outcome import Retry
+from taskmq.state import TaskState
+from taskmq.testing.conformance.kit import SECOND, names, us
+from taskmq.transport.amqp import delay_queues
+from taskmq.transport.base import Find
+from tests.support.rabbitmq_server import GROUP
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = GROUP
+
+
+def test_reserve_waits_for_the_due_time(kit: RealTime) -> None:
+    """A delayed task is never claimed early, whichever steps of the ladder its delay takes."""
+    due = {}
+    for delay in (0.05, 0.1, 0.25, 0.4, 0.7):
+        kit.publish(str(delay), delay=delay)
+        due[str(delay)] = time.monotonic() + delay - 0.02  # the broker counts milliseconds, and rounds
+    early = []
+    for _ in due:
+        (name,) = kit.soon(1)
+        if time.monotonic() < due[name]:
+            early.append(name)
+    assert early == []
+
+
+def test_reserve_takes_a_time_in_the_past_for_now(kit: RealTime) -> None:
+    """A start time in the past means now."""
+    kit.publish("A", run_after=Moment(kit.now - 3600 * SECOND, relative=False))
+    assert kit.claim() == ["A"]
+
+
+def test_reserve_passes_over_what_is_not_due(kit: RealTime) -> None:
+    """An urgent task that is not due lets the others go first."""
+    kit.publish("urgent", priority=9, delay=3600)
+    kit.publish("ready")
+    assert kit.claim(9) == ["ready"]
+
+
+def test_reserve_loses_nothing_when_many_fall_due_at_once(kit: RealTime) -> None:
+    """Hundreds of tasks that fall due together are all claimed, each once."""
+    wanted = names("T", 300)
+    kit.publish(*wanted, delay=0.3)
+    assert sorted(kit.soon(300)) == sorted(wanted)
+
+
+def test_reserve_keeps_delayed_tasks_of_every_queue(kit: RealTime) -> None:
+    """A delayed task comes back to its own queue."""
+    kit.publish("A", queue="one", delay=0.1)
+    kit.publish("B", queue="two", delay=0.1)
+    assert (kit.soon(1, "one"), kit.soon(1, "two")) == (["A"], ["B"])
+
+
+def test_reserve_tells_when_a_blocked_partition_goes_on(kit: RealTime) -> None:
+    """A partition that waits for a retry is something to wake up for."""
+    kit.publish("A", partition="!x")
+    assert kit.soon(1) == ["A"]
+    kit.retry("A", delay=7)
+    due = kit.reserve().next_due
+    assert due is not None
+    assert kit.now < due <= kit.now + 7 * SECOND
+
+
+def test_retry_runs_again_after_the_delay(kit: RealTime) -> None:
+    """A retried task comes back after its delay, with its next attempt."""
+    kit.publish("A")
+    kit.claim()
+    kit.retry("A", delay=0.3)
+    begun = time.monotonic()
+    assert kit.soon(1) == ["A"]
+    assert time.monotonic() - begun > 0.28
+    assert kit.delivery("A").attempt == 2
+
+
+def test_retry_without_delay_is_available_at_once(kit: RealTime) -> None:
+    """A retry without delay can be claimed at once."""
+    kit.publish("A")
+    kit.claim()
+    kit.retry("A")
+    assert kit.claim() == ["A"]
+
+
+def test_retry_records_the_attempt(kit: RealTime) -> None:
+    """The history tells of each failed attempt: number, epoch, worker and error; traceback of the newest."""
+    kit.publish("A")
+    for number, worker in ((1, "w1"), (2, "w2")):
+        kit.claim(worker=worker)
+        kit.settle("A", Retry(0, f"E: {number}", f"Traceback {number}"))
+    kit.claim(worker="w3")
+    kit.die("A", error="E: 3")
+    (info,) = kit.store.find(Find(states=[TaskState.FAILED])).tasks
+    assert [(a.attempt, a.outcome, a.error, a.worker) for a in info.attempts] == [
+        (1, "retry", "E: 1", "w1"),
+        (2, "retry", "E: 2", "w2"),
+        (3, "dead", "E: 3", "w3"),
+    ]
+    assert [a.epoch for a in info.attempts] == sorted({a.epoch for a in info.attempts})
+
+
+def test_retry_history_follows_a_task_to_the_dead_letters(kit: RealTime) -> None:
+    """A dead task of an ordered partition carries all attempts' history, too."""
+    kit.publish("A", partition="!x")
+    kit.soon(1)
+    kit.retry("A", error="E: first")
+    kit.soon(1)
+    kit.die("A", error="E: last")
+    (info,) = kit.store.find(Find(states=[TaskState.FAILED])).tasks
+    assert [(a.outcome, a.error) for a in info.attempts] == [("retry", "E: first"), ("dead", "E: last")]
+
+
+def test_retry_history_stays_short(kit: RealTime) -> None:
+    """A long history keeps its first and its last attempts."""
+    kit.publish("A", max_attempts=1000)
+    for number in range(1, 50):
+        kit.claim()
+        kit.retry("A", error=f"E: {number}")
+    kit.claim()
+    kit.die("A")
+    (info,) = kit.store.find(Find(states=[TaskState.FAILED])).tasks
+    attempts = [attempt.attempt for attempt in info.attempts]
+    assert (attempts[0], attempts[-1]) == (1, 50)
+    assert len(attempts) < 50
+
+
+def test_retry_delays_its_own_task_only(kit: RealTime) -> None:
+    """Unpartitioned tasks do not wait for one that is retried."""
+    kit.publish("A", "B")
+    kit.claim()
+    kit.retry("A", delay=60)
+    assert kit.work_off() == ["B"]
+
+
+def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
+    """``RetryLater(delay, partition=True)`` of an unpartitioned task delays that task only."""
+    kit.publish("A", "B")
+    kit.claim()
+    kit.retry("A", delay=0.2, partition=True)
+    assert kit.work_off() == ["B"]
+    assert kit.soon(1) == ["A"]
+
+
+def test_retry_of_many_at_once_comes_back_complete(kit: RealTime) -> None:
+    """Tasks retried together with different delays come back each in its turn."""
+    wanted = names("T", 6)
+    kit.publish(*wanted)
+    kit.claim(6)
+    assert all(kit.settle_all([(name, Retry(us(1.4 - 0.2 * n))) for n, name in enumerate(wanted)]))
+    assert [name for _ in wanted for name in kit.soon(1)] == wanted[::-1]
+
+
+def test_retry_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
+    """A fails twice, then B, C: executed are A, A, A, B, C, each after the delay."""
+    kit.publish("A", "B", "C", partition="!x")
+    for _ in range(2):
+        assert kit.soon(1) == ["A"]
+        kit.retry("A", delay=0.2)
+        assert kit.claim() == []
+    done = []
+    for _ in range(3):
+        done += kit.soon(1)
+        kit.ack(done[-1])
+    assert done == ["A", "B", "C"]
+
+
+def test_defer_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
+    """A deferred task keeps its place, consumes no attempt, and what follows waits."""
+    kit.publish("A", "B", partition="!x")
+    kit.soon(1)
+    kit.defer("A", delay=0.2)
+    assert kit.claim() == []
+    assert kit.soon(1) == ["A"]
+    assert kit.delivery("A").attempt == 1
+
+
+def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
+    """A deferred task runs again after its delay, not before."""
+    kit.publish("A")
+    kit.claim()
+    kit.defer("A", delay=0.3)
+    begun = time.monotonic()
+    assert kit.soon(1) == ["A"]
+    assert time.monotonic() - begun > 0.28
+
+
+def test_delay_can_exceed_longest_delay_queue(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is due after more than the broker can keep climbs down the ladder again, and is not claimed before."""
+    monkeypatch.setattr(delay_queues, "MAX_DELAY", 200_000)
+    kit.publish("A", delay=0.7)
+    begun = time.monotonic()
+    assert kit.soon(1) == ["A"]
+    assert time.monotonic() - begun > 0.65

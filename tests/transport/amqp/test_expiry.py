@@ -1,0 +1,132 @@
+"""``expires`` and ``deadline`` by the workers' clocks."""
+
+from __future__ import annotations
+
+from taskmq.outcome import Defer, Retry, Yield
+from taskmq.testing.conformance.kit import names
+from tests.support.rabbitmq_server import GROUP
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = GROUP
+
+
+def test_expires_ends_a_task_that_was_not_started(kit: RealTime) -> None:
+    """A task not started by then never runs."""
+    kit.publish("A", expires=10)
+    kit.advance(10)
+    assert kit.claim() == []
+    assert kit.stats().ready == 0
+
+
+def test_expires_lets_a_task_run_before(kit: RealTime) -> None:
+    """Until then the task is claimed like any other."""
+    kit.publish("A", expires=10)
+    kit.advance(9)
+    assert kit.claim() == ["A"]
+
+
+def test_expires_spares_what_was_started_in_time(kit: RealTime) -> None:
+    """What was started in time may run beyond ``expires``."""
+    kit.publish("A", expires=10)
+    kit.claim()
+    kit.start("A")
+    kit.advance(20)
+    kit.ack("A")
+
+
+def test_expires_ends_what_is_handed_back_too_late(kit: RealTime) -> None:
+    """What a worker holds unstarted until it is too late never runs."""
+    kit.publish("A", expires=10)
+    kit.claim()
+    kit.advance(10)
+    kit.hand_back("A")
+    assert kit.claim() == []
+
+
+def test_expires_ends_a_scheduled_task(kit: RealTime) -> None:
+    """A task that is due only after it expires never runs."""
+    kit.publish("A", delay=0.1, expires=0.05)
+    kit.advance(0.1)
+    kit.publish("B", delay=0.2)
+    assert kit.soon(1) == ["B"]
+
+
+def test_expires_spares_a_retry_of_what_was_started_in_time(kit: RealTime) -> None:
+    """A task that was started by then has met ``expires``: its later attempts run."""
+    kit.publish("A", expires=10)
+    kit.claim()
+    kit.start("A")
+    kit.retry("A")
+    kit.advance(20)
+    assert kit.claim() == ["A"]
+
+
+def test_expires_of_a_crowd_hides_no_work(kit: RealTime) -> None:
+    """However many have expired, a worker that asks while the claim says ``more`` finds what lives."""
+    kit.publish(*names("late ", 50), expires=10)
+    kit.publish("A")
+    kit.advance(10)
+    assert kit.claim(20) == ["A"]
+
+
+def test_expires_ends_more_partitions_than_a_claim_takes(kit: RealTime) -> None:
+    """However many partitions end because their tasks came too late, the living ones are found."""
+    for number in range(20):
+        kit.publish(f"late {number}", partition=f"!{number}", expires=10)
+    kit.publish("A", partition="!x")
+    kit.advance(10)
+    assert kit.soon(1, at_once=5) == ["A"]
+
+
+def test_deadline_ends_a_task_that_waits(kit: RealTime) -> None:
+    """A task that waits beyond its deadline never runs."""
+    kit.publish("A", deadline=10)
+    kit.advance(10)
+    assert kit.claim() == []
+
+
+def test_deadline_ends_a_task_when_its_lease_ends(kit: RealTime) -> None:
+    """A task that its worker took along beyond the deadline never runs again."""
+    kit.publish("A", deadline=10)
+    kit.lose()
+    kit.advance(10)
+    kit.publish("B")
+    assert kit.soon(1) == ["B"]
+
+
+def test_deadline_ends_a_task_when_its_worker_reports_late(kit: RealTime) -> None:
+    """Anything but a success that is reported after the deadline ends the task."""
+    for number, outcome in enumerate((Retry(0), Defer(0), Yield())):
+        kit.publish(f"A{number}", deadline=10)
+        kit.claim()
+        kit.start(f"A{number}")
+        kit.advance(10)
+        assert kit.settle(f"A{number}", outcome)
+        assert kit.claim() == []
+
+
+def test_deadline_gives_way_to_an_ack(kit: RealTime) -> None:
+    """An ack that comes late wins."""
+    kit.publish("A", deadline=10)
+    kit.claim()
+    kit.advance(15)
+    kit.ack("A")
+
+
+def test_deadline_allows_retries_before(kit: RealTime) -> None:
+    """Before the deadline a retry is a retry; one that falls due after it never runs."""
+    kit.publish("A", deadline=10)
+    kit.claim()
+    kit.retry("A")
+    assert kit.claim() == ["A"]
+    kit.retry("A")
+    kit.advance(10)
+    assert kit.claim() == []
+
+
+def test_deadline_of_a_head_lets_its_partition_go_on(kit: RealTime) -> None:
+    """When the head of an ordered partition expires, the next one goes."""
+    kit.publish("A", partition="!x", deadline=10)
+    kit.publish("B", partition="!x")
+    kit.advance(10)
+    assert kit.soon(1) == ["B"]

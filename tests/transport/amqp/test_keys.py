@@ -1,0 +1,33 @@
+"""Idempotency keys in real time, with a database beside the broker."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.stores import remembering
+from tests.support.rabbitmq_server import GROUP
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = [GROUP, pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)]
+
+
+def test_publish_keeps_a_key_taken_while_its_task_lives(kit: RealTime) -> None:
+    """A key stays taken while its task waits, runs, retries and is kept."""
+    kit.publish("A", key="k")
+    kit.claim()
+    assert kit.publish("B", key="k")[0].id == kit.id("A")
+    kit.retry("A", delay=0.2)
+    assert kit.publish("B", key="k")[0].id == kit.id("A")
+    assert kit.soon(1) == ["A"]
+    kit.ack("A")
+    assert kit.publish("B", key="k")[0].id == kit.id("A")
+
+
+def test_publish_of_a_duplicate_changes_nothing(kit: RealTime) -> None:
+    """A duplicate neither delays the first task nor makes a second one."""
+    kit.publish("A", key="k", delay=0.5)
+    before = kit.info("A")
+    kit.publish("A2", key="k", delay=0.5)
+    assert kit.store.get([before.id]) == [before]
+    assert kit.soon(1) == ["A"]
+    assert kit.claim() == []

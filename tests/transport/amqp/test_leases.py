@@ -1,0 +1,175 @@
+"""What becomes of tasks whose worker is gone, and how often that may happen."""
+
+from __future__ import annotations
+
+from taskmq.outcome import Ack
+from taskmq.state import TaskState
+from taskmq.testing.conformance.kit import us
+from taskmq.transport.base import Extend, Find, Renewal
+from tests.support.rabbitmq_server import GROUP
+from tests.support.waiting import until
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = GROUP
+
+
+def _dead(kit: RealTime) -> list[tuple[str, str | None]]:
+    found = kit.store.find(Find(states=[TaskState.FAILED])).tasks
+    return sorted((kit.name(task.id), task.reason) for task in found)
+
+
+def test_extend_answers_each_lease(kit: RealTime) -> None:
+    """One lost lease does not keep the others from being renewed."""
+    kit.publish("A", "B")
+    kit.claim(2)
+    kit.ack("A")
+    answers = kit.store.extend(Extend(items=[Renewal(kit.delivery(name), False) for name in "AB"]))
+    assert [answer.lease_until is None for answer in answers] == [True, False]
+
+
+def test_extend_keeps_a_task_in_its_worker_s_hands(kit: RealTime) -> None:
+    """Each heartbeat renews by the delivery's own lease, counted from now; nobody else gets the task meanwhile."""
+    kit.publish("A")
+    kit.claim(lease=12)
+    kit.advance(10)
+    assert kit.renew("A").lease_until == kit.now + us(12)
+    assert kit.claim() == []
+
+
+def test_extend_of_an_ended_task_is_refused(kit: RealTime) -> None:
+    """What has ended or was handed back has no lease to renew."""
+    kit.publish("A", "B")
+    kit.claim(2)
+    kit.ack("A")
+    kit.hand_back("B")
+    assert [kit.renew(name).lease_until for name in "AB"] == [None, None]
+
+
+def test_extend_with_an_old_epoch_is_refused(kit: RealTime) -> None:
+    """Who has handed a task back and got it again cannot renew by the old delivery."""
+    kit.publish("A", partition="!x")
+    kit.soon(1)
+    stale = kit.delivery("A")
+    kit.hand_back("A")
+    kit.soon(1)
+    assert kit.renew(stale).lease_until is None
+    assert kit.renew("A").lease_until is not None
+
+
+def test_settle_with_an_old_epoch_is_refused(kit: RealTime) -> None:
+    """A worker whose connection was lost cannot settle, whoever holds the task."""
+    doomed = kit.open()
+    kit.publish("A")
+    kit.soon(1, store=doomed)
+    stale = kit.delivery("A")
+    doomed.close()
+    assert kit.soon(1) == ["A"]
+    assert kit.settle(stale, Ack(), store=doomed) is False
+    kit.ack("A")
+
+
+def test_settle_with_an_old_epoch_of_the_same_worker_is_refused(kit: RealTime) -> None:
+    """The epoch decides, not the worker: an old delivery of the same worker is refused, too."""
+    kit.publish("A")
+    kit.claim()
+    stale = kit.delivery("A")
+    kit.hand_back("A")
+    kit.claim()
+    assert kit.settle(stale, Ack()) is False
+    kit.ack("A")
+
+
+def test_reserve_raises_the_epoch_at_every_claim(kit: RealTime) -> None:
+    """The epoch grows at every claim of a task, whether it was handed back, retried or lost."""
+    kit.publish("A")
+    epochs = []
+    for end in (kit.hand_back, kit.retry, None):
+        kit.soon(1)
+        epochs.append(kit.delivery("A").epoch)
+        if end is not None:
+            end("A")
+    kit.hand_back("A")
+    kit.lose()
+    epochs.append(kit.delivery("A").epoch)
+    kit.soon(1)
+    epochs.append(kit.delivery("A").epoch)
+    assert epochs == sorted(set(epochs))
+
+
+def test_reserve_takes_a_task_again_when_its_lease_ends(kit: RealTime) -> None:
+    """What a worker held whose connection ends goes to others at once."""
+    kit.publish("A", "B")
+    kit.lose(2)
+    assert sorted(kit.soon(2)) == ["A", "B"]
+
+
+def test_reserve_uses_the_lease_of_the_queue(kit: RealTime) -> None:
+    """A queue's own lease goes before the worker's."""
+    kit.configure(lease=60)
+    kit.publish("A")
+    kit.claim(lease=5)
+    assert kit.delivery("A").lease == us(60)
+
+
+def test_hand_back_of_a_started_neighbour_spares_it(kit: RealTime) -> None:
+    """A task that was lost with a worker has its whole budget."""
+    kit.publish("A", "B", max_attempts=2)
+    kit.lose(2, started=True)
+    kit.soon(2)
+    assert [kit.delivery(name).attempt for name in "AB"] == [1, 1]
+
+
+def test_lost_only_attempt_is_never_repeated(kit: RealTime) -> None:
+    """A last attempt that was started never runs again: it is a dead letter when its worker dies."""
+    kit.publish("A", max_attempts=1)
+    kit.publish("B", max_attempts=1, partition="!x")
+    assert sorted(kit.lose(2, started=True)) == ["A", "B"]
+    kit.publish("next", partition="!x")
+    assert kit.soon(1) == ["next"]
+    until(lambda: _dead(kit) == [("A", "max_attempts"), ("B", "max_attempts")])
+
+
+def test_lost_task_that_never_started_keeps_its_last_attempt(kit: RealTime) -> None:
+    """A last attempt that was claimed and not started runs later."""
+    kit.publish("A", max_attempts=1)
+    kit.lose()
+    assert kit.soon(1) == ["A"]
+
+
+def test_hand_backs_are_never_poison(kit: RealTime) -> None:
+    """A task that was handed back two hundred times still runs, unblamed."""
+    kit.publish("A", max_attempts=1)
+    for _ in range(200):
+        assert kit.claim() == ["A"]
+        kit.hand_back("A")
+    assert kit.claim() == ["A"]
+    assert kit.delivery("A").attempt == 1
+
+
+def test_retries_are_never_poison(kit: RealTime) -> None:
+    """A task that fails by itself and never loses its worker has its whole budget."""
+    kit.publish("A", max_attempts=20)
+    for number in range(1, 20):
+        assert kit.claim() == ["A"]
+        assert kit.delivery("A").attempt == number
+        kit.retry("A")
+    assert kit.claim() == ["A"]
+
+
+def test_ten_blamed_expiries_are_poison(kit: RealTime) -> None:
+    """A task that takes its workers along is dead after fifteen: five until it is suspected, and ten."""
+    kit.publish("A", max_attempts=100)
+    for _ in range(15):
+        kit.lose()
+    until(lambda: _dead(kit) == [("A", "poison")])
+    assert kit.claim() == []
+
+
+def test_poison_spares_its_neighbours(kit: RealTime) -> None:
+    """A task that was once lost with a poison task runs as usual."""
+    kit.publish("A", "B", max_attempts=3)
+    for _ in range(7):
+        kit.lose(2)
+    assert sorted(kit.soon(2)) == ["A", "B"]
+    kit.ack("A", "B")
+    assert _dead(kit) == []

@@ -1,0 +1,151 @@
+"""Days on which everything goes wrong at once: a broker that is killed, and a worker. All of it: ``make torture``."""
+
+from __future__ import annotations
+
+import itertools
+import subprocess
+import sys
+import textwrap
+import threading
+import uuid
+from collections import defaultdict
+from pathlib import Path
+
+import pytest
+
+from taskmq import App
+from taskmq.errors import OutcomeUnknown, TransportError
+from taskmq.transport.amqp.rpc import getting
+from taskmq.transport.amqp.transport import AmqpTransport
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.waiting import until
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = GROUP
+
+
+def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
+    """Every task whose publish returned runs after the broker's restart, those of ordered partitions in order.
+
+    So does one for which the broker got its newest queue just before.
+    """
+    server = rabbitmq_server()
+    app = App(server.url(), namespace=uuid.uuid4().hex)
+    ran: dict[str, list[int]] = defaultdict(list)
+    app.task(name="work", queue="q")(lambda code, number: ran[code].append(number))
+    work = app.ref("work", queue="q")
+    confirmed: dict[str, list[int]] = defaultdict(list)
+    over = threading.Event()
+
+    def publish(code: str) -> None:
+        options = {"partition": code} if code.startswith("!") else {}
+        for number in itertools.count():
+            if over.is_set():
+                return
+            try:
+                work.using(**options).enqueue(code, number)
+            except TransportError:
+                over.wait(0.05)
+            else:
+                confirmed[code].append(number)
+
+    publishers = [threading.Thread(target=publish, args=(code,), name=code) for code in ("plain", "!a", "!b")]
+    for thread in publishers:
+        thread.start()
+    with app.worker(concurrency=4):
+        until(lambda: len(ran["plain"]) > 50 and len(ran["!a"]) > 50)
+        work.using(priority=7).enqueue("first of its priority", 0)
+        confirmed["first of its priority"].append(0)
+        server.kill()
+        server.start()
+        more = {thread.name: len(confirmed[thread.name]) for thread in publishers}
+        until(lambda: all(len(confirmed[code]) > count + 20 for code, count in more.items()), patience=60)
+        over.set()
+        for thread in publishers:
+            thread.join(30)
+        until(lambda: all(set(confirmed[code]) <= set(ran[code]) for code in confirmed), "tasks are lost", patience=60)
+    for code in ("!a", "!b"):
+        assert list(dict.fromkeys(ran[code])) == sorted(set(ran[code]))
+    app.store.flush()
+    app.close()
+
+
+def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a power cut RabbitMQ may have a queue back that is dumb; the claims after the first go on without it."""
+    kit.publish("dumb", priority=9)
+    kit.publish("A")
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    store._claims.subscribe(["q"])
+
+    def without_answer(*arguments):
+        get = getting(*arguments)
+        return lambda name: (lambda callback: None) if name.endswith("9") else get(name)
+
+    monkeypatch.setattr("taskmq.transport.amqp.channels.getting", without_answer)
+    monkeypatch.setattr(store._working, "patience", 0.3)
+    with pytest.raises(OutcomeUnknown, match=r"RabbitMQ did not answer within 0\.3 s"):
+        kit.claim()
+    monkeypatch.setattr(store._working, "patience", 10.0)
+    assert kit.soon(1) == ["A"]
+
+
+def test_a_fault_while_a_connection_ends_costs_no_other(kit: RealTime) -> None:
+    """When something fails on the thread of the connections, they are made again."""
+    kit.publish("A")
+    assert kit.soon(1) == ["A"]
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    link = store._working
+
+    def spoil() -> None:
+        assert link.channel is not None
+        link.channel.add_on_close_callback(lambda *_: 1 / 0)
+        link.renew()
+
+    link.do(spoil)
+    until(lambda: not link.is_up)
+    assert kit.soon(1) == ["A"]
+
+
+WORKER = textwrap.dedent("""
+    import os, signal, sys
+    from taskmq import App
+    url, namespace, log, doomed = sys.argv[1:]
+    app = App(url, namespace=namespace)
+
+    @app.task(name="work", queue="q")
+    def work(code, number):
+        with open(log, "a") as file:
+            print(code, number, file=file, flush=True)
+        if doomed and number == 5:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    sys.exit(app.run_worker(concurrency=2))
+""")
+
+
+def test_a_worker_killed_in_an_ordered_partition_breaks_no_order(tmp_path: Path) -> None:
+    """The next worker repeats what was running and nothing before it, and goes on in the old order."""
+    server, namespace, log = rabbitmq_server(), uuid.uuid4().hex, tmp_path / "log"
+    app = App(server.url(), namespace=namespace)
+    work = app.ref("work", queue="q")
+    for number in range(12):
+        for code in ("!a", "!b", "!c"):
+            work.using(partition=code).enqueue(code, number)
+
+    def start(doomed: str) -> subprocess.Popen[bytes]:
+        return subprocess.Popen([sys.executable, "-c", WORKER, server.url(), namespace, str(log), doomed])
+
+    assert start("doomed").wait(60) == -9
+    heir = start("")
+    until(lambda: all(f"{code} 11" in log.read_text() for code in ("!a", "!b", "!c")), patience=60)
+    heir.terminate()
+    assert heir.wait(60) == 0
+    for code in ("!a", "!b", "!c"):
+        ran = [int(line.split()[1]) for line in log.read_text().splitlines() if line.startswith(code)]
+        assert sorted(set(ran)) == list(range(12))
+        assert ran == sorted(ran)
+        assert len(ran) <= 13, f"{code} repeats more than what ran: {ran}"
+    app.store.flush()
+    app.close()

@@ -1,0 +1,163 @@
+"""RabbitMQ policies either do no harm, or are named before they do."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from taskmq.errors import ConfigError, StoreFull, TaskMQError
+from taskmq.state import TaskState
+from taskmq.transport.amqp import delay_queues
+from taskmq.transport.amqp.migrate import AmqpMigrator
+from taskmq.transport.amqp.rpc import getting
+from taskmq.transport.base import Find
+from taskmq.transport.registry import open_store
+from tests.stores import rabbitmq, remembering
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.servers import free_port
+from tests.support.waiting import until
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = GROUP
+
+DEAD = Find(states=[TaskState.FAILED])
+
+
+@pytest.fixture
+def under(tmp_path: Path) -> Iterator[Callable[..., RealTime]]:
+    """Open a namespace under one of the shared broker's policies."""
+    with ExitStack() as stack:
+
+        def open_namespace(policy, factory=rabbitmq):
+            place = tmp_path / f"{policy}-{uuid.uuid4().hex[:12]}"
+            place.mkdir()
+            return stack.enter_context(RealTime(place, factory))
+
+        yield open_namespace
+
+
+def fill(kit, **options):
+    """Enqueue until the queue is full, and return the names of the confirmed tasks."""
+    confirmed = []
+    for number in range(30):
+        try:
+            kit.publish(f"T{number}", **options)
+        except StoreFull:
+            return confirmed
+        confirmed.append(f"T{number}")
+    pytest.fail("the length limit rejected nothing")
+
+
+@pytest.mark.parametrize("partition", [None, "!a"])
+def test_max_length_rejects_new_tasks_and_keeps_confirmed_ones(under, partition):
+    kit = under("short")
+    for name in fill(kit, partition=partition):
+        assert kit.soon(1) == [name]
+        kit.ack(name)
+
+
+def test_retry_into_a_full_queue_does_not_block_the_worker(under):
+    kit = under("short")
+    kit.publish("A")
+    assert kit.claim() == ["A"]
+    confirmed = fill(kit)
+    kit.retry("A", 0)
+    assert kit.soon(len(confirmed)) == confirmed
+
+
+def test_delivery_limit_survives_many_process_starts_and_dead_letter_listings(under):
+    kit = under("limited")
+    kit.publish("A", "B")
+    kit.claim()
+    kit.die("A")
+    for _ in range(25):
+        assert [task.id for task in kit.store.find(DEAD).tasks] == [kit.id("A")]
+    with closing(kit.open()) as other:
+        assert kit.soon(1, store=other) == ["B"]
+
+
+@pytest.mark.parametrize("factory", [rabbitmq, remembering])
+def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(under, factory):
+    kit = under("limited", lambda _, place: factory(None, place))  # the broker dates the eviction
+    kit.publish("A")
+    store = kit.store
+
+    def reject_until_removed(channel):
+        get = getting(channel)
+        while (found := (yield get(f"{store._names.prefix}.q.q.0"))) is not None:
+            channel.basic_reject(found[0].delivery_tag, requeue=True)
+
+    until(lambda: store._working.ask(reject_until_removed) or store.find(DEAD).tasks)
+    (letter,) = store.find(DEAD).tasks
+    assert (letter.id, letter.reason) == (kit.id("A"), "evicted")
+    assert "delivery-limit" in letter.error
+    assert store.replay([letter.id]) == [True]
+    assert kit.soon(1) == ["A"]
+
+
+def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
+    monkeypatch.setattr(delay_queues, "MIN_CHECKED_DELAY", 0)
+    kit = under("cut")
+    due = time.monotonic() + 6.5
+    kit.publish("A", delay=6.5)
+    assert kit.soon(1) == ["A"]
+    assert time.monotonic() >= due - 0.02
+
+
+@pytest.mark.parametrize(("policy", "key"), [("ttl", "message-ttl"), ("expires", "expires")])
+def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monkeypatch):
+    monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY_TIMEOUT", 0.5)
+    url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"
+
+    def names_the_policy():
+        try:
+            open_store(url, namespace=namespace).close()
+        except TaskMQError as error:
+            return f"a policy with {key}" in str(error) and "taskmq migrate up" in str(error)
+
+    until(names_the_policy)
+
+
+@pytest.mark.parametrize("removed", ["canary", "directory"])
+def test_migrate_repairs_a_namespace_whose_queue_was_removed(under, removed):
+    kit = under("repaired")
+    kit.publish("A")
+    kit.store._delete([getattr(kit.store._names, removed)])
+    with pytest.raises(ConfigError, match=f"{removed} is gone: a policy with expires"):
+        kit.open()
+    AmqpMigrator(rabbitmq_server().url(), kit.store._names.prefix.removeprefix("taskmq.")).up()
+    kit.store = kit.open()
+    kit.publish("B")
+    assert kit.soon(2) == ["A", "B"]
+
+
+@pytest.mark.parametrize(
+    ("policy", "setting"),
+    [("ttl", "message-ttl=1500"), ("expires", "expires=1500"), ("dropping", "overflow=drop-head")],
+)
+def test_management_api_rejects_an_unsafe_policy_at_start(policy, setting):
+    server = rabbitmq_server()
+    url = server.url("guest", management=f"http://127.0.0.1:{server.management_port}")
+    with pytest.raises(ConfigError, match=rf"the policy 'policy-\d' sets {setting} on taskmq\..*set_policy"):
+        open_store(url, namespace=f"{policy}-{uuid.uuid4().hex[:12]}")
+
+
+def test_management_api_accepts_safe_policies_and_names_a_missing_tag():
+    server, namespace = rabbitmq_server(), f"limited-{uuid.uuid4().hex[:12]}"
+    api = f"127.0.0.1:{server.management_port}"
+    with closing(open_store(server.url(management=f"http://guest:guest@{api}"), namespace=namespace)) as store:
+        assert {finding.check for finding in store.checkup()} <= {"consumer-timeout"}
+    with pytest.raises(ConfigError, match='does not let user "app" read policies'):
+        open_store(server.url(management=f"http://{api}"), namespace=namespace)
+
+
+def test_unreachable_management_api_is_only_a_warning():
+    url = rabbitmq_server().url(management=f"http://127.0.0.1:{free_port()}")
+    with closing(open_store(url, namespace=uuid.uuid4().hex)) as store:
+        assert [finding.level for finding in store.checkup() if finding.check == "management"] == ["warning"]
+        store.flush()

@@ -1,0 +1,24 @@
+"""Each promise that needs time to pass is asked here in real time, or it stands in ``omitted_scenarios.py`` why not."""
+
+from __future__ import annotations
+
+from types import ModuleType
+
+from taskmq.testing.conformance.suite import FAMILIES, scenarios
+from taskmq.transport.amqp.limitations import BROKER_ONLY, CLOCK, WITH_STATE_DB
+from tests.transport.amqp import test_delays, test_expiry, test_keys, test_leases
+from tests.transport.amqp.omitted_scenarios import NOT_ASKED
+
+
+def _tests(*modules: ModuleType) -> set[str]:
+    return {name.removeprefix("test_") for module in modules for name in vars(module) if name.startswith("test_")}
+
+
+def test_clock_dependent_scenarios_have_real_time_variants() -> None:
+    """Whatever is limited because of the clock has a test of its name or a reason, and no reason is left over."""
+    named = {name for table in (BROKER_ONLY, WITH_STATE_DB) for name, why in table.items() if why == CLOCK}
+    limited = {name for name in named if name not in FAMILIES}
+    limited |= set(scenarios([family for family in FAMILIES if family in named]))
+    asked = _tests(test_delays, test_expiry, test_keys, test_leases)
+    assert limited - asked == set(NOT_ASKED)
+    assert asked - limited == {"delay_can_exceed_longest_delay_queue"}

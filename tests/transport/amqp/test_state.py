@@ -1,0 +1,156 @@
+"""RabbitMQ with a database beside it: results, keys and schedules hold whatever breaks off in between."""
+
+from __future__ import annotations
+
+import threading
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from sqlalchemy import text, update
+
+from taskmq import App, Retry, TaskState
+from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
+from taskmq.testing.conformance.kit import Kit
+from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
+from taskmq.transport.amqp.tables import tasks
+from taskmq.transport.registry import open_store
+from tests.stores import remembering
+from tests.support.mariadb_server import mariadb_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.sql_servers import postgres_server
+from tests.support.waiting import until
+
+pytestmark = GROUP
+
+
+def _state(kind: str, place: Path) -> str:
+    if kind == "postgresql":
+        server = postgres_server()
+        return server.url(server.place(str(place)))
+    if kind == "mariadb":
+        return mariadb_server().url(mariadb_server().place(str(place)))
+    return f"sqlite:///{place}/state.db"
+
+
+@pytest.fixture
+def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
+    kind = getattr(request, "param", "sqlite")
+    app = App(rabbitmq_server().url(state=_state(kind, tmp_path)), namespace=uuid.uuid4().hex, lease=1.5)
+    yield app
+    app.store.flush()
+    app.close()
+
+
+@pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
+def test_state_database_stores_results_keys_and_running_tasks(app: App) -> None:
+    """In each kind of database: a result of any text, a key, a failure, and a task while it runs."""
+    over = threading.Event()
+    echo = app.task(name="echo", queue="q")(lambda text: text)
+    wait = app.task(name="wait", queue="q")(lambda: over.wait(30))
+    fail = app.task(name="fail", queue="q", retry=Retry(max_attempts=1))(lambda: 1 / 0)
+    with app.worker():
+        first = echo.using(key="k").enqueue("zażółć 🐇 " * 10_000)
+        again = echo.using(key="k").enqueue("zażółć 🐇 " * 10_000)
+        assert (again.id, again.duplicate) == (first.id, True)
+        assert first.result(timeout=20) == "zażółć 🐇 " * 10_000
+        with pytest.raises(TaskFailed, match="ZeroDivisionError"):
+            fail.enqueue().result(timeout=20)
+        running = wait.enqueue()
+        until(lambda: [task.id for task in app.tasks(state="RUNNING")] == [running.id])
+        over.set()
+        assert running.result(timeout=20) is True
+        assert {task.state for task in app.tasks()} == {TaskState.SUCCEEDED, TaskState.FAILED}
+
+
+def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the publisher dies between key and broker, the next publish with the key sends the task, and it runs once."""
+    ran: list[int] = []
+    work = app.task(name="work", queue="q")(ran.append)
+    store = app.store
+    assert isinstance(store, StatefulAmqpTransport)
+
+    def unreachable(*_: object) -> None:
+        raise OutcomeUnknown("it went away")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "_send", unreachable)
+        with pytest.raises(OutcomeUnknown, match="keyed tasks are sent later"):
+            work.using(key="k").enqueue(1)
+    assert work.using(key="k").enqueue(1).duplicate
+    work.using(key="last").enqueue(2)
+    with app.worker(concurrency=1):
+        until(lambda: 2 in ran)
+    assert ran == [1, 2]
+
+
+def test_a_second_message_of_a_task_is_dropped(app: App) -> None:
+    """What was sent again because nobody knew whether it had arrived runs once, also while the first one runs."""
+    ran: list[int] = []
+    going, over = threading.Event(), threading.Event()
+
+    def work(number: int) -> None:
+        ran.append(number)
+        going.set()
+        over.wait(20)
+
+    task = app.task(name="work", queue="q")(work)
+    store = app.store
+    assert isinstance(store, StatefulAmqpTransport)
+    sent = store._state_db.placed
+    store._state_db.placed = lambda ids: None  # type: ignore[method-assign]  # the publisher dies before it knows
+    handle = task.using(key="k").enqueue(1)
+    assert task.using(key="k").enqueue(1).id == handle.id
+    store._state_db.placed = sent  # type: ignore[method-assign]
+    with app.worker(concurrency=2):
+        assert going.wait(20)
+        last = task.enqueue(2)
+        until(lambda: 2 in ran)
+        over.set()
+        last.result(timeout=20)
+        until(lambda: store.stats()[0].ready == 0)
+    assert ran == [1, 2]
+
+
+@pytest.mark.parametrize("app", ["postgresql"], indirect=True)
+def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
+    """A claim of one waits for the end of a claim of the other, and learns from it."""
+    task_id = app.task(name="work", queue="q")(lambda: None).using(key="k").enqueue().id
+    store = app.store
+    assert isinstance(store, StatefulAmqpTransport)
+    memory = store._state_db
+    waiting = text("SELECT count(*) FROM pg_locks WHERE NOT granted")
+    with ThreadPoolExecutor(1) as other:
+        with memory._database.write() as first:
+            first.execute(update(tasks).values(copy=1))
+            second = other.submit(memory.twins, {task_id: 2})
+            with memory._read() as third:
+                until(lambda: third.scalar(waiting))
+        assert second.result(20) == {task_id}
+
+
+def test_redis_is_rejected_as_state_database() -> None:
+    """Who has a Redis should use it as the store; what is no database is refused, too."""
+    with pytest.raises(ConfigError, match="use this Redis as the store itself: it does everything amqp:// does, and"):
+        open_store(rabbitmq_server().url(state="redis://127.0.0.1"))
+    with pytest.raises(ConfigError, match="must be a sqlite:///, postgresql:// or mysql:// URL"):
+        open_store(rabbitmq_server().url(state="somewhere"))
+
+
+def test_last_attempt_that_dies_with_its_worker_is_recorded_as_failed(tmp_path: Path) -> None:
+    """The broker moves such a task to the dead letters; maintenance records that, so ``result()`` does not wait."""
+    with Kit(remembering, tmp_path) as kit:
+        kit.publish("last", max_attempts=1)
+        until(lambda: kit.claim() == ["last"])
+        kit.start("last")
+        kit.store.close()
+        kit.store = kit.open()
+
+        def has_failed() -> bool:
+            kit.lose_leases()
+            return kit.state("last") is TaskState.FAILED
+
+        until(has_failed)
+        assert kit.store.get([kit.id("last")])[0].reason == "max_attempts"  # type: ignore[union-attr]

@@ -1,0 +1,211 @@
+"""What a worker has in its hands stays there when others come, and when a call fails."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+import pytest
+
+from taskmq.errors import OutcomeUnknown
+from taskmq.outcome import Ack, Yield
+from taskmq.policy.lease import MAX_BLAMED
+from taskmq.state import TaskState
+from taskmq.transport.amqp.connection import message
+from taskmq.transport.amqp.queue_registry import counts
+from taskmq.transport.amqp.rpc import Steps
+from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
+from taskmq.transport.amqp.topology import ReadyList, shard_of
+from taskmq.transport.amqp.transport import AmqpTransport
+from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
+from tests.stores import remembering
+from tests.support.rabbitmq_server import GROUP
+from tests.support.waiting import until
+from tests.transport.amqp.real_time import RealTime
+from tests.transport.sql.helpers import message as task_message
+
+pytestmark = GROUP
+
+
+def test_a_last_attempt_that_waits_survives_the_sharing_of_partitions(kit: RealTime) -> None:
+    """A second worker gets no ordered partition in which a last attempt was deferred, and that one goes on."""
+    names = [str(number) for number in range(20)]
+    for name in names:
+        kit.publish(name, partition=f"!{name}", max_attempts=1)
+    kit.soon(20)
+    kit.start(*names)
+    for name in names:
+        kit.defer(name, 2.5)
+    assert not kit.open().wait(Wait(queues=["q"], timeout=2.0))
+    assert sorted(kit.soon(20)) == sorted(names)
+
+
+def _lost(*_: object) -> None:
+    raise OutcomeUnknown("it went away")
+
+
+def test_failed_claim_still_returns_settle_results(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever settles and claims in one call learns what was settled; a claim alone fails."""
+    kit.publish("A")
+    kit.claim()
+    monkeypatch.setattr(kit.store, "reserve", _lost)
+    more = Reserve(queues=["q"], limit=1, worker="worker", lease=1)
+    answers, reserved = kit.store.settle_and_reserve(Settle(items=[Settlement(kit.delivery("A"), Ack())]), more)
+    assert (answers, reserved.deliveries, reserved.more) == ([True], [], True)
+    with pytest.raises(OutcomeUnknown):
+        kit.store.settle_and_reserve(Settle(items=[]), more)
+
+
+def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The connection for unpartitioned tasks can fail while those of the ordered partitions stay up."""
+    kit.publish("A", partition="!a")
+    until(lambda: kit.store.wait(Wait(queues=["q"], timeout=1)))
+    with monkeypatch.context() as patch:
+        patch.setattr(kit.store._claims, "take", _lost)
+        with pytest.raises(OutcomeUnknown):
+            kit.reserve(4)
+    assert kit.soon(1) == ["A"]
+
+
+@pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
+def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It gives back what it would have handed over, and neither a twin that it has dropped nor what runs."""
+    store = kit.store
+    assert isinstance(store, StatefulAmqpTransport)
+    with monkeypatch.context() as patch:
+        patch.setattr(store._state_db, "placed", lambda ids: None)  # so the next publish sends it again
+        kit.publish("A", key="k")
+        kit.publish("A", key="k")
+    kit.claim()
+    kit.publish("B")
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "_watch", _lost)
+        with pytest.raises(OutcomeUnknown):
+            kit.reserve(2)
+    assert kit.soon(1) == ["B"]
+    kit.ack("A", "B")
+
+
+@pytest.mark.parametrize("kit", [remembering], ids=["sqlite"], indirect=True)
+def test_repeating_a_failed_publish_keeps_the_partition_order(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = (task_message(partition="!a", key=key) for key in "12")
+    with monkeypatch.context() as patch:
+        patch.setattr(kit.store, "_send", _lost)
+        with pytest.raises(OutcomeUnknown):
+            kit.store.publish(Publish(messages=[first]))
+    for one in (first, second):
+        kit.store.publish(Publish(messages=[one]))
+    until(lambda: kit.store.wait(Wait(queues=["q"], timeout=1)))
+    assert [one.id for one in kit.store.reserve(Reserve(queues=["q"], limit=1, worker="w")).deliveries] == [first.id]
+
+
+def test_ordered_partitions_of_different_queues_take_turns(kit: RealTime) -> None:
+    for queue in "ab":
+        kit.publish(*(f"{queue}{number}" for number in range(4)), queue=queue, partition="!p")
+    kit.store.wait(Wait(queues=["a", "b"], timeout=0))
+    shards = kit.store._shards
+    order = []
+    for _ in range(4):
+        until(lambda: sum(len(list(shard.heads(time.monotonic()))) for shard in shards._all()) == 2)
+        order += kit.claim(1, "a", "b")
+        kit.ack(order[-1])
+    assert sorted(order) == ["a0", "a1", "b0", "b1"]
+
+
+def test_dropped_delivery_is_not_batch_acknowledged(kit: RealTime) -> None:
+    """A task that the driver has dropped on its way comes back when the connection ends."""
+    kit.publish("A", "B")
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    line = f"{store._names.prefix}.q.q.0"
+
+    def drop(channel: Any) -> Steps[None]:
+        yield lambda callback: channel.basic_get(line, lambda *_: callback())
+
+    store._working.ask(drop, own_channel=False)
+    assert kit.soon(1) == ["B"]
+    kit.ack("B")
+    heir = kit.open()
+    store.close()
+    assert kit.soon(1, store=heir) == ["A"]
+
+
+def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What had arrived over an earlier connection for the same task is forgotten, and costs no other task."""
+    kit.publish("A", "B", max_attempts=1)
+    kit.claim(2)
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    wills, take = store._crash_guards, store._crash_guards._take
+    monkeypatch.setattr(wills, "_take", lambda *words: store._working.loop.call_later(0.1, partial(take, *words)))
+    wills._arrived[kit.id("A")] = 999
+    kit.start("A")
+    kit.ack("A")
+    assert kit.claim() == []
+    kit.ack("B")
+
+
+def test_a_pause_takes_no_task_of_an_ordered_partition_from_its_worker(kit: RealTime) -> None:
+    """What runs when its queue is paused ends as usual and does not run again; the next one waits for the resume."""
+    kit.publish("A", "B", partition="!a")
+    assert kit.soon(1) == ["A"]
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    store.pause_queue("q", True)
+    until(lambda: store._claims.config("q").paused)
+    kit.ack("A")
+    assert kit.claim() == []
+    until(lambda: store.stats()[0].ready == 1)
+    store.pause_queue("q", False)
+    assert kit.soon(1) == ["B"]
+
+
+@pytest.mark.parametrize("partition", [None, "!a"])
+def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | None) -> None:
+    """What another program has put among our tasks stops none of them, and its bytes are kept."""
+    store = kit.store
+    assert isinstance(store, AmqpTransport)
+    kit.publish("A", partition=partition)
+    name = store._names.shard("q", shard_of(partition)) if partition else store._names.line(ReadyList("q", 0))
+    store._sending.publish([message(name, b"hello", "1")])
+    kit.publish("B", partition=partition)
+    for task in "AB":
+        assert kit.soon(1) == [task]
+        kit.ack(task)
+    assert kit.claim() == []
+    (letter,) = store.find(Find(states=[TaskState.FAILED])).tasks
+    assert (letter.reason, letter.args) == ("unreadable", ["aGVsbG8="])
+
+
+def test_clean_stops_do_not_poison_ordered_task(kit: RealTime) -> None:
+    """However many workers have handed it back and gone, it is still the first of its partition."""
+    kit.publish("A", "B", partition="!a")
+    for _ in range(MAX_BLAMED + 2):
+        with closing(kit.open()) as passing:
+            assert kit.soon(1, store=passing) == ["A"]
+            assert passing.settle(Settle(items=[Settlement(kit.delivery("A"), Yield())])) == [True]
+    assert kit.soon(1) == ["A"]
+    assert _deaths(kit) == 0
+
+
+def _deaths(kit: RealTime) -> int:
+    """How many the broker has been told of."""
+    assert isinstance(kit.store, AmqpTransport)
+    return sum(counts(kit.store._working, [kit.store._names.deaths("q")]).values())
+
+
+def test_worker_crashes_poison_ordered_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It keeps its place while they are counted; then the next one goes, and a replay counts anew."""
+    monkeypatch.setattr("taskmq.transport.amqp.transport.MAX_BLAMED", 2)
+    monkeypatch.setattr("taskmq.transport.amqp.transport.ORDERED_GUARD_THRESHOLD", 0)
+    kit.publish("A", "B", partition="!a")
+    for _ in range(2):
+        assert kit.lose() == ["A"]
+    until(lambda: _deaths(kit) == 2)
+    assert kit.soon(1) == ["B"]
+    kit.ack("B")
+    assert [task.reason for task in kit.store.find(Find(states=[TaskState.FAILED])).tasks] == ["poison"]
+    kit.store.replay([kit.id("A")])
+    assert kit.soon(1) == ["A"]

@@ -1,0 +1,109 @@
+"""Namespaces in layout 1 keep working, and keep their tasks through ``taskmq migrate up``."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from contextlib import closing
+from functools import partial
+
+import pytest
+from click.testing import CliRunner
+
+from taskmq.cli.migrate import command
+from taskmq.errors import ConfigError, StoreFull
+from taskmq.state import TaskState
+from taskmq.transport.amqp import migrate
+from taskmq.transport.amqp.connection import BrokerConnection, message
+from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.base import Find
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.transport.amqp.real_time import RealTime
+
+pytestmark = GROUP
+
+QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000}
+TASK_QUEUE = {**QUORUM, "x-consumer-timeout": 10**10}
+
+
+@pytest.fixture
+def old(tmp_path):
+    """Yield a namespace whose broker queues were declared as layout 1 has them, under a max-length policy."""
+    place = tmp_path / f"short-{uuid.uuid4().hex[:12]}"
+    place.mkdir()
+    prefix = f"taskmq.{place.name}"
+    queues = {"directory": QUORUM, "workers": QUORUM, "q.q.0": TASK_QUEUE, "dead.q": TASK_QUEUE}
+    queues |= {f"q.q.!{number}": {**TASK_QUEUE, "x-single-active-consumer": True} for number in range(8)}
+    entry = {"config": None, "marked": [], "priorities": [0], "pairs": [], "shards": True, "dead": True}
+
+    def declare(channel):
+        for name, arguments in queues.items():
+            yield partial(channel.queue_declare, f"{prefix}.{name}", durable=True, arguments=arguments)
+        yield partial(channel.queue_declare, f"{prefix}.roll.q", durable=True)
+        yield partial(channel.exchange_declare, f"{prefix}.news", "fanout", durable=True)
+
+    with closing(BrokerConnection(Settings(rabbitmq_server().url()), "test")) as link:
+        link.ask(declare)
+        contents = json.dumps({"revision": 3, "queues": {"q": entry}, "steps": 0}).encode()
+        link.publish([message(f"{prefix}.directory", contents, "")])
+    with RealTime(place) as kit:
+        kit.namespace = place.name
+        yield kit
+
+
+def run(kit, verb):
+    return CliRunner().invoke(command, [verb, "--url", rabbitmq_server().url(), "--namespace", kit.namespace])
+
+
+def test_layout_1_works_unchanged_and_migration_refuses_while_a_worker_consumes(old):
+    old.publish("A", partition="!a")
+    old.publish("B", delay=0.1)
+    assert sorted(old.soon(2)) == ["A", "B"]
+    for _ in range(8):
+        assert "layout" in [finding.check for finding in old.store.checkup()]
+    assert "current=000001" in run(old, "status").output
+    with pytest.raises(ConfigError, match="still has consumers: stop all workers"):
+        migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace).up()
+
+
+def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypatch):
+    old.publish("dead")
+    assert old.claim() == ["dead"]
+    old.die("dead")
+    old.publish("P1", "P2", "P3")
+    old.publish("O1", "O2", "O3", partition="!a")
+    old.publish("delayed", delay=1.5)
+    old.store.close()
+    move, calls = migrate._move, []
+
+    def interrupted(link, source, target):
+        calls.append(target)
+        if target.endswith(("directory", "q.q.0")) and calls.count(target) == 1:
+            raise ConnectionError
+        move(link, source, target)
+
+    monkeypatch.setattr(migrate, "_move", interrupted)
+    monkeypatch.setattr(migrate, "BATCH", 2)
+    for _ in range(2):
+        assert isinstance(run(old, "up").exception, ConnectionError)
+        with pytest.raises(ConfigError, match="was interrupted: run taskmq migrate up"):
+            old.open()
+    assert run(old, "up").output.endswith("applied=1 current=000002\n")
+    assert run(old, "up").output.endswith("applied=0 current=000002\n")
+
+    old.store = old.open()
+    assert "layout" not in [finding.check for finding in old.store.checkup()]
+    assert [task.id for task in old.store.find(Find(states=[TaskState.FAILED])).tasks] == [old.id("dead")]
+    ran = []
+    for _ in range(7):
+        ran += old.soon(1)
+        old.ack(ran[-1])
+    assert [[name for name in ran if name[0] == kind] for kind in "POd"] == [
+        ["P1", "P2", "P3"],
+        ["O1", "O2", "O3"],
+        ["delayed"],
+    ]
+    old.store.pause_queue("q", True)
+    with pytest.raises(StoreFull):  # noqa: PT012
+        for number in range(30):
+            old.publish(f"T{number}")

@@ -1,0 +1,65 @@
+"""A primary goes under load, and sentinels promote a replica. As a command: how soon work goes on.
+
+python -m tests.transport.redis.promotions [TIMES]
+"""
+
+from __future__ import annotations
+
+import socket
+import statistics
+import sys
+import time
+from contextlib import ExitStack, closing, suppress
+
+from tests.support.redis_cluster import wait_until
+from tests.support.silent_proxy import SilentProxy
+from tests.transport.redis.cluster_load import PATIENCE, Crew, Log, nothing_is_wrong
+from tests.transport.redis.sentinels import Watched
+
+CASES = [("sentinels", "dies"), ("sentinels", "freezes"), ("fixed", "dies")]
+"""How clients find the primary, and what happens to it."""
+
+
+def promotion(address: str, how: str) -> tuple[Log, float]:
+    """What happened to the tasks, and the seconds from the promotion until fifty more were done."""
+    with ExitStack() as stack:
+        watched = Watched(2, 3)
+        stack.callback(watched.stop)
+        url = watched.url(min_replicas=1)
+        if address == "fixed":
+            proxy = stack.enter_context(closing(SilentProxy(lambda: _to_primary(watched))))
+            url = f"redis://127.0.0.1:{proxy.port}?min_replicas=1"
+        crew = stack.enter_context(closing(Crew(url)))
+        crew.goes_on()
+        port = watched.primary()
+        server = watched.servers[port]
+        leave, come_back = (server.kill, server.start) if how == "dies" else (server.freeze, server.thaw)
+        leave()
+        wait_until(lambda: watched.primary() != port, "nobody is promoted", PATIENCE)
+        promoted = time.monotonic()
+        crew.goes_on()
+        took = time.monotonic() - promoted
+        come_back()  # for a while it takes itself for the primary
+        crew.goes_on()
+        return crew.end(), took
+
+
+def _to_primary(watched: Watched) -> socket.socket:
+    with suppress(OSError):
+        return socket.create_connection(("127.0.0.1", watched.primary()))
+    nobody, other = socket.socketpair()
+    other.close()
+    return nobody
+
+
+def main(times: int) -> None:
+    """Print the seconds of each case."""
+    for address, how in CASES:
+        logs, took = zip(*[promotion(address, how) for _ in range(times)], strict=True)
+        for log in logs:
+            nothing_is_wrong(log)
+        print(f"{address}, the primary {how}: {statistics.median(took):.1f} s, at most {max(took):.1f} s", flush=True)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if len(sys.argv) > 1 else 5)

@@ -1,0 +1,185 @@
+"""Servers that change behind a fixed address, and connections that nobody answers any more."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from taskmq import App
+from taskmq.errors import OutcomeUnknown, TransportUnavailable
+from taskmq.outcome import Ack
+from taskmq.transport.base import Reserve, Settle, Settlement, Store, Wait
+from taskmq.transport.registry import open_store
+from tests.support.redis_cluster import wait_until
+from tests.support.servers import free_port, redis_server
+from tests.support.signals import Gate
+from tests.transport.redis.helpers import admin, own_server, publish, work_off
+from tests.transport.redis.proxy import Front
+
+both_modes = pytest.mark.parametrize("lua", ["on", "off"])
+CLAIM = Reserve(queues=["q"], limit=1, worker="w")
+
+
+class Pair:
+    """A primary and its replica, behind an address that leads to whichever is the primary."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        ports = free_port(), free_port()
+        options = ("--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0")
+        first, self._second_port = ports
+        self.first = stack.enter_context(own_server("--port", str(first), *options))
+        replica = ("--port", str(self._second_port), "--replicaof", f"127.0.0.1 {first}")
+        self.second = stack.enter_context(own_server(*replica, *options))
+        self.front = Front(self.first, folder)
+        stack.callback(self.front.close)
+        wait_until(lambda: b"state=online" in admin(self.first, "INFO", "replication"), "no replica follows")
+
+    def fail_over(self) -> None:
+        """Make the replica the primary; whoever is connected to the old one stays there."""
+        admin(self.first, "FAILOVER", "TO", "127.0.0.1", str(self._second_port))
+        wait_until(lambda: b"role:slave" in admin(self.first, "INFO", "replication"), "no failover")
+        self.front.lead_to(self.second)
+
+
+@pytest.fixture
+def pair(tmp_path: Path) -> Iterator[Pair]:
+    with ExitStack() as stack:
+        yield Pair(tmp_path, stack)
+
+
+def _crowd(store: Any, count: int = 4) -> None:
+    """Leave so many idle connections in the store."""
+    server = store._runner.server
+    taken = [server.take() for _ in range(count)]
+    for connection in taken:
+        server.put(connection)
+
+
+@both_modes
+def test_every_operation_finds_new_primary(pair: Pair, lua: str) -> None:
+    """The first call of each verb after a failover succeeds, however many connections lead to the old primary."""
+    store = open_store(f"unix://{pair.front.path}?lua={lua}")
+    (first, second) = publish(store, 2)
+    (held,) = store.reserve(CLAIM).deliveries
+    _crowd(store)
+    pair.fail_over()
+    assert [delivery.id for delivery in store.reserve(CLAIM).deliveries] == [second.id]
+    assert store.settle(Settle(items=[Settlement(held, Ack())])) == [True]
+    assert store.watch(first.id, 1)
+    publish(store)
+    assert store.wait(Wait(queues=("q",), timeout=5))
+    store.close()
+
+
+@both_modes
+def test_workers_publishers_and_results_survive_a_failover(pair: Pair, lua: str) -> None:
+    """What runs during it is settled, who waits for a result gets it, and an idle worker hears of new tasks."""
+    gate = Gate()
+    with App(f"unix://{pair.front.path}?lua={lua}") as app, ThreadPoolExecutor(1) as pool:
+
+        @app.task
+        def work(number: int) -> int:
+            if number == 1:
+                gate.pass_through()
+            return number
+
+        with app.worker(concurrency=2, pool="threads"):
+            running = work.enqueue(1)
+            gate.arrivals.wait()
+            waiting = pool.submit(running.result, 20)
+            pair.fail_over()
+            assert work.enqueue(2).result(timeout=20) == 2
+            gate.open()
+            assert waiting.result(20) == 1
+
+
+@both_modes
+def test_replicated_writes_survive_primary_failure(pair: Pair, lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With min_replicas=1, which never calls done what no replica has."""
+    monkeypatch.setattr("taskmq.transport.redis.transport.RESTART_TIMEOUT", 0.3)
+    store = open_store(f"unix://{pair.front.path}?lua={lua}&min_replicas=1")
+    sent = publish(store, 3)
+    (held,) = store.reserve(CLAIM).deliveries
+    pair.second.freeze()
+    with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
+        publish(store)
+    with pytest.raises(OutcomeUnknown, match="only 0 confirmed"):
+        store.settle(Settle(items=[Settlement(held, Ack())]))
+    pair.second.thaw()
+    pair.first.kill()
+    admin(pair.second, "REPLICAOF", "NO", "ONE")
+    pair.front.lead_to(pair.second)
+    with closing(open_store(pair.second.url(lua=lua))) as there:
+        assert {message.id for message in sent[1:]} <= set(work_off(there))
+    store.close()
+
+
+@both_modes
+@pytest.mark.parametrize("fault", ["too few replicas", "read-only replica"])
+def test_a_publish_waits_for_a_server_that_takes_no_writes(
+    lua: str, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It fails with the reason when its patience is over, and is stored once if the server is mended before."""
+
+    def mend(_: object) -> bool:
+        admin(server, "CONFIG", "SET", "min-replicas-to-write", "0")
+        admin(server, "REPLICAOF", "NO", "ONE")
+        return True
+
+    with own_server() as server:
+        store = open_store(server.url(lua=lua))
+        if fault == "too few replicas":
+            admin(server, "CONFIG", "SET", "min-replicas-to-write", "1")
+        else:
+            admin(server, "REPLICAOF", "127.0.0.1", str(free_port()))
+        monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", lambda _: False)
+        with pytest.raises(TransportUnavailable, match=fault):
+            publish(store)
+        monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", mend)
+        publish(store)
+        assert [queue.ready for queue in store.stats()] == [1]
+        store.close()
+
+
+# ── nobody answers ──
+
+
+@pytest.fixture
+def front(tmp_path: Path) -> Iterator[Front]:
+    front = Front(redis_server(), tmp_path)
+    yield front
+    front.close()
+
+
+@pytest.fixture
+def silenced(front: Front, tmp_path: Path, lua: str) -> Iterator[Store]:
+    """A store with idle connections that a firewall has forgotten."""
+    store = open_store(f"unix://{front.path}?prefix={tmp_path.name}:&lua={lua}&socket_timeout=0.3")
+    publish(store)
+    _crowd(store)
+    front.forget()
+    yield store
+    store.flush()
+    store.close()
+
+
+@both_modes
+def test_lost_response_is_retried_on_new_connection(silenced: Store) -> None:
+    """Of several connections that are dead without a word a publish meets one, and those after it none."""
+    publish(silenced)
+    for _ in range(4):
+        assert len(silenced.reserve(CLAIM).deliveries) <= 1
+    assert silenced.stats(["q"])[0].running == 2
+
+
+@both_modes
+def test_short_socket_timeout_does_not_break_waiting(lua: str, tmp_path: Path) -> None:
+    """A server is never asked to wait for longer than the URL's socket_timeout lets us listen."""
+    store = open_store(redis_server().url(f"{tmp_path.name}:", lua=lua, socket_timeout="0.2"))
+    assert store.wait(Wait(queues=("q",), timeout=0.5)) is False
+    store.close()

@@ -1,0 +1,216 @@
+"""Plain calls go the fast path (lua/include/fast_path.lua) and write what the general path would have written."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from taskmq._utils.durations import Moment
+from taskmq.outcome import Ack, Retry
+from taskmq.queue import Limit, QueueConfig
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
+from taskmq.transport.redis import transport
+from taskmq.transport.redis.client.connection import Server
+from taskmq.transport.redis.client.scripts import Call, Library, library
+from taskmq.transport.redis.client.settings import Settings
+from taskmq.transport.redis.transport import RedisTransport
+from taskmq.transport.registry import open_store
+from tests.support.servers import RedisServer
+from tests.transport.partition_programs import Program
+from tests.transport.redis.helpers import HOUR, admin, message, own_server, publish
+
+FOREIGN = {"info", "config|resetstat", "fcall", "ping", "hello", "client|setinfo"}
+
+
+def commands(server: RedisServer, act: Callable[[], object]) -> int:
+    """How many commands the server runs for this, those inside of scripts."""
+    admin(server, "CONFIG", "RESETSTAT")
+    act()
+    stats = admin(server, "INFO", "commandstats").decode()
+    calls = re.findall(r"^cmdstat_(\S+?):calls=(\d+),", stats, re.MULTILINE)
+    return sum(int(number) for name, number in calls if name not in FOREIGN)
+
+
+def claim(store: Store, limit: int) -> Settle:
+    """Claim so many, and end them with success when it is sent."""
+    taken = store.reserve(Reserve(queues=["q"], limit=limit, worker="w")).deliveries
+    return Settle(items=[Settlement(delivery, Ack(b"1")) for delivery in taken])
+
+
+@pytest.mark.parametrize("size", [1, 50])
+@pytest.mark.parametrize("settings", [QueueConfig(), QueueConfig(order="aging"), QueueConfig(max_running=500)])
+def test_fast_path_command_count_is_constant(size: int, settings: QueueConfig) -> None:
+    """Fifty plain tasks take the server as few commands as one."""
+    with own_server() as server:
+        store = open_store(server.url())
+        store.configure_queues({"q": settings})
+        publish(store, 200)
+        claim(store, 1)
+        messages = [message() for _ in range(size)]
+        assert commands(server, lambda: store.publish(Publish(messages=messages))) <= 10
+        claims: list[Settle] = []
+        assert commands(server, lambda: claims.append(claim(store, size))) <= 9
+        assert commands(server, lambda: store.settle(claims[0])) <= 8
+        assert len(claims[0].items) == size
+
+
+@pytest.mark.parametrize("size", [1, 50])
+@pytest.mark.parametrize("code", ["!p{}", "p{}"])
+def test_simple_partitions_need_few_commands_each(size: int, code: str) -> None:
+    """Of each partition its line is read and changed, and of some the turn; all else once for all of them."""
+    with own_server() as server:
+        store = open_store(server.url())
+        for _ in range(2):
+            store.publish(Publish(messages=[message(partition=code.format(i)) for i in range(100)]))
+        assert all(store.settle(claim(store, 1)))
+        messages = [message(partition=code.format(i)) for i in range(size)]
+        assert commands(server, lambda: store.publish(Publish(messages=messages))) <= 11 + 2 * size
+        claims: list[Settle] = []
+        assert commands(server, lambda: claims.append(claim(store, size))) <= 11 + 2 * size
+        assert commands(server, lambda: store.settle(claims[0])) <= 10 + 2 * size
+        assert len(claims[0].items) == size
+
+
+def test_a_run_of_a_partition_is_a_few_commands() -> None:
+    """Fifty tasks of one ordered partition are claimed and settled with a dozen commands."""
+    with own_server() as server:
+        store = open_store(server.url())
+        publish(store, 100, partition="!p")
+        assert all(store.settle(claim(store, 1)))
+        claims: list[Settle] = []
+        assert commands(server, lambda: claims.append(claim(store, 50))) <= 14
+        assert commands(server, lambda: store.settle(claims[0])) <= 12
+        assert len(claims[0].items) == 50
+
+
+def test_ineligible_tasks_use_general_path() -> None:
+    """Plain and special tasks that are claimed and settled together each get their own outcome."""
+    with own_server() as server:
+        store = open_store(server.url())
+        publish(store, 3)
+        store.publish(
+            Publish(
+                messages=[
+                    message(),
+                    message(limit=Limit("u", 1)),
+                    message(expires=Moment(HOUR, True)),
+                    message(key="k"),
+                    message(partition="!p"),
+                ]
+            )
+        )
+        taken = claim(store, 20).items
+        assert len(taken) == 8
+        outcomes = [Retry(0, error="E") if at == 4 else Ack() for at in range(8)]
+        items = [Settlement(item.delivery, outcome) for item, outcome in zip(taken, outcomes, strict=True)]
+        assert all(store.settle(Settle(items=items)))
+        assert len(claim(store, 20).items) == 1
+        assert not any(store.settle(Settle(items=items)))
+
+
+def test_the_same_id_twice_in_one_call_is_one_task() -> None:
+    """A message that is published twice in a call is stored once, and a delivery that is settled twice ends once."""
+    with own_server() as server:
+        store = open_store(server.url())
+        publish(store, 1)
+        twice = message()
+        first, second = store.publish(Publish(messages=[twice, twice]))
+        assert (first.id, first.duplicate, second.id, second.duplicate) == (twice.id, False, twice.id, True)
+        held = claim(store, 9).items
+        assert len(held) == 2
+        assert store.settle(Settle(items=[held[1], held[1], held[0]])) == [True, False, True]
+
+
+PATHS = {
+    "fast": (("if reply then\n", "if reply then\n    redis.call('HINCRBY', 'taken', name, '1')\n"),),
+    "general": (
+        ("fast_path[name] and fast_path[name](ARGV)", "nil"),
+        ("(kind == 'A' or kind == 'a') and ack_as_text(", "false and ack_as_text("),
+    ),
+}
+"""How the library is changed: to count the calls that take the fast path, or to have none."""
+
+
+def by_path(path: str, server: RedisServer, clock: FakeClock) -> Store:
+    """A store whose scripts take the fast path where they can, or never."""
+    text = library().text
+    for known, new in PATHS[path]:
+        assert known in text
+        text = text.replace(known, new)
+    other = Library(text, path, library().scripts)
+    admin(server, "FUNCTION", "LOAD", "REPLACE", other.source().decode())
+    store = open_store(server.url(f"{path}:"), clock=clock)
+    runner: Any = cast(RedisTransport, store)._runner
+    scripts = runner.scripts
+
+    def renamed(calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+        known = [call.script._replace(function=other.function(call.script.name).encode()) for call in calls]
+        return list(scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], again=again))
+
+    runner.scripts = renamed
+    return store
+
+
+class TwoPaths(Program):
+    """A program on two stores of one server, which must look the same key by key after each step."""
+
+    raw: Server
+
+    def compare(self) -> None:
+        first, second = (everything_of(self.raw, prefix) for prefix in ("fast:", "general:"))
+        assert first == second
+        self.raw.commands([("DEL", f"{path}:wake:{queue}") for path in PATHS for queue in self.queues])
+
+    def lose(self) -> None:
+        """A task's record is deleted by hand."""
+        if self.held and self.random.random() < 0.1:
+            task_id = self.random.choice(self.held)[0].id
+            self.raw.commands([("DEL", f"{path}:t:{task_id}") for path in PATHS])
+
+
+READ = {"string": ("GET",), "zset": ("ZRANGE", 0, -1, "WITHSCORES"), "hash": ("HGETALL",), "list": ("LRANGE", 0, -1)}
+
+
+def everything_of(raw: Server, prefix: str) -> dict[str, Any]:
+    """All keys of a store and what they hold."""
+    keys = raw.command("KEYS", f"{prefix}*")
+    kinds = [kind.decode() for kind in raw.commands([("TYPE", key) for key in keys])]
+    reads = [READ.get(kind, ("SMEMBERS",)) for kind in kinds]
+    values = raw.commands([(read[0], key, *read[1:]) for read, key in zip(reads, keys, strict=True)])
+    found: dict[str, Any] = {}
+    for key, kind, value in zip(keys, kinds, values, strict=True):
+        name = key.decode().removeprefix(prefix)
+        if kind == "hash":
+            value = dict(zip(value[::2], value[1::2], strict=True))
+        if name.startswith("counts"):
+            value = {field: count for field, count in value.items() if count != b"0"}
+        found[name] = set(value) if kind == "set" else value
+    return found
+
+
+@pytest.mark.parametrize("seeds", [range(15), range(15, 30)])
+def test_the_fast_path_writes_what_the_general_path_writes(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After each step of a random program all keys of both stores hold the same."""
+    count = itertools.count()
+    urandom = SimpleNamespace(urandom=lambda size: (next(count) // 2).to_bytes(size, "big"))  # one batch, claimed twice
+    monkeypatch.setattr(transport, "os", urandom)
+    with own_server() as server, closing(Server(Settings(server.url()))) as raw:
+        for seed in seeds:
+            clock = FakeClock()
+            fast, general = (by_path(path, server, clock) for path in PATHS)
+            program = TwoPaths(seed, fast, general, clock)
+            program.raw = raw
+            program.rare.append(program.lose)
+            program.run(40)
+            for store in (fast, general):
+                store.flush()
+                store.close()
+        taken = raw.command("HGETALL", "taken")
+    assert dict(zip(taken[::2], map(int, taken[1::2]), strict=True)).keys() == {b"publish", b"reserve", b"settle"}

@@ -1,0 +1,464 @@
+"""What makes a call leave the fast path: the table at the top of lua/include/fast_path.lua, case by case."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from importlib import resources
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from taskmq._utils.durations import Moment
+from taskmq._utils.ids import new_workflow, step_id
+from taskmq.message import Delivery, Message
+from taskmq.outcome import Ack, Retry, Yield
+from taskmq.policy.workflow import arrange
+from taskmq.queue import Limit, Partition, QueueConfig, Rate
+from taskmq.state import UNKNOWN, Progress
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement, Start, Workflows
+from taskmq.transport.redis.client.scripts import library
+from tests.support.servers import RedisServer
+from tests.transport.redis import test_fast_path
+from tests.transport.redis.helpers import HOUR, admin, message, own_server
+from tests.transport.redis.test_fast_path import by_path
+
+IN_AN_HOUR = Moment(HOUR, relative=True)
+
+
+class Scene:
+    """A queue "q" that has a plain task in line, and what is done to it before the call in question, ``verb``."""
+
+    def __init__(self, server: RedisServer, verb: str) -> None:
+        admin(server, "FLUSHALL")
+        self.clock = FakeClock()
+        self.store = by_path("fast", server, self.clock)
+        self.verb = verb
+        self._server = server
+        self.publish(message())
+
+    def redis(self, command: str, key: str, *words: str) -> Any:
+        return admin(self._server, command, f"fast:{key}", *words)
+
+    def configure(self, **settings: Any) -> None:
+        self.store.configure_queues({"q": QueueConfig(**settings)}, overwrite=True)
+
+    def publish(self, *messages: Message) -> None:
+        self.store.publish(Publish(messages=messages))
+
+    def claim(self, limit: int = 1000, **options: Any) -> Sequence[Delivery]:
+        return self.store.reserve(Reserve(**{"queues": ["q"], "limit": limit, "worker": "w", **options})).deliveries
+
+    def settle(self, *items: Settlement) -> None:
+        self.store.settle(Settle(items=items))
+
+    def call(self, given: Any) -> None:
+        """The call in question."""
+        if self.verb == "reserve":
+            self.claim(**given)
+        else:
+            getattr(self, self.verb)(*given)
+
+
+def acked(delivery: Delivery) -> Settlement:
+    return Settlement(delivery, Ack())
+
+
+def part(code: str, priority: int = 0, **settings: Any) -> Message:
+    return replace(message(priority=priority), partition=Partition(code, **settings))
+
+
+Case = Callable[[Scene, bool], Any]
+"""Returns what the call is given. If the second argument is true, the call has a reason to leave the fast path."""
+CASES: dict[str, dict[str, Case]] = {"publish": {}, "reserve": {}, "settle": {}}
+
+
+def of(*verbs: str) -> Callable[[Case], Case]:
+    def add(case: Case) -> Case:
+        for verb in verbs:
+            CASES[verb][case.__name__] = case
+        return case
+
+    return add
+
+
+# ── publish: the messages ──
+
+
+@of("publish")
+def several_queues(scene: Scene, leaves: bool) -> list[Message]:
+    return [message(), message("other" if leaves else "q")]
+
+
+@of("publish")
+def several_handlers(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(replace(message(), handler="other"))
+    return [message(), replace(message(), handler="other" if leaves else "h")]
+
+
+@of("publish")
+def more_than_1000_messages(scene: Scene, leaves: bool) -> list[Message]:
+    return [message() for _ in range(1001 if leaves else 1000)]
+
+
+@of("publish")
+def new_queue(scene: Scene, leaves: bool) -> list[Message]:
+    return [message("new" if leaves else "q")]
+
+
+@of("publish")
+def empty_queue(scene: Scene, leaves: bool) -> list[Message]:
+    scene.settle(*map(acked, scene.claim()))
+    scene.clock.advance(60)
+    for _ in range(3):
+        scene.claim(queues=["q", *(f"q{i}" for i in range(60 if leaves else 1))])
+    return [message()]
+
+
+@of("publish")
+def new_handler(scene: Scene, leaves: bool) -> list[Message]:
+    return [replace(message(), handler="new" if leaves else "h")]
+
+
+@of("publish")
+def max_queued(scene: Scene, leaves: bool) -> list[Message]:
+    scene.configure(max_queued=100 if leaves else None)
+    return [message()]
+
+
+@of("publish")
+def same_id(scene: Scene, leaves: bool) -> list[Message]:
+    one = message()
+    return [one, one if leaves else message()]
+
+
+@of("publish")
+def known_id(scene: Scene, leaves: bool) -> list[Message]:
+    one = message()
+    scene.publish(one)
+    return [one if leaves else message()]
+
+
+@of("publish")
+def times(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p"))
+    return [replace(part("p"), expires=IN_AN_HOUR if leaves else None)]
+
+
+@of("publish")
+def key(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p"))
+    return [replace(part("p"), key="k" if leaves else None)]
+
+
+@of("publish")
+def limit(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p"))
+    return [replace(part("p"), limit=Limit("k", 9) if leaves else None)]
+
+
+@of("publish")
+def some_in_partitions(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p"))
+    return [message(), part("p") if leaves else message()]
+
+
+@of("publish")
+def first_partition(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(message() if leaves else part("p"))
+    return [part("p")]
+
+
+@of("publish")
+def partition_settings(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p"))
+    return [part("p", weight=2 if leaves else None)]
+
+
+@of("publish")
+def new_head(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p", priority=5))
+    return [part("p", priority=6 if leaves else 5)]
+
+
+# ── reserve: its options ──
+
+
+@of("reserve")
+def named_handlers(scene: Scene, leaves: bool) -> dict[str, Any]:
+    return {"handlers": [("h", "")] if leaves else None}
+
+
+@of("reserve")
+def without_limits(scene: Scene, leaves: bool) -> dict[str, Any]:
+    return {"keys": not leaves}
+
+
+@of("reserve")
+def digest_of_queues(scene: Scene, leaves: bool) -> dict[str, Any]:
+    queues = ["q", *(f"q{i}" for i in range(49 if leaves else 48))]
+    scene.publish(*map(message, queues))
+    scene.claim(1, queues=queues)
+    return {"queues": queues}
+
+
+@of("reserve")
+def more_than_1000_queues(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.store.many = 2000  # type: ignore[attr-defined]  # as when the server has no room for their names
+    queues = [f"q{i}" for i in range(1001 if leaves else 1000)]
+    scene.publish(*map(message, queues))
+    return {"queues": queues}
+
+
+@of("reserve")
+def more_than_1000_tasks(scene: Scene, leaves: bool) -> dict[str, Any]:
+    return {"limit": 1001 if leaves else 1000}
+
+
+@of("reserve")
+def no_task(scene: Scene, leaves: bool) -> dict[str, Any]:
+    return {"limit": 0 if leaves else 1}
+
+
+@of("reserve")
+def same_queue(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.publish(message("other"))
+    return {"queues": ["q", "q" if leaves else "other"]}
+
+
+@of("reserve")
+def unknown_queue(scene: Scene, leaves: bool) -> dict[str, Any]:
+    return {"queues": ["q", "unknown"] if leaves else ["q"]}
+
+
+@of("reserve")
+def rate(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.configure(rate=Rate(count=100, per=1.0) if leaves else None)
+    return {}
+
+
+@of("reserve")
+def nothing_found(scene: Scene, leaves: bool) -> dict[str, Any]:
+    if leaves:
+        scene.claim()
+    return {}
+
+
+@of("reserve")
+def second_turn(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.publish(part("p"), part("p" if leaves else "other"))
+    return {}
+
+
+@of("reserve")
+def expiry(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.publish(message(expires=IN_AN_HOUR if leaves else None), message("other"))
+    return {"queues": ["q", "other"]}
+
+
+@of("reserve")
+def retried(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.publish(message())
+    scene.settle(*(Settlement(delivery, Retry(1_000_000 if leaves else 0)) for delivery in scene.claim()))
+    scene.clock.advance(2)
+    scene.claim(1)
+    return {}
+
+
+@of("reserve")
+def progress(scene: Scene, leaves: bool) -> dict[str, Any]:
+    held = scene.claim()
+    scene.store.extend(Extend(items=[Renewal(held[0], started=True, progress=Progress(done=1) if leaves else None)]))
+    scene.settle(Settlement(held[0], Yield()))
+    return {}
+
+
+# ── settle: deliveries and their outcomes ──
+
+
+@of("settle")
+def no_success(scene: Scene, leaves: bool) -> list[Settlement]:
+    return [Settlement(scene.claim()[0], Retry(0) if leaves else Ack())]
+
+
+@of("settle")
+def more_than_1000_results(scene: Scene, leaves: bool) -> list[Settlement]:
+    scene.publish(*(message() for _ in range(1000)))
+    held = [*scene.claim(), *scene.claim()]
+    return [Settlement(delivery, Ack(b"1")) for delivery in held[: 1001 if leaves else 1000]]
+
+
+@of("settle")
+def damaged_record(scene: Scene, leaves: bool) -> list[Settlement]:
+    (held,) = scene.claim()
+    if leaves:
+        scene.redis("SET", f"t:{held.id}", scene.redis("GET", f"t:{held.id}").partition(b"\n\n")[0])
+    return [acked(held)]
+
+
+@of("settle")
+def same_task(scene: Scene, leaves: bool) -> list[Settlement]:
+    scene.publish(message())
+    first, second = map(acked, scene.claim())
+    return [first, first if leaves else second]
+
+
+@of("settle")
+def lost_lease(scene: Scene, leaves: bool) -> list[Settlement]:
+    scene.publish(message())
+    first, second = map(acked, scene.claim())
+    scene.settle(first)
+    return [first if leaves else second]
+
+
+@of("settle")
+def no_retention(scene: Scene, leaves: bool) -> list[Settlement]:
+    scene.publish(message(retention=0 if leaves else HOUR))
+    return [*map(acked, scene.claim())]
+
+
+@of("settle")
+def key_ends(scene: Scene, leaves: bool) -> list[Settlement]:
+    scene.publish(message(key="k", key_until="finished" if leaves else "retention"))
+    return [*map(acked, scene.claim())]
+
+
+@of("settle")
+def out_of_order(scene: Scene, leaves: bool) -> list[Settlement]:
+    scene.claim()
+    scene.publish(part("!p"), part("!p"))
+    first, second = map(acked, scene.claim())
+    return [second, first] if leaves else [first, second]
+
+
+@of("settle")
+def opens_steps(scene: Scene, leaves: bool) -> list[Settlement]:
+    workflow, later = new_workflow(), Moment(UNKNOWN, relative=False)
+    stages = arrange([(), (), (("ok", 1),) if leaves else ()], step_id(workflow, 0))
+    waits = {0: later, 3: later if leaves else None}
+    steps = [replace(message(run_after=waits.get(number)), id=step_id(workflow, number)) for number in range(4)]
+    assert isinstance(scene.store, Workflows)
+    scene.store.start_steps(Start(workflow=workflow, messages=steps, stages=stages))
+    return [acked(delivery) for delivery in scene.claim() if delivery.id == steps[1].id]
+
+
+# ── several verbs ──
+
+
+def plain(scene: Scene, partition: str | None = None) -> Any:
+    """What a plain call is given, about a task of its own."""
+    if scene.verb == "publish":
+        return [message(partition=partition)]
+    scene.publish(message(partition=partition))
+    return {} if scene.verb == "reserve" else [*map(acked, scene.claim())]
+
+
+@of("publish", "reserve", "settle")
+def something_due(scene: Scene, leaves: bool) -> Any:
+    given = plain(scene)
+    scene.publish(message(run_after=Moment(1_000_000, relative=True)))
+    scene.clock.advance(2 if leaves else 0)
+    return given
+
+
+@of("publish", "reserve", "settle")
+def limit_seen(scene: Scene, leaves: bool) -> Any:
+    given = plain(scene)
+    scene.publish(message(limit=Limit("k", 9) if leaves else None))
+    return given
+
+
+@of("publish", "reserve", "settle")
+def aging_with_partitions(scene: Scene, leaves: bool) -> Any:
+    scene.configure(order="aging" if leaves else "strict")
+    scene.publish(part("p"))
+    return plain(scene, "other")
+
+
+@of("publish", "reserve", "settle")
+def special_partition(scene: Scene, leaves: bool) -> Any:
+    scene.publish(part("p", max_running=9 if leaves else None))
+    return plain(scene, None if scene.verb == "reserve" else "p")
+
+
+@of("reserve", "settle")
+def deleted_record(scene: Scene, leaves: bool) -> Any:
+    one = message()
+    scene.publish(one)
+    given = plain(scene)
+    if leaves:
+        scene.redis("DEL", f"t:{one.id}")
+    return given
+
+
+@of("publish", "reserve", "settle")
+def changed_by_hand(scene: Scene, leaves: bool) -> Any:
+    scene.publish(part("p"))
+    given = plain(scene, None if scene.verb == "reserve" else "p")
+    if scene.verb == "settle":
+        scene.publish(part("p"))
+    if leaves and scene.verb == "reserve":
+        scene.redis("DEL", "part:1:q:p")  # it has a turn and nothing in line
+    elif leaves:
+        running = int(scene.verb == "settle")
+        scene.redis("HSET", "flows:q", "p", f"0,0,1,,0,,,0,{running};;;")  # it has tasks in line and no turn
+    return given
+
+
+# ── the tests ──
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[RedisServer]:
+    with own_server() as started:
+        yield started
+
+
+@pytest.mark.parametrize("verb", CASES)
+def test_each_case_alone_makes_a_call_leave_the_fast_path(server: RedisServer, verb: str) -> None:
+    """A call takes the general path for the reason that the case is about, and the fast path without it."""
+    for name, case in CASES[verb].items():
+        for leaves in (False, True):
+            scene = Scene(server, verb)
+            given = case(scene, leaves)
+            admin(server, "DEL", "taken")
+            scene.call(given)
+            assert admin(server, "HEXISTS", "taken", verb) == (not leaves), name
+            scene.store.close()
+
+
+def test_every_exit_of_the_fast_path_has_a_case(server: RedisServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wherever the code gives a call up to the general path, one of the cases comes by."""
+    whole = library()
+    start, end = whole.text.index("local idle = {}"), whole.text.index("function ack_as_text(")
+    exits: list[str] = []
+
+    def counted(line: re.Match[str]) -> str:
+        exits.append(line[0].strip())
+        return f"{line[1]}redis.call('HSET', 'exits', '{len(exits) - 1}', '1') {line[2]}"
+
+    text = re.sub(r"^(.*?)(\breturn nil\b.*|\bhalted = true)$", counted, whole.text[start:end], flags=re.MULTILINE)
+    changed = whole._replace(text=whole.text[:start] + text + whole.text[end:])
+    monkeypatch.setattr(test_fast_path, "library", lambda: changed)
+    reached = set()
+    for verb, cases in CASES.items():
+        for case in cases.values():
+            scene = Scene(server, verb)
+            given = case(scene, True)
+            admin(server, "DEL", "exits")
+            scene.call(given)
+            reached |= {exits[int(at)] for at in admin(server, "HKEYS", "exits")}
+            scene.store.close()
+    assert set(exits) == reached
+
+
+def test_the_table_in_the_code_names_every_case() -> None:
+    """The top of fast_path.lua lists these cases, each under its verb, and no others."""
+    text = (resources.files("taskmq.transport.redis") / "lua/include/fast_path.lua").read_text(encoding="utf-8")
+    listed: dict[str, set[str]] = {verb: set() for verb in CASES}
+    for heading, rows in re.findall(r"^--   (any call|\w+)\n((?:--     .*\n)+)", text, re.MULTILINE):
+        for verb in CASES if heading == "any call" else (heading,):
+            listed[verb] |= set(re.findall(r"^--     (\w+)", rows, re.MULTILINE))
+    assert listed == {verb: set(cases) for verb, cases in CASES.items()}

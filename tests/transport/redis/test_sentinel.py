@@ -1,0 +1,103 @@
+"""Redis Sentinel: the primary is found by its name, whoever that is now."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from taskmq.errors import ConfigError, TransportUnavailable
+from taskmq.transport.registry import open_store
+from tests.support.servers import free_port
+from tests.transport.redis.cluster_load import nothing_is_wrong
+from tests.transport.redis.helpers import certificates, publish, work_off
+from tests.transport.redis.promotions import CASES, promotion
+from tests.transport.redis.sentinels import NAME, Watched
+
+
+@pytest.fixture(scope="module")
+def watched() -> Iterator[Watched]:
+    """A server with two replicas and three sentinels."""
+    watched = Watched(2, 3)
+    yield watched
+    watched.stop()
+
+
+@pytest.mark.parametrize(("address", "how"), CASES)
+def test_work_goes_on_after_a_promotion(address: str, how: str) -> None:
+    """And with min_replicas nothing that was confirmed is lost, done twice or out of order. The old primary comes back
+    as a replica, and nobody takes it for more.
+    """
+    log, _ = promotion(address, how)
+    nothing_is_wrong(log)
+
+
+def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None:
+    """And a sentinel that is away, and replicas that are missing."""
+    store = open_store(watched.url(min_replicas=9))
+    found = {finding.check: finding.text for finding in store.checkup()}
+    assert found["durability"].startswith(f"master {NAME!r}: ")
+    assert "replicas that min_replicas asks for" in found["replicas"]
+    assert "a sentinel fails: 127.0.0.1:" in found["sentinels"]
+    store.close()
+
+
+@pytest.mark.parametrize(
+    ("url", "kind", "words"),
+    [
+        (
+            "redis://127.0.0.1:{sentinel}",
+            ConfigError,
+            "is a sentinel.*write redis[+]sentinel://127.0.0.1:{sentinel}/{name}",
+        ),
+        (
+            "redis://me:secret@127.0.0.1:{sentinel}/1",
+            ConfigError,
+            "write redis[+]sentinel://127.0.0.1:{sentinel}/{name},",
+        ),
+        ("redis+sentinel://127.0.0.1:{sentinel}/other", ConfigError, "know no master 'other'; they know '{name}'"),
+        ("redis+sentinel://127.0.0.1:{sentinel}", ConfigError, "must end with the name"),
+        ("redis+sentinel://127.0.0.1:{server}/{name}", ConfigError, "127.0.0.1:{server} is a server, not a sentinel"),
+        ("redis+sentinel://127.0.0.1:{nobody}/{name}", TransportUnavailable, "no sentinel answers: 127.0.0.1:{nobody}"),
+        ("redis+sentinel://127.0.0.1:{sentinel}/{name}?cluster=1", ConfigError, "a cluster has no sentinels"),
+        ("redis://127.0.0.1,127.0.0.1:{sentinel}", ConfigError, "or they are sentinels: redis[+]sentinel://"),
+    ],
+)
+def test_sentinel_and_server_address_mixup_is_reported(
+    watched: Watched, url: str, kind: type[Exception], words: str
+) -> None:
+    """Whichever is mistaken for the other, at once and without the password."""
+    places = {"name": NAME, "sentinel": watched.sentinels[0], "server": watched.primary(), "nobody": free_port()}
+    with (
+        pytest.raises(kind, match=words.format(**places)) as caught,
+        closing(open_store(url.format(**places))) as store,
+    ):
+        store.now()
+    assert "secret" not in str(caught.value)
+
+
+def test_servers_and_sentinels_use_separate_credentials(tmp_path: Path) -> None:
+    """TLS for both, with one authority; a password for the server, another for the sentinels; and a database."""
+    paths = certificates(tmp_path)
+    files = {"tls-cert-file": "server.crt", "tls-key-file": "server.key", "tls-ca-cert-file": "ca.crt"}
+    tls = ("tls-replication yes", "tls-auth-clients no", *(f"{name} {paths[file]}" for name, file in files.items()))
+    rules = ("requirepass watcher", f"sentinel auth-pass {NAME} keeper")
+    trust = {"ssl": True, "ssl_ca_certs": str(paths["ca.crt"])}
+    own = Watched(0, 1, "--requirepass", "keeper", tls=tls, lines=rules, password="watcher", **trust)
+    door = f"127.0.0.1:{own.sentinels[0]}/{NAME}/3?ssl_ca_certs={paths['ca.crt']}"
+    try:
+        store = open_store(f"rediss+sentinel://:keeper@{door}&sentinel_password=watcher")
+        (sent,) = publish(store)
+        assert store._runner.server.settings.kwargs["db"] == 3
+        assert work_off(store) == [sent.id]
+        store.close()
+        for url, words in (
+            (f"rediss+sentinel://:keeper@{door}", "see sentinel_username and sentinel_password"),
+            (f"rediss+sentinel://:watcher@{door}&sentinel_password=watcher", "refuses the user name or password"),
+        ):
+            with pytest.raises(ConfigError, match=words), closing(open_store(url)) as store:
+                store.now()
+    finally:
+        own.stop()

@@ -1,0 +1,159 @@
+"""The store's clock decides, in the store: not a worker's idea of it, not a wait for a lock, not a summer time."""
+
+from __future__ import annotations
+
+import threading
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from taskmq import App, Config
+from taskmq._utils.durations import Moment
+from taskmq.message import Message
+from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Store
+from taskmq.transport.registry import open_store
+from taskmq.transport.sql.mysql import connection
+from taskmq.transport.sql.mysql import statements as mysql
+from taskmq.transport.sql.mysql.connection import SETUP
+from taskmq.transport.sql.networked.clock import ServerClock
+from taskmq.transport.sql.postgresql import statements as postgresql
+from tests.support.mariadb_server import mariadb_server
+from tests.support.waiting import until
+from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all
+from tests.transport.sql.server_faults import Mariadb, Side, shared
+
+HOUR = 3_600_000_000
+SECOND = 1_000_000
+
+
+@pytest.fixture(params=["postgresql", "mariadb"])
+def side(request: pytest.FixtureRequest) -> Side:
+    return shared(request.param)
+
+
+@pytest.fixture
+def place(side: Side) -> str:
+    return side.place()
+
+
+@pytest.fixture
+def store(side: Side, place: str) -> Iterator[Store]:
+    with closing(open_store(side.url(place))) as store:
+        yield store
+
+
+@pytest.fixture(params=[HOUR, -HOUR], ids=["ahead", "behind"])
+def wrong(request: pytest.FixtureRequest, side: Side, place: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
+    """The same store through a process whose idea of the store's time is an hour wrong."""
+    with closing(open_store(side.url(place))) as store:
+        clock = store._engine.clock  # type: ignore[attr-defined]
+        told = clock.now
+        monkeypatch.setattr(clock, "now", lambda: told() + request.param)
+        yield store
+
+
+def _later(seconds: int, partition: str | None = None) -> Message:
+    return replace(message("later", partition), run_after=Moment(seconds * SECOND, relative=True))
+
+
+def test_client_clock_skew_does_not_affect_leases_or_due_times(store: Store, wrong: Store) -> None:
+    """It neither takes back what somebody holds, nor starts a task before its time."""
+    publish(store, 2)
+    held = claim(store, 2)
+    publish_all(store, _later(600), _later(600, "!p"))
+    wrong.maintain(Maintain())
+    assert claim(wrong) == claim(wrong, queue="later") == []
+    assert all(acknowledge(store, held))
+
+
+@pytest.mark.parametrize("partition", [None, "!p"], ids=["plain", "ordered"])
+def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str | None) -> None:
+    """Due times, leases and the times of a task's life, whoever has published, claimed and settled it."""
+    before = store.now()
+    publish_all(wrong, task := message(partition=partition), later := _later(600, partition))
+    (held,) = claim(wrong)
+    (renewed,) = wrong.extend(Extend(items=[Renewal(held, started=True)]))
+    assert renewed.lease_until is not None
+    assert all(acknowledge(wrong, [held]))
+    after = store.now()
+    done, waiting = store.get([task.id, later.id])
+    assert done is not None
+    assert done.finished_at is not None
+    assert waiting is not None
+    leases = [held.lease_until - held.lease, renewed.lease_until - held.lease]
+    times = [done.created_at, *leases, done.finished_at, waiting.created_at, waiting.available_at - 600 * SECOND]
+    assert all(before - SECOND < moment < after + SECOND for moment in times)
+
+
+def test_a_lease_begins_after_the_wait_for_its_queue(side: Side, place: str, store: Store) -> None:
+    """A claim that waited for others has its whole lease."""
+    publish(store)
+    found: list[int] = []
+    with side.connect(place) as other:
+        other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
+        lease = Reserve(queues=["q"], limit=1, worker="w", lease=5 * SECOND)
+        thread = threading.Thread(target=lambda: found.append(store.reserve(lease).deliveries[0].lease_until))
+        thread.start()
+        until(side.somebody_waits, "the claim does not wait")
+        ((released,),) = side.execute(mysql.NOW if isinstance(side, Mariadb) else postgresql.NOW)
+        other.commit()
+        thread.join(10)
+    assert found[0] >= released + 5 * SECOND
+
+
+def test_a_lease_is_renewed_while_its_queue_is_locked(side: Side, place: str, store: Store) -> None:
+    """Somebody was frozen with the queue in its hands: that is no reason to lose a task."""
+    publish(store)
+    items = [Renewal(held, started=True) for held in claim(store)]
+    with side.connect(place) as other:
+        other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
+        answers: list[int | None] = []
+        renewing = threading.Thread(
+            target=lambda: answers.extend(one.lease_until for one in store.extend(Extend(items=items)))
+        )
+        renewing.start()
+        renewing.join(10)
+        assert len(answers) == 1
+        assert answers[0] is not None
+    renewing.join()
+
+
+def test_a_connection_that_is_slow_to_open_does_not_shift_the_clock(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server answers at once; that it took a second to reach it says nothing about its time."""
+    engine = store._engine  # type: ignore[attr-defined]
+    right = engine.clock.now() - time.monotonic_ns() // 1000
+    connect = engine._readers._connect
+    monkeypatch.setattr(engine._readers, "_connect", lambda: (time.sleep(1), connect())[1])
+    engine._readers.clear()
+    late = ServerClock(engine._read_server_clock)
+    assert abs(late.now() - time.monotonic_ns() // 1000 - right) < SECOND // 4
+
+
+def test_fastest_round_trip_sets_clock_offset() -> None:
+    """One that took a second may be wrong by half of it, so another one is tried."""
+    now = time.monotonic_ns()
+    answers = iter([(9 * HOUR, now - 10**9, now), (HOUR, now, now + 10**6), (5 * HOUR, now, now)])
+    clock = ServerClock(lambda: next(answers))
+    assert abs(clock.now() - HOUR) < 60 * SECOND
+
+
+def test_repeated_dst_hour_is_unambiguous(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where the server's local time is 2:30 for the second time, it is an hour later in the store."""
+    url = mariadb_server().url(mariadb_server().place(uuid.uuid4().hex))
+    for moment in (1_792_888_200, 1_792_891_800):  # on 25 October 2026, 00:30 and 01:30 UTC
+        monkeypatch.setattr(connection, "SETUP", (*SETUP, f"SET timestamp={moment}"))
+        with closing(App(Config(url=url))) as app:
+            engine = app.store._engine  # type: ignore[attr-defined]
+            local = engine._look(
+                lambda line, engine=engine: engine._rows(line, "SELECT hour(now()), minute(now())", {})
+            )
+            assert list(local) == [(2, 30)]  # or the server has no summer time, and this says nothing
+            (task,) = app.store.get([app.ref("h", queue="q").enqueue().id])
+            assert task is not None
+            assert task.created_at == moment * SECOND

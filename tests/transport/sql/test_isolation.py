@@ -1,0 +1,399 @@
+"""A publish in a user's transaction that has read before, at every isolation level: it decides on what is true now."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+import psycopg
+import pymysql
+import pytest
+
+from taskmq import App, Config, Limit, QueueConfig
+from taskmq.errors import InvalidArgument, QueueFull, TransportError, TransportUnavailable
+from taskmq.handle import Handle
+from taskmq.outcome import Retry
+from taskmq.task import Ref
+from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.transport.server_store import Begin, Keep, ServingStore
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
+from tests.support.waiting import until
+from tests.transport.sql.helpers import claim, work_off
+from tests.transport.sql.server_faults import Side, shared
+
+AGAIN = "run that transaction again"
+LEVELS = {
+    "mariadb": (),  # REPEATABLE READ
+    "mariadb, snapshot isolation": ("SET SESSION innodb_snapshot_isolation=ON",),
+    "mariadb, serializable": ("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",),
+    "postgresql": (),  # READ COMMITTED
+    "postgresql, repeatable read": ("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ",),
+    "postgresql, serializable": ("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",),
+}
+
+
+class Place:
+    """A store, and users' connections to its database at one level."""
+
+    def __init__(self, level: str) -> None:
+        self.settings = LEVELS[level]
+        self.kind = level.partition(",")[0]
+        self.side: Side = shared(self.kind)
+        self.place = self.side.place()
+        self.app = App(Config(url=self.side.url(self.place)))
+        self.store = self.app.store
+        self.send = self.ref("q")
+        self.send.enqueue()
+        work_off(self.store)
+
+    def ref(self, queue: str, handler: str = "h") -> Ref:
+        return self.app.ref(handler, queue=queue)
+
+    def _connect(self) -> Any:
+        if self.kind == "mariadb":
+            return pymysql.connect(unix_socket=mariadb_server().socket, user="root", database=self.place)
+        return psycopg.connect(postgres_server().dsn(), options=f"-csearch_path={self.place}")
+
+    @contextmanager
+    def user(self) -> Iterator[Any]:
+        """A transaction that has read something."""
+        with closing(self._connect()) as connection, connection.cursor() as cursor:
+            for statement in self.settings:
+                cursor.execute(statement)
+            connection.commit()
+            cursor.execute("SELECT count(*) FROM taskmq_schema")
+            cursor.fetchall()
+            yield connection
+
+    def transact(self, work: Callable[[Any], Handle[Any]]) -> Handle[Any]:
+        """What users do: a transaction, and once more if they are told to."""
+        try:
+            with self.user() as connection:
+                done = work(connection)
+                connection.commit()
+                return done
+        except TransportUnavailable as error:
+            if AGAIN not in str(error):
+                raise
+        with self.user() as connection:
+            done = work(connection)
+            connection.commit()
+            return done
+
+
+@pytest.fixture(params=LEVELS)
+def place(request: pytest.FixtureRequest) -> Iterator[Place]:
+    place = Place(request.param)
+    yield place
+    place.app.close()
+
+
+def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
+    """It is a duplicate: one key, one task."""
+    with place.user() as connection:
+        first = place.send.using(key="k").enqueue()
+        again = place.send.using(key="k", connection=connection).enqueue()
+        connection.commit()
+    assert (again.id, again.duplicate) == (first.id, True)
+    assert list(work_off(place.store)) == [first.id]
+
+
+def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is a duplicate as well, or the transaction is to be run again; there is never a second task."""
+    engine: Any = place.store._engine  # type: ignore[attr-defined]
+    look, taken = type(engine).look, list[Any]()
+
+    def late(self: Any, work: Any) -> Any:
+        seen = look(self, work)
+        if hasattr(seen, "keys") and not taken:
+            taken.append(None)
+            taken[0] = place.send.using(key="k").enqueue()
+        return seen
+
+    monkeypatch.setattr(type(engine), "look", late)
+    again = place.transact(lambda connection: place.send.using(key="k", connection=connection).enqueue())
+    assert (again.id, again.duplicate) == (taken[0].id, True)
+    assert list(work_off(place.store)) == [again.id]
+
+
+def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
+    """The second publish finds what the first one has taken, though nobody else can see it yet."""
+    with place.user() as connection:
+        send = place.send.using(key="k", connection=connection)
+        one, two = send.enqueue(), send.enqueue()
+        connection.commit()
+    assert (one.duplicate, two.duplicate, two.id) == (False, True, one.id)
+    assert list(work_off(place.store)) == [one.id]
+
+
+def test_workflow_starts_on_commit(place: Place) -> None:
+    """It starts with the commit, its key and all of its steps with it; what is undone was never there."""
+
+    def start(connection: Any) -> Handle[Any]:
+        before = place.ref("new", "another").step()
+        return place.app.start(place.send.step(before), key="k", connection=connection)
+
+    with place.user() as connection:
+        start(connection)
+        assert start(connection).duplicate
+        connection.rollback()
+    assert [*place.app.tasks(state=["WAITING", "QUEUED"])] == []
+    run = place.transact(start)
+    with place.user() as connection:
+        again = start(connection)
+        connection.commit()
+    assert (again.id, again.duplicate) == (run.id, True)
+    numbers = [[int(task[-6:], 16) for task in work_off(place.store, queue)] for queue in ("new", "q")]
+    assert numbers == [[1], [2, 0]]
+
+
+def test_expired_key_is_reusable(place: Place) -> None:
+    """It is free again, also for the transaction that had taken it."""
+    send = place.send.using(key="k", key_ttl=0.001)
+    ids = [send.enqueue().id]
+
+    def publish(connection: Any) -> Handle[Any]:
+        ids[1:] = [send.using(connection=connection).enqueue().id]
+        time.sleep(0.01)
+        return send.using(connection=connection).enqueue()
+
+    ids.append(place.transact(publish).id)
+    assert list(work_off(place.store)) == ids
+    assert len(set(ids)) == 3
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_publish_waits_for_key_in_open_transaction(place: Place, commits: bool) -> None:
+    """Who publishes the same key waits for the end, and has the task then, the user's or its own."""
+    with place.user() as connection, ThreadPoolExecutor(2) as pool:
+        mine = place.send.using(key="k", connection=connection).enqueue()
+        others = [
+            pool.submit(place.send.using(key="k").enqueue),
+            pool.submit(place.transact, lambda other: place.send.using(key="k", connection=other).enqueue()),
+        ]
+        until(place.side.somebody_waits, "nobody waits for the key")
+        (connection.commit if commits else connection.rollback)()
+        ids = {other.result(20).id for other in others}
+    assert len(ids) == 1
+    assert (ids == {mine.id}) is commits
+    assert set(work_off(place.store)) == ids
+
+
+def test_partitions_created_after_snapshot_keep_order(place: Place) -> None:
+    """Every task is claimed, in order, and nothing is left of the partitions."""
+    with place.user() as connection:
+        order = [place.send.using(partition="!a").enqueue().id]
+        order += [place.send.using(partition="!a", connection=connection).enqueue().id]
+        other = place.send.using(partition="b", connection=connection).enqueue().id
+        connection.commit()
+    order += [place.send.using(partition="!a").enqueue().id]
+    done = list(work_off(place.store))
+    assert [task for task in done if task != other] == order
+    assert other in done
+    assert place.store.partitions("q") == []
+
+
+def test_publish_sees_metadata_created_after_snapshot(place: Place) -> None:
+    """Made by somebody else since the first read, or by this very publish."""
+    limit = Limit("user", 1)
+    with place.user() as connection:
+        place.ref("others").enqueue()
+        place.ref("q", "younger").using(limit=limit).enqueue()
+        sends = [place.ref("others"), place.ref("own"), place.ref("q", "younger"), place.ref("q", "own")]
+        for send in sends:
+            for _ in range(2):
+                send.using(connection=connection, limit=limit).enqueue()
+        connection.commit()
+    assert [len(work_off(place.store, queue)) for queue in ("others", "own", "q")] == [3, 2, 5]
+    assert place.store.limits() == []
+
+
+def test_max_queued_counts_tasks_added_after_snapshot(place: Place) -> None:
+    """``max_queued`` holds, the transaction's own tasks included."""
+    place.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
+    send = place.ref("small")
+
+    def fill(connection: Any) -> Handle[Any]:
+        send.using(connection=connection).enqueue()
+        send.using(connection=connection).enqueue()
+        with pytest.raises(QueueFull):
+            send.using(connection=connection).enqueue()
+        return send.using(connection=connection, key="k").enqueue()
+
+    with place.user() as connection:
+        send.using(key="k").enqueue()
+        with suppress(TransportUnavailable):
+            fill(connection)
+        connection.rollback()
+    assert place.transact(fill).duplicate
+    assert len(work_off(place.store, "small")) == 3
+
+
+def test_open_transaction_does_not_block_others(place: Place) -> None:
+    """Others publish and work in the same queue, partitions and limits; its own tasks come when it commits.
+
+    Where a bound makes it lock a queue, that is all it locks.
+    """
+    place.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
+    many: list[dict[str, Any]] = [{}, {"partition": "!p"}, {"partition": "p"}, {"limit": Limit("l", 1)}, {"key": "k"}]
+    with place.user() as connection, place.user() as second:
+        place.ref("small").using(connection=connection).enqueue()
+        mine = [place.send.using(connection=connection, **options).enqueue().id for options in many]
+        mine += [place.send.using(connection=second, **options).enqueue().id for options in many[:-1]]
+        others = [place.send.using(**options).enqueue().id for options in (*many[:-1], {"key": "another"})]
+        assert set(work_off(place.store)) == set(others)
+        place.ref("younger").enqueue()
+        assert len(work_off(place.store, "younger")) == 1
+        second.commit()
+        connection.commit()
+    assert set(work_off(place.store)) == set(mine)
+
+
+@pytest.mark.parametrize("queue", ["q", "younger"])
+def test_queue_deletion_waits_for_open_transaction(place: Place, queue: str) -> None:
+    """Who wants to delete it waits for the end, and finds the task."""
+    with place.user() as connection, ThreadPoolExecutor(1) as pool:
+        mine = place.ref(queue).using(connection=connection).enqueue()
+        deleted = pool.submit(place.store.delete_queue, queue)
+        until(place.side.somebody_waits, "it does not wait")
+        connection.commit()
+        assert not deleted.result(20)
+    assert list(work_off(place.store, queue)) == [mine.id]
+
+
+def test_more_than_a_batch_stays_in_order(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is published after the commit stands behind all of the transaction's tasks, entered or not."""
+    monkeypatch.setattr(place.side.session, "batch", 3)
+    send = place.send.using(partition="!p")
+    with place.user() as connection:
+        handles = place.app.enqueue_many([send.message() for _ in range(8)], connection=connection)
+        connection.commit()
+    order = [handle.id for handle in handles]
+    order += [send.enqueue().id, send.enqueue().id]
+    assert list(work_off(place.store)) == order
+
+
+@pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
+def test_deadlock_error_names_other_transaction(place: Place) -> None:
+    """The error names the other transaction, not the schema."""
+    place.side.execute("CREATE TABLE IF NOT EXISTS orders(id INT PRIMARY KEY, n INT)", place.place)
+    place.side.execute("DELETE FROM orders", place.place)
+    place.side.execute("INSERT INTO orders VALUES (1, 0)", place.place)
+    with place.user() as one, place.user() as other, one.cursor() as ours, other.cursor() as theirs:
+        ours.execute("UPDATE orders SET n=1 WHERE id=1")
+        for _ in range(5):  # who has written less is the victim
+            place.send.using(connection=other).enqueue()
+        place.send.using(connection=other, key="k").enqueue()
+        met: list[BaseException] = []
+
+        def publish() -> None:
+            try:
+                place.send.using(connection=one, key="k").enqueue()
+            except TransportError as error:
+                met.append(error)
+            one.rollback()
+
+        thread = threading.Thread(target=publish)
+        thread.start()
+        until(place.side.somebody_waits, "it does not wait for the key")
+        if place.kind == "postgresql":
+            theirs.execute("SET deadlock_timeout='20s'")
+        theirs.execute("UPDATE orders SET n=2 WHERE id=1")
+        thread.join(20)
+    assert AGAIN in str(met)
+
+
+@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
+def test_aborted_transaction_is_reported(place: Place) -> None:
+    """The error says so, and what to do."""
+    with place.user() as connection:
+        with pytest.raises(psycopg.Error):
+            connection.execute("SELECT no_such_column")
+        with pytest.raises(TransportError, match=f"failed before.*{AGAIN}"):
+            place.send.using(connection=connection).enqueue()
+
+
+def test_repeated_message_in_transaction_is_rejected(place: Place) -> None:
+    """It is refused, and the first one stays."""
+    with place.user() as connection:
+        message = place.send.message()
+        place.app.enqueue_many([message], connection=connection)
+        with pytest.raises(InvalidArgument, match="already"):
+            place.app.enqueue_many([message], connection=connection)
+        connection.commit()
+    assert len(work_off(place.store)) == 1
+
+
+def test_stale_sqlite_snapshot_fails_immediately(tmp_path: Path) -> None:
+    """SQLite cannot go on with such a transaction: the error says so at once, and the next one has the duplicate."""
+    file = tmp_path / "q.db"
+    with (
+        closing(App(Config(url=f"sqlite:///{file}?synchronous=off"))) as app,
+        closing(sqlite3.connect(file, isolation_level=None)) as connection,
+    ):
+        send = app.ref("h", queue="q").using(key="k")
+        app.store.stats()
+        connection.execute("BEGIN")
+        connection.execute("SELECT count(*) FROM taskmq_tasks").fetchall()
+        first = send.enqueue()
+        with pytest.raises(TransportUnavailable, match=AGAIN):
+            send.using(connection=connection).enqueue()
+        connection.rollback()
+        connection.execute("BEGIN")
+        assert send.using(connection=connection).enqueue().id == first.id
+        connection.rollback()
+
+
+# ── our own transactions, beside others' ──
+
+
+@contextmanager
+def meeting(place: Place, task_id: str, work: Callable[[], Any]) -> Iterator[list[Any]]:
+    """``work`` comes to a task's row while somebody else changes it; its answer is there at the end."""
+    answers: list[Any] = []
+    with place.side.connect(place.place) as other:
+        other.execute(f"UPDATE taskmq_tasks SET progress=NULL, pweight=7 WHERE id='{task_id}'")
+        thread = threading.Thread(target=lambda: answers.append(work()))
+        thread.start()
+        until(place.side.somebody_waits, "it does not wait for the row")
+        other.commit()
+        thread.join(20)
+    yield answers
+
+
+def due_at(place: Place, task_id: str) -> int:
+    ((due,),) = place.side.execute(f"SELECT due_at FROM taskmq_tasks WHERE id='{task_id}'", place.place)
+    return int(due)
+
+
+@pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
+def test_renewal_during_task_update_is_stored(place: Place) -> None:
+    """The lease that a server's worker is promised is the one that is stored."""
+    store = cast(ServingStore, place.store)
+    place.send.enqueue()
+    wish = Reserve(queues=["q"], limit=1, worker="session", lease=30_000_000, reservation=True)
+    (task,) = store.reserve(wish).deliveries
+    store.steps("session", [Begin(task.id, task.epoch, 30_000_000)])
+    keep = Keep(task.id, task.epoch, 60_000_000, None, None)
+    renew = partial(store.keep, "session", [keep], reserve=10_000_000, longest=60_000_000)
+    with meeting(place, task.id, renew) as answers:
+        assert answers[0][0].lease_until == due_at(place, task.id)
+
+
+@pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
+def test_release_during_task_update_requeues_whole_run(place: Place) -> None:
+    """All of it goes back in line, the task that is being changed as well."""
+    place.app.enqueue_many([place.send.using(partition="!p").message() for _ in range(3)])
+    run = claim(place.store, 3)
+    retry = Settle(items=[Settlement(run[0], Retry(0, "once more", None))])
+    with meeting(place, run[2].id, partial(place.store.settle, retry)) as answers:
+        assert answers == [[True]]
+    assert [task.id for task in claim(place.store, 3)] == [task.id for task in run]

@@ -1,0 +1,322 @@
+"""Schema migrations, starting from a populated schema that exists only in the tests (earlier_schema.py)."""
+
+from __future__ import annotations
+
+import itertools
+import sqlite3
+import threading
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import psycopg
+import pymysql
+import pytest
+from click.testing import CliRunner
+
+from taskmq.cli.main import cli
+from taskmq.errors import ConfigError, TransportError
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.constants import ADDED_TABLES
+from taskmq.transport.sql.schema.tables import ENGINES, metadata
+from tests.support.mariadb_server import MariadbServer
+from tests.support.sql_fill import Server
+from tests.support.waiting import until
+from tests.transport.sql.earlier_schema import FIRST, MARIADB, POSTGRESQL, EarlierWorker, make_earlier
+from tests.transport.sql.helpers import acknowledge, claim, publish, work_off
+from tests.transport.sql.online_migration import migrator, run
+from tests.transport.sql.server_faults import Side, shared
+
+TASKS = 1500
+"""More than are filled in at a time."""
+
+
+@pytest.fixture(params=["postgresql", "mariadb"])
+def side(request: pytest.FixtureRequest) -> Side:
+    return shared(request.param)
+
+
+@pytest.fixture
+def server(side: Side) -> Server:
+    return side.server
+
+
+@contextmanager
+def _place(server: Server) -> Iterator[str]:
+    """An empty schema or database of its own."""
+    name = f"m{uuid.uuid4().hex[:12]}"
+    kind = "DATABASE" if isinstance(server, MariadbServer) else "SCHEMA"
+    server.execute(f"CREATE {kind} {name}")
+    yield name
+    server.execute(f"DROP {kind} {name}" + ("" if isinstance(server, MariadbServer) else " CASCADE"))
+
+
+@pytest.fixture
+def empty(server: Server) -> Iterator[str]:
+    with _place(server) as name:
+        yield name
+
+
+@pytest.fixture
+def old(server: Server, empty: str) -> str:
+    """Schema 1, which knew no priorities, with tasks in it."""
+    make_earlier(server, empty, TASKS)
+    return empty
+
+
+def test_an_empty_database_gets_the_newest_schema(server: Server, empty: str) -> None:
+    """Once; after that there is nothing to do."""
+    schema = open_schema(server.url(empty))
+    assert schema.status().found is None
+    assert schema.up() == ["create schema 2"]
+    assert schema.status().found == schema.status().needed == 2
+    assert schema.up() == []
+
+
+def test_a_database_without_the_newest_tables_works(server: Server, empty: str) -> None:
+    """It lacks them, works all the same, and gets them without another number: what ran beside it may start again."""
+    schema = open_schema(server.url(empty))
+    schema.up()
+    server.execute(f"DROP TABLE {', '.join(ADDED_TABLES)}", empty)
+    index = "ix_taskmq_history_died"
+    server.execute(f"DROP INDEX {index}{' ON taskmq_history' if isinstance(server, MariadbServer) else ''}", empty)
+    lacking = [*(f"add table {name}" for name in ADDED_TABLES), f"add index {index}"]
+    with closing(open_store(server.url(empty))) as store:
+        publish(store, 3)
+        assert schema.status().steps == lacking
+        assert schema.up() == lacking
+        assert schema.status().found == 2
+        assert schema.up() == []
+        assert len(work_off(store)) == 3
+
+
+def test_an_older_file_gets_the_newest_tables_when_it_is_opened(tmp_path: Path) -> None:
+    """A SQLite file keeps its tasks and its schema's number, by which an older taskmq would refuse it."""
+    file = tmp_path / "q.db"
+    with closing(open_store(f"sqlite:///{file}")) as store:
+        publish(store, 2)
+    with closing(sqlite3.connect(file)) as user:
+        for table in ADDED_TABLES:
+            user.execute(f"DROP TABLE {table}")
+    with closing(open_store(f"sqlite:///{file}")) as store, closing(sqlite3.connect(file)) as user:
+        assert {name for (name,) in user.execute("SELECT name FROM sqlite_master")} >= set(ADDED_TABLES)
+        assert user.execute("SELECT version FROM taskmq_schema").fetchall() == [(2,)]
+        assert len(work_off(store)) == 2
+
+
+COMMENTS = {
+    "postgresql": (
+        "SELECT relname, coalesce(attname, ''), description FROM pg_description JOIN pg_class c ON c.oid=objoid "
+        "LEFT JOIN pg_attribute ON attrelid=objoid AND attnum=objsubid AND objsubid>0 "
+        "WHERE classoid='pg_class'::regclass AND relnamespace='{place}'::regnamespace"
+    ),
+    "mariadb": (
+        "SELECT table_name, '', table_comment FROM information_schema.tables WHERE table_schema='{place}' UNION ALL "
+        "SELECT table_name, column_name, column_comment FROM information_schema.columns WHERE table_schema='{place}'"
+    ),
+}
+FOREIGN = {
+    "postgresql": "SELECT conname FROM pg_constraint WHERE contype='f' AND connamespace='{place}'::regnamespace",
+    "mariadb": (
+        "SELECT constraint_name FROM information_schema.table_constraints WHERE constraint_type='FOREIGN KEY' "
+        "AND table_schema='{place}'"
+    ),
+}
+
+
+def test_everything_is_commented(server: Server, empty: str) -> None:
+    """Tables all, columns where their name does not say it; and no foreign key anywhere."""
+    open_schema(server.url(empty)).up()
+    engine = "mariadb" if isinstance(server, MariadbServer) else "postgresql"
+    found = {(table, column): text for table, column, text in server.execute(COMMENTS[engine].format(place=empty))}
+    here = "postgresql" if engine == "postgresql" else "mysql"
+    tables = [table for table in metadata.tables.values() if here in table.info.get("engines", ENGINES)]
+    meant = {(table.name, ""): table.comment for table in tables}
+    meant |= {
+        (table.name, column.name): column.comment for table in tables for column in table.columns if column.comment
+    }
+    assert None not in meant.values()
+    assert {at: found.get(at) for at in meant} == meant
+    assert server.execute(FOREIGN[engine].format(place=empty)) == []
+
+
+def test_the_database_checks_the_priority(server: Server, empty: str) -> None:
+    """Also what somebody else writes; in a new schema and in a migrated one."""
+    make_earlier(server, empty, 1)
+    migrator(server, empty).up()
+    with _place(server) as new:
+        open_schema(server.url(new)).up()
+        with closing(open_store(server.url(new))) as store:
+            publish(store)
+        for place, priority in itertools.product((empty, new), (-1, 10)):
+            with pytest.raises((psycopg.errors.CheckViolation, pymysql.OperationalError), match="priority"):
+                server.execute(f"UPDATE taskmq_tasks SET priority={priority}", place)
+
+
+@pytest.mark.parametrize("side", ["postgresql", "mariadb"], indirect=True)
+def _steps(server: Server) -> list[str]:
+    """What the older schema lacks: priorities, and the indexes without a number that go by them."""
+    indexes = ["urgent", "moment"] if isinstance(server, MariadbServer) else ["urgent"]
+    return ["2: priorities", *(f"add index ix_taskmq_tasks_{name}" for name in indexes)]
+
+
+def test_tasks_from_older_schema_are_processed(server: Server, old: str) -> None:
+    """They have priority 0 and are dispatched when they fall due; none is lost, and their order is the old one."""
+    with pytest.raises(ConfigError, match="run taskmq migrate up"):
+        open_store(server.url(old))
+    assert migrator(server, old).status().steps == _steps(server)
+    assert migrator(server, old).up() == _steps(server)
+    as_before = "SELECT count(*) FROM taskmq_tasks WHERE priority=0 AND dispatch_at=available_at AND version=''"
+    assert server.execute(as_before, old) == [(TASKS,)]
+    with closing(open_store(server.url(old))) as store:
+        publish(store, 5)
+        held = claim(store, 100)
+        assert [delivery.token for delivery in held] == list(range(FIRST + 1, FIRST + 101))
+        assert all(acknowledge(store, held))
+        assert len(work_off(store)) == TASKS + 5 - len(held)
+
+
+def test_a_migrated_table_has_what_a_new_one_has(server: Server, old: str) -> None:
+    """The same columns and the same indexes."""
+    migrator(server, old).up()
+    with _place(server) as new:
+        open_schema(server.url(new)).up()
+        assert _shape(server, old) - {"ix_taskmq_tasks_first"} == _shape(server, new)
+
+
+def _shape(server: Server, place: str) -> set[str]:
+    columns = f"SELECT column_name FROM information_schema.columns WHERE table_schema='{place}'"
+    indexes = (
+        f"SELECT index_name FROM information_schema.statistics WHERE table_schema='{place}'"
+        if isinstance(server, MariadbServer)
+        else f"SELECT indexname FROM pg_indexes WHERE schemaname='{place}'"
+    )
+    of_tasks = " AND table_name='taskmq_tasks'"
+    here = of_tasks if isinstance(server, MariadbServer) else " AND tablename='taskmq_tasks'"
+    return {row[0] for row in [*server.execute(columns + of_tasks), *server.execute(indexes + here)]}
+
+
+def test_a_step_that_was_interrupted_is_done_again(server: Server, old: str) -> None:
+    """Whatever part of it had been done, and the version says that it was not done."""
+    step = MARIADB if isinstance(server, MariadbServer) else POSTGRESQL
+    for broken in (
+        replace(step, statements=(*step.statements, "SELECT no_such_thing")),
+        replace(step, alone=(step.alone[0], "SELECT no_such_thing")),
+        replace(step, alone=(*step.alone, "SELECT no_such_thing")),
+    ):
+        with pytest.raises((TransportError, ConfigError)):
+            migrator(server, old, broken).up()
+        assert migrator(server, old).status().found == 1
+    migrator(server, old).up()
+    assert migrator(server, old).status().found == 2
+
+
+def test_two_migrations_take_turns(server: Server, old: str) -> None:
+    """The second one waits, in the way of no index that the first one builds, and finds nothing to do."""
+    with ThreadPoolExecutor(2) as pool:
+        done = list(pool.map(lambda _: migrator(server, old).up(), range(2)))
+    assert sorted(done) == [[], _steps(server)]
+
+
+def test_work_goes_on_while_a_table_changes(server: Server, empty: str) -> None:
+    """Workers of the old version publish and claim all the while, and then beside one of the new version.
+
+    Each task is done once, by either; the new version's urgent ones come first. With a million tasks, by hand:
+    ``python -m tests.transport.sql.online_migration``.
+    """
+    seen = run(server, empty, 5000)
+    assert seen.calls > 0
+    assert seen.longest < 4.0, "1 s at most for a lock, and what a machine adds that is busy with other tests"
+    assert seen.urgent == [9] * 5
+    done = [*seen.old, *seen.new]
+    assert len(done) == len(set(done))
+    left = {seq for (seq,) in server.execute("SELECT seq FROM taskmq_tasks", empty)}
+    assert set(range(FIRST + 1, FIRST + 5001)) <= left | set(done), "tasks that are gone"
+
+
+def test_migration_yields_to_active_transactions(side: Side, server: Server, old: str) -> None:
+    """While somebody has the table in use, a change waits a second at most; it is done when the table is free."""
+    worker = EarlierWorker(server, old)
+    with closing(worker.connection):
+        with side.connect(old) as user:
+            user.execute("SELECT count(*) FROM taskmq_tasks")
+            thread = threading.Thread(target=migrator(server, old).up)
+            thread.start()
+            until(lambda: _waits(side, server), "the change does not wait")
+            worker.publish()  # behind the waiting change
+            assert worker.longest < 4.0, "as above"
+            user.commit()
+        thread.join(60)
+    assert migrator(server, old).status().found == 2
+
+
+def _waits(side: Side, server: Server) -> bool:
+    if isinstance(server, MariadbServer):
+        return bool(
+            server.execute(
+                "SELECT 1 FROM information_schema.processlist WHERE state LIKE 'Waiting for table metadata%'"
+            )
+        )
+    return side.somebody_waits()
+
+
+def test_downgrade_reverts_migrations(server: Server, old: str) -> None:
+    """The steps above a schema are undone, or everything is removed."""
+    there = migrator(server, old)
+    there.up()
+    there.down(1)
+    assert there.status().found == 1
+    there.down(0)
+    assert there.status().found is None
+    assert server.execute(f"SELECT table_name FROM information_schema.tables WHERE table_schema='{old}'") == []
+
+
+def test_the_script_makes_the_same_schema(server: Server, empty: str) -> None:
+    """What ``taskmq migrate sql`` prints can be run by hand."""
+    said = CliRunner().invoke(cli, ["migrate", "sql", "--url", server.url(empty)])
+    assert said.exit_code == 0, said.output
+    for statement in said.output.split(";\n"):
+        if statement.strip():
+            server.execute(statement, empty)
+    with closing(open_store(server.url(empty))) as store:
+        publish(store, 3)
+        assert len(work_off(store)) == 3
+
+
+def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> None:
+    """What must be alone or a few rows at a time has a comment of its own in front of it."""
+    script = migrator(server, old).sql(1)
+    assert "-- 2: priorities" in script
+    assert script[-1] == "UPDATE taskmq_schema SET version=2"
+    before = {script[place + 1].split()[0]: line for place, line in enumerate(script[:-1]) if line.startswith("-- ")}
+    assert "a few thousand rows at a time" in before["UPDATE"]
+    assert any("outside of a transaction" in line for line in script)
+
+
+def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None:
+    """Status says what is to be done, up does it, down undoes it."""
+
+    def call(*words: str) -> tuple[int, str]:
+        done = CliRunner().invoke(cli, ["migrate", *words, "--url", server.url(empty, pool="2")])
+        return done.exit_code, done.output
+
+    assert call("status") == (1, "current=000000 latest=000003 pending=3\n")
+    assert call("up") == (0, "applied=3 current=000003\n")
+    assert call("up") == (0, "applied=0 current=000003\n")
+    server.execute("DROP TABLE taskmq_schedules", empty)
+    assert call("status") == (1, "current=000003 latest=000003 pending=1\n")
+    assert call("up") == (0, "applied=1 current=000003\n")
+    assert call("status", "--json")[0] == 0
+    assert call("down", "--to", "0")[0] == 2  # it deletes: not without --yes
+    assert call("down", "--to", "0", "--yes") == (0, "undone=3 current=000000\n")
+    assert call("up") == (0, "applied=3 current=000003\n")
+
+
+def test_other_stores_are_not_migrated() -> None:
+    """They make what they need by themselves, and the command says so."""
+    said = CliRunner().invoke(cli, ["migrate", "up", "--url", "redis://nowhere"])
+    assert said.exit_code == 2
+    assert "needs no migration" in said.output

@@ -1,0 +1,233 @@
+"""A database that cannot be opened or used: one clear error each, with the way out, and never with the password."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+from msgspec.structs import replace
+
+from taskmq.errors import ConfigError, TransportError, TransportUnavailable
+from taskmq.queue import Partition
+from taskmq.transport.base import Publish
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.postgresql.errors import refused
+from tests.transport.sql.helpers import message, publish, work_off, work_off_by_all
+from tests.transport.sql.server_faults import Mariadb, Postgres, Side, own, shared
+
+
+@pytest.fixture(params=["postgresql", "mariadb"])
+def side(request: pytest.FixtureRequest) -> Side:
+    return shared(request.param)
+
+
+def test_wrong_password_is_reported(side: Side) -> None:
+    """And the message does not repeat it; the right one opens the store."""
+    place, user = side.place(), side.secret()
+    with pytest.raises(ConfigError, match="check user, password") as caught:
+        open_store(side.url(place, user=f"{user}:wr0ng"))
+    assert "wr0ng" not in str(caught.value)
+
+
+def test_missing_database_is_reported(side: Side) -> None:
+    """With the way to get one."""
+    with pytest.raises(ConfigError, match=r"nowhere.*create.*then taskmq migrate up"):
+        open_store(side.url("nowhere", database="nowhere"))
+
+
+def test_missing_user_is_reported(side: Side) -> None:
+    """By name."""
+    with pytest.raises(ConfigError, match="nobody_here"):
+        open_store(side.url(side.place(), user="nobody_here"))
+
+
+@pytest.mark.parametrize("url", ["postgresql://me@/db?host={0}", "mysql://me@host/db?unix_socket={0}/my.sock"])
+def test_unreachable_server_is_reported(url: str, tmp_path: Path) -> None:
+    """As something that may come back."""
+    with pytest.raises(TransportUnavailable, match="no connection"):
+        open_store(url.format(tmp_path))
+
+
+@pytest.mark.parametrize("option", ["pool=0", "pool=many", "timeout=-1", "no_such_option=1"])
+@pytest.mark.parametrize("scheme", ["postgresql", "mysql", "mariadb"])
+def test_invalid_option_is_reported(scheme: str, option: str) -> None:
+    """Before anything is connected."""
+    with pytest.raises(ConfigError):
+        open_store(f"{scheme}://me@localhost/db?{option}")
+
+
+@pytest.mark.parametrize(
+    ("url", "option"), [("mariadb://me@localhost/db", "ssl_ca"), ("rediss://localhost", "ssl_ca_certs")]
+)
+def test_missing_file_in_url_option_is_reported(url: str, option: str, tmp_path: Path) -> None:
+    """By the name of its option, and not as a server that is away."""
+    with pytest.raises(ConfigError, match=f"{option}=.*there is no such file"):
+        open_store(f"{url}?{option}={tmp_path}/ca.pem")
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        'root certificate file "/ca.pem" does not exist',
+        "server does not support SSL, but SSL was required",
+        "SSL error: certificate verify failed",
+        'server certificate for "db" does not match host name "10.0.0.1"',
+    ],
+)
+def test_certificate_error_is_not_an_outage(said: str) -> None:
+    """Nobody waits for a server whose certificate, or whose CA, is another one."""
+    error = refused(psycopg.OperationalError(f'connection to server at "db", port 5432 failed: {said}'), "here")
+    assert isinstance(error, ConfigError)
+
+
+@pytest.mark.parametrize("mark", "/?#")
+@pytest.mark.parametrize("scheme", ["redis", "postgresql", "mysql"])
+def test_password_with_url_delimiter_is_reported_and_hidden(scheme: str, mark: str) -> None:
+    """It is not shown, not even in part, as the port that a parser takes it for."""
+    with pytest.raises(ConfigError, match="%2F, %3F or %23") as caught:
+        open_store(f"{scheme}://me:hunter2{mark}hunter2@localhost/0")
+    assert "hunter2" not in str(caught.value)
+
+
+def test_invalid_url_is_reported() -> None:
+    """What only one of them can get wrong."""
+    with pytest.raises(ConfigError, match="on or off"):
+        open_store("postgresql://me@localhost/db?prepared=perhaps")
+    for odd in ("postgresql://me@localhost:99999/db", "postgresql://me@localhost/db?connect_timeout=soon"):
+        with pytest.raises(ConfigError, match=r"99999|soon"):
+            open_store(odd)
+    with pytest.raises(ConfigError, match="names no database"):
+        open_store("mysql://me@host")
+
+
+def test_missing_schema_is_reported(side: Side) -> None:
+    """With the command that makes it."""
+    with pytest.raises(ConfigError, match="run taskmq migrate up"):
+        open_store(side.url(side.bare()))
+
+
+@pytest.mark.parametrize(("version", "words"), [(1, "older: run taskmq migrate up"), (99, "newer taskmq")])
+def test_schema_version_mismatch_is_reported(side: Side, version: int, words: str) -> None:
+    """Older: migrate; newer: upgrade, and a migration does not touch it."""
+    place = side.place()
+    ((right,),) = side.execute("SELECT version FROM taskmq_schema", place)
+    side.execute(f"UPDATE taskmq_schema SET version={version}", place)
+    try:
+        with pytest.raises(ConfigError, match=words):
+            open_store(side.url(place))
+        with pytest.raises(ConfigError, match="newer taskmq" if version == 99 else "no way from schema 1"):
+            open_schema(side.url(place)).up()
+    finally:
+        side.execute(f"UPDATE taskmq_schema SET version={right}", place)
+
+
+def test_missing_privileges_are_reported(side: Side) -> None:
+    """Which table it is, and which right: in the error where the server says it, else by the doctor."""
+    place = side.place()
+    store = open_store(side.url(place, user=side.reader(place)))
+    with pytest.raises(TransportError, match=r"(INSERT|UPDATE|permission denied).*taskmq_") as caught:
+        publish(store)
+    if isinstance(side, Postgres):
+        assert "taskmq doctor" in str(caught.value)
+        tables, sequences = (finding for finding in store.checkup() if finding.check == "rights")
+        assert "GRANT DELETE, INSERT, UPDATE ON ALL TABLES" in tables.fix
+        assert "GRANT USAGE ON ALL SEQUENCES" in sequences.fix
+    store.close()
+
+
+def test_inaccessible_postgresql_schema_is_reported() -> None:
+    """Who may not use it hears of that right, and a migration is not told to migrate."""
+    side = shared("postgresql")
+    side.execute("CREATE USER outsider")
+    url = side.url(side.place(), user="outsider")
+    with pytest.raises(ConfigError, match="GRANT USAGE ON SCHEMA"):
+        open_store(url)
+    with pytest.raises(ConfigError, match="CREATE SCHEMA, or GRANT"):
+        open_schema(url).up()
+
+
+def test_documented_privileges_are_sufficient(side: Side) -> None:
+    """A worker's user needs no more than upgrade.md says, and the doctor misses none."""
+    place = side.place()
+    store = open_store(side.url(place, user=side.writer(place)))
+    store.publish(Publish(messages=[message(key="k"), message("q", "!p")]))
+    assert len(work_off(store)) == 2
+    assert [finding for finding in store.checkup() if finding.check == "rights"] == []
+    store.close()
+
+
+@contextmanager
+def _replica(side: Side, place: str) -> Iterator[str]:
+    """The server takes no writes; the URL of its store."""
+    if isinstance(side, Mariadb):
+        user = side.writer(place)
+        side.execute("SET GLOBAL read_only=1")
+        yield side.url(place, user=user)
+        side.execute("SET GLOBAL read_only=0")
+    else:
+        assert isinstance(side, Postgres)
+        side.halt()
+        signal = Path(side.server.folder, "data", "standby.signal")
+        signal.touch()
+        side.start()
+        yield side.url(place)
+        signal.unlink()
+        side.restart(crash=False)
+
+
+@pytest.mark.parametrize("name", ["postgresql", "mariadb"])
+def test_read_only_replica_is_reported(name: str) -> None:
+    """By the doctor; reads work, and the first write says what is wrong."""
+    side = own(name)
+    with _replica(side, side.place()) as url:
+        store = open_store(url)
+        assert "replica" in [finding.check for finding in store.checkup()]
+        assert store.stats() == []
+        with pytest.raises(TransportError, match="replica"):
+            publish(store)
+        store.close()
+
+
+@contextmanager
+def _forced(side: Side, place: str, level: str) -> Iterator[str]:
+    """Somebody has set another isolation level for all; the URL of a store."""
+    if isinstance(side, Mariadb):
+        side.execute(f"SET GLOBAL TRANSACTION ISOLATION LEVEL {level}")
+        yield side.url(place)
+        side.execute("SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    else:
+        user = side.writer(place)
+        side.execute(f"ALTER ROLE {user} SET default_transaction_isolation='{level.lower()}'")
+        yield side.url(place, user=user)
+
+
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_a_forced_isolation_level_changes_nothing(side: Side, level: str) -> None:
+    """READ COMMITTED is set by ourselves: two workers get each task once, and wait for nothing again and again."""
+    place = side.place()
+    with _forced(side, place, level) as url:
+        stores = [open_store(url) for _ in range(2)]
+        publish(stores[0], 100)
+        done = work_off_by_all(stores)
+        assert len(done) == len(set(done)) == 100
+        for store in stores:
+            store.close()
+
+
+def test_names_are_compared_as_bytes(side: Side) -> None:
+    """A, a and a with a blank are three keys, three queues and three partitions, whatever the server's collation is."""
+    store = open_store(side.url(side.place()))
+    words = ["A", "a", "a ", "ä", "a\u0308", "\\", "'\"%s`"]
+    receipts = store.publish(Publish(messages=[message(key=word) for word in words]))
+    assert [receipt.duplicate for receipt in receipts] == [False] * len(words)
+    again = store.publish(Publish(messages=[message(key=word) for word in words]))
+    assert [receipt.id for receipt in again] == [receipt.id for receipt in receipts]
+    partitioned = [replace(message("parts"), partition=Partition(word)) for word in words]
+    store.publish(Publish(messages=partitioned))
+    assert [info.code for info in store.partitions("parts")] == sorted(words, key=str.encode)
+    publish(store, queue="Q")
+    assert sorted(stats.name for stats in store.stats()) == ["Q", "parts", "q"]
+    store.close()

@@ -1,0 +1,144 @@
+"""A real pgbouncer in transaction mode between us and PostgreSQL; the conformance suite runs over it, too."""
+
+from __future__ import annotations
+
+import threading
+import time
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import psycopg
+import pytest
+
+from taskmq import App, Config
+from taskmq.errors import ConfigError
+from taskmq.transport.base import Wait
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.postgresql.errors import refused
+from tests.support.pgbouncer import POOL, Pgbouncer, pgbouncer
+from tests.transport.sql.helpers import acknowledge, claim, publish, work_off, work_off_by_all
+from tests.transport.sql.server_faults import own
+
+
+@pytest.fixture
+def pooler() -> Pgbouncer:
+    return pgbouncer()
+
+
+@pytest.fixture
+def place(pooler: Pgbouncer) -> str:
+    return pooler.server.place(uuid.uuid4().hex)
+
+
+@pytest.fixture
+def deaf() -> Iterator[Pgbouncer]:
+    """One that passes over what a client asks for when it connects."""
+    pooler = Pgbouncer(pgbouncer().server, deaf=True)
+    yield pooler
+    pooler.stop()
+
+
+def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: str) -> None:
+    """Each task is done once, and the server never sees more sessions than the pooler has."""
+    count = "SELECT count(*) FROM pg_stat_activity WHERE application_name='taskmq'"
+    ((others,),) = pooler.server.execute(count)
+    stores = [open_store(pooler.url(place, prepared="off")) for _ in range(POOL)]
+    publish(stores[0], 300)
+    done = work_off_by_all(stores)
+    assert len(done) == len(set(done)) == 300
+    ((sessions,),) = pooler.server.execute(count)
+    for store in stores:
+        store.close()
+    assert 1 <= sessions - others <= POOL
+
+
+def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
+    """No settings and no prepared statements: the session's next user is somebody else."""
+    with closing(open_store(pooler.url(place, prepared="off"))) as store:
+        publish(store, 20)
+        work_off(store)
+    conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={place}"
+    with psycopg.connect(conninfo, autocommit=True, prepare_threshold=None) as other:
+        for _ in range(2 * POOL):
+            row = other.execute(
+                "SELECT current_setting('enable_seqscan'), current_setting('lock_timeout'), "
+                "(SELECT count(*) FROM pg_prepared_statements)"
+            ).fetchone()
+            assert row == ("on", "0", 0)
+
+
+def test_server_restart_behind_pooler_is_survived() -> None:
+    """The pooler goes on and its clients' connections do, too: a publish waits for the server, and nothing is lost."""
+    side = own("postgresql")
+    place, pooler = side.place(), Pgbouncer(side.server)
+    with closing(open_store(pooler.url(place, prepared="off"))) as store, ThreadPoolExecutor(1) as pool:
+        publish(store, 3)
+        held = claim(store, 1)
+        side.halt()
+        late = pool.submit(publish, store)
+        with pytest.raises(TimeoutError):
+            late.result(0.2)
+        side.start()
+        late.result(20)
+        assert acknowledge(store, held) == [True]
+        assert len(work_off(store)) == 3
+    pooler.stop()
+
+
+def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
+    """Nobody can tell it, so it looks every 50 ms."""
+    url = pooler.url(place, prepared="off")
+    with closing(open_store(url)) as one, closing(open_store(url)) as other:
+        publish(one)
+        work_off(one)
+        woken: list[float] = []
+
+        def waiting() -> None:
+            if other.wait(Wait(queues=["q"], timeout=10)):
+                woken.append(time.monotonic())
+
+        thread = threading.Thread(target=waiting)
+        thread.start()
+        began = time.monotonic()
+        publish(one)
+        thread.join()
+        assert woken[0] - began < 2
+
+
+def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, place: str) -> None:
+    """It exists if and only if that commits."""
+    conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={place}"
+    with (
+        closing(App(Config(url=pooler.url(place, prepared="off")))) as app,
+        psycopg.connect(conninfo, prepare_threshold=None) as connection,
+    ):
+        send = app.ref("h", queue="q")
+        send.using(connection=connection).enqueue()
+        connection.rollback()
+        handle = send.using(connection=connection, partition="!p").enqueue()
+        connection.commit()
+        assert list(work_off(app.store)) == [handle.id]
+
+
+def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbouncer) -> None:
+    """By the refusal of what a session is set up with; where the pooler passes over that, by the doctor."""
+    with pytest.raises(ConfigError, match=r"\?prepared=off"):
+        open_store(pooler.url(place))
+    with closing(open_store(deaf.url(place, listen="off"))) as store:
+        assert [finding.check for finding in store.checkup()] == ["pooler"]
+    with closing(open_store(deaf.url(place, prepared="off"))) as store:
+        assert store.checkup() == []
+
+
+def test_proxy_rejecting_options_is_reported() -> None:
+    """The words of Amazon's RDS Proxy, which cannot be had here, get the same advice."""
+    said = "FATAL:  Feature not supported: RDS Proxy currently doesn't support command-line options."
+    assert "add ?prepared=off to the URL" in str(refused(psycopg.OperationalError(said), "here"))
+
+
+def test_migration_requires_direct_connection(pooler: Pgbouncer, place: str) -> None:
+    """It keeps a lock on its session, which a pooler would leave to others."""
+    with pytest.raises(ConfigError, match="is a pooler"):
+        open_schema(pooler.url(place, prepared="off")).up()

@@ -1,0 +1,58 @@
+"""A queue is emptied wherever its tasks stand, and nothing else is touched."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from taskmq._utils.durations import Moment
+from taskmq.control import PartitionControl, QueueControl
+from taskmq.outcome import Retry
+from taskmq.queue import Limit
+from taskmq.state import TaskState
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Find, Settle, Settlement, Store
+from taskmq.transport.sql.statements import purge
+from tests.stores import STORES
+from tests.transport.sql.helpers import claim, message, publish_all
+
+
+def _states(store: Store) -> dict[str, list[TaskState]]:
+    """Of the tasks by partition, those of another queue by its name; oldest first."""
+    found: dict[str, list[TaskState]] = {}
+    for task in sorted(store.find(Find(limit=100)).tasks, key=lambda task: task.id):
+        found.setdefault(task.partition or task.queue, []).append(task.state)
+    return found
+
+
+@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"])
+def test_purge_cancels_all_waiting_tasks(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In line, behind a running head, parked, delayed or to be tried again; what runs goes on, and so do others."""
+    monkeypatch.setattr(purge, "MAX_TASKS", 2)
+    monkeypatch.setattr(purge, "PARTITIONS_PER_QUERY", 1)
+    clock = FakeClock()
+    store = STORES[name](clock, tmp_path)
+    publish_all(store, message())
+    assert store.settle(Settle(items=[Settlement(claim(store)[0], Retry(10_000_000, "once more"))])) == [True]
+    publish_all(store, *(message(partition=code) for code in ("!a", "!a", "!a", "b", "b", "c")))
+    running = {delivery.id for delivery in claim(store, 3)}
+    one = Limit("one", 1)
+    publish_all(store, message(limit=one), message(limit=one), message(limit=one))
+    running |= {delivery.id for delivery in claim(store, 1)}
+    later = msgspec.structs.replace(message(), run_after=Moment(5_000_000, relative=True))
+    publish_all(store, later, message(), message("other"), message("other", "b"))
+    before = _states(store)
+
+    assert PartitionControl(store, "q", "!a").purge() == before["!a"].count(TaskState.QUEUED) > 0
+    waiting = [task for task in store.find(Find(queue="q", limit=100)).tasks if not task.state.terminal]
+    assert QueueControl(store, "q").purge() == len(waiting) - len(running) > 5
+
+    left = {task.id for task in store.find(Find(queue="q", limit=100)).tasks if not task.state.terminal}
+    assert left == running
+    assert _states(store)["other"] == [TaskState.QUEUED]
+    assert QueueControl(store, "q").purge() == QueueControl(store, "unknown").purge() == 0
+    (stats,) = store.stats(["q"])
+    assert (stats.scheduled, stats.ready, stats.retrying, stats.running) == (0, 0, 0, len(running))
+    store.close()

@@ -1,0 +1,95 @@
+"""Databases that the first version with users made (released/): they open, are worked off, migrated and served."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import httpx2
+import pytest
+from sqlalchemy import text
+
+from taskmq.server.database import migrations
+from taskmq.server.database.engine import Database
+from taskmq.state import TaskState
+from taskmq.transport.base import Maintain
+from taskmq.transport.registry import open_store
+from taskmq.transport.sql.mysql.migrate import MARIADB, MYSQL
+from taskmq.transport.sql.statements.queue_ranking import QueueRanker
+from tests.server.databases import KINDS, database, shape
+from tests.server.test_command_line import server
+from tests.support.mariadb_server import mariadb_server
+from tests.transport.sql.helpers import acknowledge, claim
+
+FOLDER = Path(__file__).with_name("released")
+TOKEN = "tmq_c28a77533bd7b813_F4oeGJe2BCwT7tTVpZFPoVcZaaTVrWfIPzjHePI9DjE"
+SERVED = "01a29fa36114763f8be614a54f4ba23c"
+DONE, DEAD = "01a29fa360f476fda33bce27ed5afea2", "01a29fa360f476fda33bce27ed5afea3"
+NUMBERS = {
+    "sqlite": (),
+    "postgresql": (
+        "SELECT setval('taskmq_seq', 12)",
+        "SELECT setval('taskmq_queues_queue_id_seq', 2)",
+        "SELECT setval('taskmq_handlers_handler_id_seq', 3)",
+    ),
+    "mariadb": (
+        "ALTER TABLE taskmq_seqs AUTO_INCREMENT=13",
+        "INSERT INTO taskmq_guards(namespace, name) SELECT namespace, name FROM taskmq_queues",
+    ),
+}
+"""Where each engine would be after these rows."""
+
+
+@pytest.fixture(params=KINDS)
+def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+    """The URL of such a database."""
+    url = database(request.param, tmp_path)
+    statements = [
+        statement
+        for name in (f"{request.param}.sql", "rows.sql")
+        for statement in (FOLDER / name).read_text().removesuffix(";\n").split(";\n")
+    ]
+    if request.param == "mariadb" and mariadb_server().is_mysql:
+        statements = [statement.replace(MARIADB, MYSQL) for statement in statements]
+    with closing(Database(url)) as made, made.write() as connection:
+        for statement in (*statements, *NUMBERS[request.param]):
+            connection.exec_driver_sql(statement)
+    return url
+
+
+@pytest.mark.parametrize("many", [1, QueueRanker.many])
+def test_tasks_in_released_database_are_processed(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without a migration: each task once, in its order, also by a claim from many queues; what had ended is known."""
+    monkeypatch.setattr(QueueRanker, "many", many)
+    with closing(open_store(released)) as store:
+        assert [info.state for info in store.get([DONE, DEAD]) if info] == [TaskState.SUCCEEDED, TaskState.FAILED]
+        store.maintain(Maintain())
+        done: list[str] = []
+        while held := claim(store, 1):
+            done += [str(delivery.body) for delivery in held]
+            assert all(acknowledge(store, held))
+    assert "urgent" in done[0]
+    order = [next(at for at, body in enumerate(done) if name in body) for name in ("first", "second")]
+    assert order == sorted(order)
+    assert len(done) == 9
+
+
+def test_released_database_is_served_without_migration(released: str, tmp_path: Path) -> None:
+    """A server starts on it without a migration, and its token opens what it opened."""
+    assert migrations.status(released).ready
+    with server(tmp_path, "--database", released) as (_, url):
+        answer = httpx2.get(f"{url}/v1/tasks/{SERVED}", headers={"Authorization": f"Bearer {TOKEN}"}, timeout=20)
+    assert answer.json()["data"]["state"] == "QUEUED"
+
+
+def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> None:
+    """The same tables, columns and indexes; the steps that were taken stay written down as they were."""
+    assert migrations.up(released) == 1
+    assert migrations.up(released) == 0
+    (tmp_path / "new").mkdir()
+    new = database(released.partition(":")[0], tmp_path / "new")
+    migrations.up(new)
+    assert shape(released) == shape(new)
+    with closing(Database(released)) as made, made.read() as connection:
+        taken = connection.execute(text("SELECT version, applied_at FROM taskmq_migrations")).all()
+    assert {row.version: row.applied_at for row in taken} == dict.fromkeys((1, 2, 3), 1_750_000_000_000_000)

@@ -1,0 +1,58 @@
+"""What docs/reliability.md says of a jump of the machine's clock, which is that of a SQLite file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from taskmq._utils.durations import Moment
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Store
+from taskmq.transport.registry import open_store
+from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all
+
+HOUR = 3600.0
+
+
+@pytest.fixture
+def clock() -> FakeClock:
+    return FakeClock()
+
+
+@pytest.fixture
+def store(clock: FakeClock, tmp_path: Path) -> Iterator[Store]:
+    """A file with one task that a worker holds, and one that is due in a minute."""
+    with closing(open_store(f"sqlite:///{tmp_path}/tasks.db", clock=clock)) as store:
+        publish_all(store, replace(message("later"), run_after=Moment(60_000_000, relative=True)))
+        publish(store)
+        yield store
+
+
+def test_a_jump_forward_starts_early_and_ends_leases(store: Store, clock: FakeClock) -> None:
+    """What is due within the jump starts, what runs is given to another worker, and one of the two ends counts."""
+    held = claim(store)
+    clock.advance(HOUR)
+    again = claim(store)
+    assert len(claim(store, queue="later")) == 1
+    assert [delivery.id for delivery in again] == [delivery.id for delivery in held]
+    assert acknowledge(store, held) == [False]
+    assert acknowledge(store, again) == [True]
+
+
+def test_backward_clock_jump_delays_timed_tasks(store: Store, clock: FakeClock) -> None:
+    """Nothing is repeated and new tasks run; the delayed one, and what a dead worker held, come that much later."""
+    dead = claim(store)
+    publish(store)
+    held = claim(store)
+    clock.advance(-HOUR)
+    publish(store)
+    assert acknowledge(store, held + claim(store)) == [True, True]
+    clock.advance(HOUR - 1)
+    assert claim(store) == claim(store, queue="later") == []
+    clock.advance(61)
+    assert [delivery.id for delivery in claim(store)] == [delivery.id for delivery in dead]
+    assert len(claim(store, queue="later")) == 1

@@ -1,0 +1,265 @@
+"""A server that says nothing any more, and sessions that stand still: others go on within the limits of the URL."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+
+import pytest
+
+from taskmq import App, Config
+from taskmq.errors import OutcomeUnknown, TransportUnavailable
+from taskmq.queue import Limit
+from taskmq.state import TaskState
+from taskmq.transport.base import Wait
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.mysql import drivers
+from taskmq.transport.sql.networked import timeouts
+from taskmq.transport.sql.postgresql import pipeline
+from taskmq.transport.sql.session import Session
+from tests.support.mysqldb import need_mysqldb
+from tests.support.silent_proxy import SilentProxy
+from tests.support.waiting import until
+from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
+from tests.transport.sql.server_faults import Mariadb, Side, own, shared
+
+
+@pytest.fixture(params=["postgresql", "mariadb"])
+def side(request: pytest.FixtureRequest) -> Side:
+    return shared(request.param)
+
+
+@pytest.fixture
+def place(side: Side) -> str:
+    return side.place()
+
+
+def _connect(side: Side) -> socket.socket:
+    server = socket.socket(socket.AF_UNIX)
+    server.connect(side.server.socket if isinstance(side, Mariadb) else f"{side.server.folder}/.s.PGSQL.5432")
+    return server
+
+
+def _proxy(side: Side) -> SilentProxy:
+    return SilentProxy(partial(_connect, side))
+
+
+@pytest.fixture
+def proxy(side: Side) -> Iterator[SilentProxy]:
+    with closing(_proxy(side)) as proxy:
+        yield proxy
+
+
+def _url(side: Side, place: str, *ports: int, scheme: str = "mariadb", **more: str) -> str:
+    words = {"read_timeout": "1", **more}
+    options = "".join(f"&{name}={value}" for name, value in words.items())
+    if isinstance(side, Mariadb):
+        return f"{scheme}://root@127.0.0.1:{ports[0]}/{place}?{options[1:]}"
+    hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
+    return f"postgresql://postgres@{hosts}/postgres?options=-csearch_path%3D{place}{options}"
+
+
+def test_operations_recover_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
+    """A publish is stored once; a look is repeated; what was claimed can be settled."""
+    with closing(open_store(_url(side, place, proxy.port))) as store:
+        publish(store)
+        (held,) = claim(store)
+        proxy.forget()
+        (receipt,) = publish(store)
+        assert not receipt.duplicate
+        proxy.forget()
+        assert store.wait(Wait(queues=["q"], timeout=5))
+        proxy.forget()
+        assert not store.watch(held.id, 0.1)
+        proxy.forget()
+        with suppress(OutcomeUnknown):
+            acknowledge(store, [held])
+        acknowledge(store, [held])
+        (done,) = store.get([held.id])
+        assert done is not None
+        assert done.state is TaskState.SUCCEEDED
+        assert work_off(store) == {receipt.id: 1}
+
+
+def test_worker_recovers_from_dropped_connections(side: Side, place: str, proxy: SilentProxy) -> None:
+    """It neither knows nor needs to know what has happened to them."""
+    with (
+        closing(App(Config(url=_url(side, place, proxy.port), lease=2))) as app,
+        closing(App(Config(url=side.url(place)))) as far,
+    ):
+
+        @app.task(queue="q")
+        def work(n: int) -> int:
+            return n
+
+        with app.worker(queues=["q"]):
+            assert far.ref(work.name, queue="q").enqueue(1).result(timeout=10) == 1
+            proxy.forget()
+            assert far.ref(work.name, queue="q").enqueue(2).result(timeout=20) == 2
+
+
+def test_a_host_that_is_gone_is_an_outage(side: Side, place: str, proxy: SilentProxy) -> None:
+    """New connections are as silent as the old ones: the call ends, and says why."""
+    with closing(open_store(_url(side, place, proxy.port, connect_timeout="2", timeout="1"))) as store:
+        publish(store)
+        proxy.forget(for_good=True)
+        with pytest.raises((TransportUnavailable, OutcomeUnknown)):
+            publish(store)
+
+
+def test_recovered_host_is_used_immediately(
+    side: Side, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A connection that stays silent when newcomers are heard again is given up, however long an answer may take."""
+    for module in (timeouts, pipeline, drivers):
+        monkeypatch.setattr(module, "PROBE_INTERVAL", 0.02)
+    with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
+        lookout = store._engine._lookout  # type: ignore[attr-defined]
+        ask, silences = lookout._is_silent, [True]
+        monkeypatch.setattr(lookout, "_is_silent", lambda: silences.pop() if silences else ask())
+        engine = store._engine  # type: ignore[attr-defined]
+
+        def look(connection: object) -> object:
+            if silences:
+                proxy.forget()
+            return engine._rows(connection, "SELECT 1", {})
+
+        assert engine._look(look) == [(1,)]
+
+
+def test_the_second_host_takes_over() -> None:
+    """The first one is silent for good, and the URL names another, as PostgreSQL's may: a publish waits for it once."""
+    side = shared("postgresql")
+    with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
+        store = open_store(_url(side, side.place(), first.port, second.port, connect_timeout="2"))
+        publish(store)
+        first.forget(for_good=True)
+        publish(store)
+        assert len(second._pairs) == 1
+        assert len(work_off(store)) == 2
+        store.close()
+
+
+def test_host_ignoring_new_connections_is_abandoned() -> None:
+    """Whatever an answer may take: the next call goes to the other host, and asks the silent one no more."""
+    side = shared("postgresql")
+    with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
+        url = _url(side, side.place(), first.port, second.port, read_timeout="600", listen="off")
+        with closing(open_store(url)) as store:
+            publish(store)
+            before = len(first._pairs)
+            first.forget(for_good=True)
+            publish(store)
+            assert len(first._pairs) == before + 1  # the question whether it is there
+            assert len(work_off(store)) == 2
+
+
+def test_slow_response_from_live_host_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is asked again and again whether it takes newcomers, and nobody goes elsewhere."""
+    monkeypatch.setattr(pipeline, "PROBE_INTERVAL", 0.1)
+    side = shared("postgresql")
+    with closing(_proxy(side)) as first, closing(_proxy(side)) as second:
+        url = _url(side, side.place(), first.port, second.port, read_timeout="60", listen="off")
+        with closing(open_store(url)) as store:
+            publish(store)
+            before = len(first._pairs)
+            engine = store._engine  # type: ignore[attr-defined]
+            assert engine._look(lambda connection: engine._rows(connection, "SELECT 1 FROM pg_sleep(1)", {})) == [(1,)]
+            assert len(first._pairs) > before + 1
+            assert not second._pairs
+
+
+@pytest.mark.parametrize("name", ["postgresql", "mariadb"])
+def test_failover_behind_fixed_address_is_detected(name: str) -> None:
+    """The old one goes on as a replica and keeps its connections: the first call of each verb finds the new one."""
+    old, new = own(name), shared(name)
+    for side in (old, new):
+        side.execute("CREATE SCHEMA moved")
+        open_schema(side.url("moved")).up()
+        if isinstance(side, Mariadb):  # root may write into a replica
+            side.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON moved.* TO {side.secret()}@localhost")
+    primary = [old]
+    with closing(SilentProxy(lambda: _connect(primary[0]))) as proxy:
+        url = _url(old, "moved", proxy.port).replace("root@", "secret:right@")
+        with closing(open_store(url)) as store:
+            publish(store)
+            (held,) = claim(store)
+            with _as_replica(old):
+                primary[0] = new
+                assert acknowledge(store, [held]) == [False]  # the new one never had it
+                publish(store)
+                assert len(work_off(store)) == 1
+
+
+def test_writable_host_is_selected() -> None:
+    """Though the first one answers, too."""
+    replica, primary = own("postgresql"), shared("postgresql")
+    with (
+        _as_replica(replica),
+        closing(_proxy(replica)) as first,
+        closing(_proxy(primary)) as second,
+        closing(open_store(_url(primary, primary.place(), first.port, second.port))) as store,
+    ):
+        publish(store)
+        assert len(work_off(store)) == 1
+
+
+@contextmanager
+def _as_replica(side: Side) -> Iterator[None]:
+    """It takes no writes, and ends no connection."""
+    _take_writes(side, False)
+    yield
+    _take_writes(side, True)
+
+
+def _take_writes(side: Side, yes: bool) -> None:
+    if isinstance(side, Mariadb):
+        side.execute(f"SET GLOBAL read_only={int(not yes)}")
+        return
+    value = "off" if yes else "on"
+    side.execute(f"ALTER SYSTEM SET default_transaction_read_only={value}")
+    side.execute("SELECT pg_reload_conf()")
+    until(lambda: side.execute("SHOW default_transaction_read_only") == [(value,)], "nobody hears of it")
+
+
+def test_frozen_process_loses_lock(side: Side, place: str) -> None:
+    """A process is stopped with a queue in its hands: others publish into it meanwhile, and then it goes on, too."""
+    goes_on, locked = threading.Event(), threading.Event()
+
+    def stuck(session: Session) -> int:
+        rows = session.lock_queues(["q"])
+        locked.set()
+        assert goes_on.wait(20)
+        return len(session.queue_configs([row.name for row in rows]))
+
+    with (
+        closing(open_store(side.url(place, read_timeout="3"))) as frozen,
+        closing(open_store(side.url(place))) as store,
+    ):
+        publish(store)
+        engine = frozen._engine  # type: ignore[attr-defined]
+        thread = threading.Thread(target=engine.write, args=(stuck,))
+        thread.start()
+        assert locked.wait(10)
+        publish_all(store, message("q", "!1", Limit("k", 1), "key"))  # needs the queue's lock
+        assert not goes_on.is_set()
+        goes_on.set()
+        thread.join(10)
+        assert not thread.is_alive()
+        assert len(work_off(store)) == 2
+
+
+def test_mysqlclient_has_the_same_limit() -> None:
+    """It counts in whole seconds."""
+    need_mysqldb()
+    side = shared("mariadb")
+    with closing(_proxy(side)) as proxy:
+        store = open_store(_url(side, side.place(), proxy.port, scheme="mariadb+mysqldb", read_timeout="1"))
+        publish(store)
+        proxy.forget()
+        publish(store)
+        assert len(work_off(store)) == 2
+        store.close()

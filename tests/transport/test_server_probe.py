@@ -1,0 +1,126 @@
+"""A URL that leads to another kind of server, or to another program's tasks."""
+
+from __future__ import annotations
+
+import re
+import socket
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from taskmq import App
+from taskmq.cli.main import cli
+from taskmq.errors import ConfigError
+from taskmq.transport.registry import open_schema, open_store
+from tests.cli.project import runner
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.silent_proxy import SilentProxy
+from tests.support.sql_servers import postgres_server
+from tests.transport.redis.helpers import admin, own_server, work_off
+from tests.transport.sql.server_faults import shared
+
+URLS = {
+    "Redis or Valkey": "redis://127.0.0.1:{port}",
+    "PostgreSQL": "postgresql://me@127.0.0.1:{port}/db",
+    "MySQL or MariaDB": "mysql://me@127.0.0.1:{port}/db",
+}
+
+
+def _to(path: str) -> Callable[[], socket.socket]:
+    def connect() -> socket.socket:
+        line = socket.socket(socket.AF_UNIX)
+        line.connect(path)
+        return line
+
+    return connect
+
+
+class WebServer(ThreadingHTTPServer):
+    """One that says nothing about clients which leave."""
+
+    def handle_error(self, request: object, client_address: object) -> None:
+        pass
+
+
+@pytest.fixture(scope="module")
+def ports() -> Iterator[dict[str, int]]:
+    """A port of each kind of server."""
+    sockets = {
+        "Redis or Valkey": redis_server().socket,
+        "PostgreSQL": f"{postgres_server().folder}/.s.PGSQL.5432",
+        "MySQL or MariaDB": mariadb_server().socket,
+    }
+    doors = {kind: SilentProxy(_to(path)) for kind, path in sockets.items()}
+    with WebServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as web:
+        threading.Thread(target=web.serve_forever, daemon=True).start()
+        yield {**{kind: door.port for kind, door in doors.items()}, "a web server": web.server_port}
+        web.shutdown()
+    for door in doors.values():
+        door.close()
+
+
+def test_wrong_server_type_is_reported(ports: dict[str, int]) -> None:
+    """Whichever is behind the port that a URL names: what it is, in the command line as in an app."""
+
+    def refusal(pair: tuple[str, str]) -> str:
+        found, wanted = pair
+        with pytest.raises(ConfigError) as caught, App(URLS[wanted].format(port=ports[found])) as app:
+            app.ref("h").enqueue()
+        return str(caught.value)
+
+    pairs = [(found, wanted) for found in ports for wanted in URLS if found != wanted]
+    with ThreadPoolExecutor(len(pairs)) as pool:
+        told = list(pool.map(refusal, pairs))
+    for (found, wanted), text in zip(pairs, told, strict=True):
+        assert re.search(rf"{found}.* answers at 127.0.0.1:{ports[found]}, not {wanted}", text)
+    url = URLS["MySQL or MariaDB"].format(port=ports["PostgreSQL"])
+    said = runner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
+    assert said.exit_code == 2
+    assert len(said.stderr.splitlines()) == 1
+    assert "PostgreSQL answers at" in said.stderr
+
+
+# ── tasks of another program ──
+
+
+def test_a_prefix_of_another_program_is_refused(tmp_path: Path) -> None:
+    """taskmq-py has the prefix that is the default here: each verb says to choose one, and it works."""
+    with own_server() as server:
+        admin(server, "SADD", "taskmq:queues", "default")
+        admin(server, "ZADD", "taskmq:ready:default", "1", "1")
+        with App(server.url()) as app:
+            for verb in (app.ref("h").enqueue, app.store.stats, lambda: work_off(app.store, "default")):
+                with pytest.raises(ConfigError, match=r"another program's tasks.*\?prefix="):
+                    verb()
+        with App(server.url("mine:")) as app:
+            app.ref("h").enqueue()
+
+
+@pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb"])
+def test_tables_of_another_program_are_refused(name: str, tmp_path: Path) -> None:
+    """taskmq-py's, of which some have the names of ours: nothing is made beside them."""
+    tables = ["messages", "jobs", "idempotency", "leases", "workers"]
+    if name == "sqlite":
+        url = f"sqlite:///{tmp_path}/q.db"
+        with closing(sqlite3.connect(tmp_path / "q.db")) as connection:
+            for table in tables:
+                connection.execute(f"CREATE TABLE {table}(id int PRIMARY KEY)")
+        with pytest.raises(ConfigError, match=r"q\.db: .*another program"):
+            open_store(url)
+    else:
+        side = shared(name)
+        side.execute("CREATE SCHEMA theirs")
+        for table in tables:
+            side.execute(f"CREATE TABLE theirs.taskmq_{table}(id int PRIMARY KEY)")
+        url = side.url("theirs")
+        with pytest.raises(ConfigError, match="another program"):
+            open_schema(url).up()
+        with pytest.raises(ConfigError):
+            open_store(url)

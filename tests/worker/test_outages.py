@@ -1,0 +1,238 @@
+"""What an operator can mend while workers run is an outage: they say once what is wrong, keep trying, and say once that
+it is over. A worker may start before its store does: a machine boots, or a deployment restarts both.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from taskmq import App
+from taskmq.errors import ConfigError
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.worker import health
+from tests.support.servers import free_port
+from tests.transport.redis.helpers import admin, documented_rules, own_server
+from tests.transport.sql.server_faults import Mariadb, Postgres, own
+
+SHOP = """
+import os
+from taskmq import App, QueueConfig
+app = App(os.environ["STORE"], queues={"default": QueueConfig(weight=2)})
+
+@app.task
+def pack(order: int) -> int:
+    return order
+"""
+Do = Callable[[], object]
+
+
+@dataclass
+class Place:
+    """A server of one's own. ``ills``: what is wrong, as a worker says it; how it comes about; how it is mended."""
+
+    url: str
+    halt: Do
+    start: Do
+    ills: list[tuple[str, Do, Do]]
+
+
+def _redis(stack: ExitStack) -> Place:
+    server = stack.enter_context(
+        own_server("--appendonly", "yes", "--user", "app", "on", ">right", *documented_rules())
+    )
+
+    def user(*rules: str) -> None:
+        admin(server, "ACL", "SETUSER", "app", *rules)
+
+    def leave_out(*rules: str) -> None:
+        user(*rules)
+        admin(server, "CLIENT", "KILL", "USER", "app")
+
+    def run(*command: str) -> Do:
+        return partial(admin, server, *command)
+
+    return Place(
+        server.url().replace("unix://", "unix://app:right@"),
+        server.kill,
+        server.start,
+        [
+            ("refuses the user name or password", partial(leave_out, "<right"), partial(user, ">right")),
+            ("see its ACL", partial(user, "-@write"), partial(user, "+@write")),
+            ("read-only replica", run("REPLICAOF", "127.0.0.1", str(free_port())), run("REPLICAOF", "NO", "ONE")),
+        ],
+    )
+
+
+def _postgresql(stack: ExitStack) -> Place:
+    side = own("postgresql")
+    assert isinstance(side, Postgres)
+    place = side.place()
+    url, user, writer = side.url(place), side.secret(), side.writer(place)
+    side.execute(f"GRANT {writer} TO {user}")
+    for what, rights in (("TABLES", "SELECT, INSERT, UPDATE, DELETE"), ("SEQUENCES", "USAGE")):
+        side.execute(f"ALTER DEFAULT PRIVILEGES IN SCHEMA {place} GRANT {rights} ON {what} TO {writer}")
+
+    def leave_out(statement: str) -> None:
+        side.execute(statement)
+        side.kill_sessions(place, 99)
+
+    def run(statement: str) -> Do:
+        return partial(side.execute, statement)
+
+    return Place(
+        side.url(place, user=f"{user}:right"),
+        side.halt,
+        side.start,
+        [
+            (
+                "check user, password",
+                partial(leave_out, f"ALTER ROLE {user} PASSWORD 'other'"),
+                run(f"ALTER ROLE {user} PASSWORD 'right'"),
+            ),
+            ("may not do this", run(f"REVOKE {writer} FROM {user}"), run(f"GRANT {writer} TO {user}")),
+            (
+                "the server is read-only",
+                partial(leave_out, f"ALTER ROLE {user} SET default_transaction_read_only=on"),
+                partial(leave_out, f"ALTER ROLE {user} RESET default_transaction_read_only"),
+            ),
+            ("run taskmq migrate up", partial(open_schema(url).down, 0), open_schema(url).up),
+        ],
+    )
+
+
+def _mariadb(stack: ExitStack) -> Place:
+    side = own("mariadb")
+    assert isinstance(side, Mariadb)
+    place = side.place()
+    url, user = side.url(place), side.secret()
+    rights = f"SELECT, INSERT, UPDATE, DELETE ON {place}.*"
+    side.execute(f"GRANT {rights} TO {user}@localhost")
+
+    def leave_out(statement: str) -> None:
+        side.execute(statement)
+        side.kill_sessions(place, 99)
+
+    def run(statement: str) -> Do:
+        return partial(side.execute, statement)
+
+    return Place(
+        side.url(place, user=f"{user}:right"),
+        side.halt,
+        side.start,
+        [
+            (
+                "check user, password",
+                partial(leave_out, f"ALTER USER {user}@localhost IDENTIFIED BY 'other'"),
+                run(f"ALTER USER {user}@localhost IDENTIFIED BY 'right'"),
+            ),
+            (
+                "grant the user its rights",
+                partial(leave_out, f"REVOKE {rights} FROM {user}@localhost"),
+                run(f"GRANT {rights} TO {user}@localhost"),
+            ),
+            ("the server is read-only", run("SET GLOBAL read_only=1"), run("SET GLOBAL read_only=0")),
+            ("run taskmq migrate up", partial(open_schema(url).down, 0), open_schema(url).up),
+        ],
+    )
+
+
+PLACES = {"redis": _redis, "postgresql": _postgresql, "mariadb": _mariadb}
+
+
+def _start(url: str, folder: Path) -> subprocess.Popen[str]:
+    (folder / "shop.py").write_text(SHOP)
+    command, env = [sys.executable, "-m", "taskmq", "worker", "shop:app"], {**os.environ, "STORE": url}
+    return subprocess.Popen(command, cwd=folder, env=env, stderr=subprocess.PIPE, text=True)
+
+
+@contextmanager
+def _worker(url: str, folder: Path) -> Iterator[subprocess.Popen[str]]:
+    """A worker whose start waits for its store, as it says."""
+    with _start(url, folder) as process:
+        try:
+            _until(process, "the start waits for it")
+            yield process
+        finally:
+            process.kill()
+
+
+def _until(process: Any, words: str) -> list[str]:
+    """The warnings of its log up to the line with these words."""
+    found = []
+    for line in process.stderr:
+        if " WARNING " in line:
+            found.append(line)
+        if words in line:
+            return found
+    raise AssertionError(f"the worker has ended, and has not said {words!r}")
+
+
+@pytest.mark.parametrize("name", PLACES)
+def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) -> None:
+    """Refused from the start, it waits, and ends at once when it is told to. While its server is down, it is alive and
+    not ready. Whatever is wrong later it says once, and that it is over; then it works.
+    """
+    with ExitStack() as stack:
+        place = PLACES[name](stack)
+        _, hurt, mend = place.ills[-1]
+        hurt()
+        with _worker(place.url, tmp_path) as told:
+            told.send_signal(signal.SIGTERM)
+            assert told.wait(20) == 0
+        mend()
+        place.halt()
+        with _worker(place.url, tmp_path) as worker:
+            if sys.platform == "linux":
+                assert health.ask(worker.pid, health.ALIVE) == health.ALIVE
+                assert "waits for its store" in health.ask(worker.pid, health.READY)
+            place.start()
+            with App(place.url) as app:
+                pack = app.ref("shop.pack")
+                assert pack.enqueue(8).result(timeout=60) == 8
+                assert app.queue("default").stats().config.weight == 2
+                for number, (words, hurt, mend) in enumerate([("", place.halt, place.start), *place.ills]):
+                    hurt()
+                    said = _until(worker, words or " WARNING ")
+                    mend()
+                    said += _until(worker, "answers again")
+                    assert len([line for line in said if words in line]) == 1, said
+                    assert pack.enqueue(number).result(timeout=60) == number
+            worker.send_signal(signal.SIGTERM)
+            assert worker.wait(60) == 0
+
+
+@pytest.mark.parametrize(("option", "version", "words"), [("?colour=red", 2, "colour"), ("", 99, "upgrade taskmq")])
+def test_unrecoverable_error_aborts_startup(option: str, version: int, words: str, tmp_path: Path) -> None:
+    """An unknown option of the URL, and a newer schema: one line and exit code 2."""
+    file = tmp_path / "q.db"
+    with App(f"sqlite:///{file}") as app:
+        app.store.now()
+    with closing(sqlite3.connect(file)) as connection:
+        connection.execute("UPDATE taskmq_schema SET version=?", (version,))
+        connection.commit()
+    with _start(f"sqlite:///{file}{option}", tmp_path) as worker:
+        _, said = worker.communicate(timeout=60)
+    assert worker.returncode == 2
+    assert words in said.splitlines()[-1]
+
+
+def test_foreign_tasks_table_is_rejected(tmp_path: Path) -> None:
+    """Another program's ``taskmq_tasks`` is refused by name, and no table is added beside it."""
+    file = tmp_path / "q.db"
+    with closing(sqlite3.connect(file)) as connection:
+        connection.execute("CREATE TABLE taskmq_tasks (id, payload)")
+        with pytest.raises(ConfigError, match=r"q\.db: .* another program \(table taskmq_tasks\)"):
+            open_store(f"sqlite:///{file}")
+        assert connection.execute("SELECT name FROM sqlite_master").fetchall() == [("taskmq_tasks",)]

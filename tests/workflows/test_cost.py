@@ -1,0 +1,92 @@
+"""Workflows cost those nothing who have none: counted, not timed."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from taskmq import App
+from taskmq._utils.ids import new_id
+from taskmq.message import Message
+from taskmq.outcome import Ack
+from taskmq.transport.base import Publish, Reserve, Settle, Settlement
+from tests.support.servers import redis_server
+from tests.transport.sql.server_faults import shared
+
+
+def life(store: Any) -> None:
+    """Publish, claim and settle one plain task, and then twenty."""
+    for count in (1, 20):
+        messages = [Message(id=new_id(), queue="q", handler="h", body=b"{}") for _ in range(count)]
+        store.publish(Publish(messages=messages))
+        reserve = Reserve(queues=["q"], limit=count, worker="w")
+        deliveries = store.reserve(reserve).deliveries
+        assert len(deliveries) == count
+        store.settle_and_reserve(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]), reserve)
+
+
+def start_workflow(app: App) -> None:
+    step = app.ref("h", queue="other").step(1)
+    app.start(app.ref("h", queue="other").step(step))
+
+
+@pytest.mark.parametrize("server", [None, "postgresql", "mariadb"])
+def test_workflows_add_no_sql_to_ordinary_tasks(server: str | None, tmp_path: Path) -> None:
+    """In SQL a plain task's statements are as many beside a workflow as without, and none is about stages."""
+    sent: list[str] = []
+    if server is None:
+        app = App(f"sqlite:///{tmp_path}/q.db")
+        app.store._engine._connection.set_trace_callback(sent.append)  # type: ignore[attr-defined]
+    else:
+        place = shared(server)
+        app = App(place.url(place.place()))
+        note_statements(app.store, sent)
+    life(app.store)
+    counts = []
+    for _ in range(2):
+        sent.clear()
+        life(app.store)
+        counts.append(len(sent))
+        assert [statement for statement in sent if "taskmq_stages" in statement] == []
+        start_workflow(app)
+    assert counts[0] == counts[1] > 0
+    app.close()
+
+
+def note_statements(store: Any, sent: list[str]) -> None:
+    """Note what is sent to a database server."""
+    transaction = store._engine._transaction
+
+    def noted(connection: Any) -> Any:
+        session = transaction(connection)
+        exchange = session._exchange
+
+        def note(pending: Any) -> None:
+            sent.extend(getattr(one, "text", None) or one.statement for one in pending)
+            exchange(pending)
+
+        session._exchange = note
+        return session
+
+    store._engine._transaction = noted
+
+
+def test_workflows_add_no_redis_commands_to_ordinary_tasks(tmp_path: Path) -> None:
+    """On Redis a plain task's scripts run the same commands beside a workflow as without."""
+    app = App(redis_server().url(f"{tmp_path.name}cost:"))
+    life(app.store)
+    command = app.store._runner.command  # type: ignore[attr-defined]
+    counts = []
+    for _ in range(2):
+        command("DEL", f"{tmp_path.name}cost:wake:q")  # tokens that nobody takes; there is an end of them
+        command("CONFIG", "RESETSTAT")
+        life(app.store)
+        counts.append(dict(re.findall(r"cmdstat_(\S+):calls=(\d+)", command("INFO", "commandstats").decode())))
+        start_workflow(app)
+    assert counts[0] == counts[1]
+    assert int(counts[0]["mset"]) > 0
+    app.store.flush()
+    app.close()
