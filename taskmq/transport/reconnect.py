@@ -59,14 +59,14 @@ def check_writable(store: Store) -> None:
     store.unlock(own, own)
 
 
-def retry_while_unreachable(work: Callable[[], T], patience: float) -> T:
-    """Call ``work``, retrying for up to ``patience`` seconds after it first raises ServerAway."""
+def retry_while_unreachable(work: Callable[[], T], timeout: float) -> T:
+    """Call ``work``, retrying for up to ``timeout`` seconds after it first raises ServerAway."""
     backoff = None
     while True:
         try:
             return work()
         except ServerAway:
-            backoff = backoff or _Backoff(patience)
+            backoff = backoff or _Backoff(timeout)
             if not backoff.take():
                 raise
 
@@ -74,8 +74,8 @@ def retry_while_unreachable(work: Callable[[], T], patience: float) -> T:
 class _Backoff:
     """Exponential backoff with jitter and an overall timeout."""
 
-    def __init__(self, patience: float) -> None:
-        self._end = time.monotonic() + patience
+    def __init__(self, timeout: float) -> None:
+        self._end = time.monotonic() + timeout
         self._pause = FIRST_PAUSE
 
     def take(self) -> bool:
@@ -87,8 +87,8 @@ class _Backoff:
         return True
 
 
-def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message], patience: float) -> list[Receipt]:
-    """Enqueue the messages, retrying for up to ``patience`` seconds.
+def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message], timeout: float) -> list[Receipt]:
+    """Enqueue the messages, retrying for up to ``timeout`` seconds.
 
     Resending is safe because the store recognizes stored messages by id. With a retention of 0 the record may already
     be gone, so an unknown outcome is raised instead.
@@ -104,7 +104,7 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
                 if any(message.retention == 0 for message in messages):
                     raise
                 unknown = unknown or error
-            backoff = backoff or _Backoff(patience)
+            backoff = backoff or _Backoff(timeout)
             if isinstance(error, OutcomeUnknown | ServerAway) and backoff.take():
                 continue
             if unknown is None or unknown is error:

@@ -67,11 +67,11 @@ def _speaks_tls(address: Address) -> bool:
         return True
 
 
-def is_silent(address: Address, patience: float) -> bool:
+def is_silent(address: Address, timeout: float) -> bool:
     """Return whether a PostgreSQL server fails to respond to a new connection in time. A refusal is a response."""
-    end = monotonic() + patience
+    end = monotonic() + timeout
     try:
-        with socket.create_connection(address, patience) as sock:
+        with socket.create_connection(address, timeout) as sock:
             sock.sendall(_TLS_REQUEST)
             sock.settimeout(max(0.001, end - monotonic()))
             sock.recv(1)

@@ -52,9 +52,9 @@ class CallTimeouts:
 
 
 class _Limited:
-    def __init__(self, store: Store, patience: CallTimeouts) -> None:
+    def __init__(self, store: Store, timeouts: CallTimeouts) -> None:
         self._store = store
-        self._timeouts = patience
+        self._timeouts = timeouts
         # Since Python 3.12, isinstance() with a protocol does not call __getattr__.
         for name in dir(store):
             if not name.startswith("_") and callable(getattr(type(store), name, None)):

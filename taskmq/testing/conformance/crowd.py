@@ -25,7 +25,7 @@ from taskmq.transport.base import Reserve, Settle, Settlement, Store
 
 T = TypeVar("T")
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 CLAIMERS = 50
 PROCESSES = 8
 
@@ -39,7 +39,7 @@ def at_once(count: int, job: Callable[[int], T]) -> list[T]:
     barrier = threading.Barrier(count)
 
     def run(number: int) -> T:
-        barrier.wait(PATIENCE)
+        barrier.wait(TIMEOUT)
         return job(number)
 
     with ThreadPoolExecutor(count) as pool:
@@ -55,7 +55,7 @@ def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
     def run(pipe: Connection, number: int) -> None:
         gc.freeze()  # do not finalize inherited objects: that may need a lock that a parent thread held at the fork
         store = kit.open()
-        barrier.wait(PATIENCE)
+        barrier.wait(TIMEOUT)
         job(store, pipe, number)
         store.close()
 
@@ -72,18 +72,18 @@ def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
     try:
         yield pipes
         for child in processes:
-            child.join(PATIENCE)
+            child.join(TIMEOUT)
     finally:
         for child in processes:
             child.kill()
-            child.join(PATIENCE)
+            child.join(TIMEOUT)
         for pipe in pipes:
             pipe.close()
 
 
 def answer(pipe: Connection) -> Any:
     """Return the next value that a child process sends. Fail if none arrives before the timeout."""
-    assert pipe.poll(PATIENCE), "a child process gave no answer"
+    assert pipe.poll(TIMEOUT), "a child process gave no answer"
     return pipe.recv()
 
 

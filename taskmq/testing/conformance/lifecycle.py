@@ -14,9 +14,9 @@ from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit, needs
 from taskmq.transport.base import Extend, Find, Maintain, Renewal, Settle, Settlement, Wait, WorkerInfo
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 """The timeout in seconds for events that should happen immediately."""
-SOON = PATIENCE / 2
+SOON = TIMEOUT / 2
 
 
 def _while_waiting(kit: Kit, change: Callable[[], object], again: bool = True) -> tuple[bool, float]:
@@ -29,24 +29,24 @@ def _while_waiting(kit: Kit, change: Callable[[], object], again: bool = True) -
 
     def wait() -> bool:
         entered.set()
-        return kit.store.wait(Wait(queues=["q"], timeout=PATIENCE))
+        return kit.store.wait(Wait(queues=["q"], timeout=TIMEOUT))
 
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(wait)
-        entered.wait(PATIENCE)
+        entered.wait(TIMEOUT)
         begun = time.monotonic()
         change()
-        while again and not answer.done() and time.monotonic() - begun < PATIENCE:
+        while again and not answer.done() and time.monotonic() - begun < TIMEOUT:
             change()
             threading.Event().wait(0.01)
-        return answer.result(2 * PATIENCE), time.monotonic() - begun
+        return answer.result(2 * TIMEOUT), time.monotonic() - begun
 
 
 def wait_returns_at_once_while_there_is_work(kit: Kit) -> None:
     """``wait`` returns immediately if a task can be claimed (base.py)."""
     kit.publish("A")
     begun = time.monotonic()
-    assert kit.store.wait(Wait(queues=["other", "q"], timeout=PATIENCE))
+    assert kit.store.wait(Wait(queues=["other", "q"], timeout=TIMEOUT))
     assert time.monotonic() - begun < SOON
 
 
@@ -127,7 +127,7 @@ def wake_leaves_no_trace(kit: Kit) -> None:
     """Calling ``wake`` with no waiter does not stop a later ``wait`` from finding work (base.py)."""
     kit.store.wake()
     kit.publish("A")
-    assert kit.store.wait(Wait(queues=["q"], timeout=PATIENCE))
+    assert kit.store.wait(Wait(queues=["q"], timeout=TIMEOUT))
 
 
 def close_ends_every_verb(kit: Kit) -> None:
@@ -156,7 +156,7 @@ def close_ends_a_wait(kit: Kit) -> None:
 
     def ask() -> bool:
         try:
-            return kit.store.wait(Wait(queues=["q"], timeout=PATIENCE))
+            return kit.store.wait(Wait(queues=["q"], timeout=TIMEOUT))
         except TransportError:
             return False
 
@@ -164,7 +164,7 @@ def close_ends_a_wait(kit: Kit) -> None:
         begun = time.monotonic()
         answer = pool.submit(ask)
         kit.store.close()
-        assert not answer.result(2 * PATIENCE)
+        assert not answer.result(2 * TIMEOUT)
     assert time.monotonic() - begun < SOON
 
 
@@ -232,7 +232,7 @@ def places_know_nothing_of_each_other(kit: Kit) -> None:
     assert other.purge(ids) == 0
     assert (other.find(Find()).tasks, other.stats(), other.workers()) == ([], [], [])
     assert (other.limits(), other.partitions("q")) == ([], [])
-    assert other.watch(kit.id("A"), PATIENCE)
+    assert other.watch(kit.id("A"), TIMEOUT)
     other.pause_queue("q", True)
     other.pause_partition("q", "!x", True)
     assert not other.skip_head("q", "!x")

@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 from taskmq.outcome import Ack
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.conformance.crowd import PATIENCE, answer, answers, children
+from taskmq.testing.conformance.crowd import TIMEOUT, answer, answers, children
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 
@@ -139,7 +139,7 @@ def processes_killed_while_publishing_tell_the_truth(kit: Kit) -> None:
         kit.store.publish(Publish(messages=[]))
         (child,) = multiprocessing.active_children()
         child.kill()
-        child.join(PATIENCE)
+        child.join(TIMEOUT)
         try:
             while pipe.poll(0):
                 told.append(pipe.recv())

@@ -12,9 +12,9 @@ from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit, needs
 from taskmq.transport.base import Store
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 """The timeout in seconds for events that should happen immediately."""
-SOON = PATIENCE / 2
+SOON = TIMEOUT / 2
 SHORT = 0.02
 
 
@@ -24,14 +24,14 @@ def _ended_by(kit: Kit, name: str, change: Callable[[], object], store: Store | 
 
     def watch() -> bool:
         entered.set()
-        return (store or kit.store).watch(kit.id(name), PATIENCE)
+        return (store or kit.store).watch(kit.id(name), TIMEOUT)
 
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(watch)
-        entered.wait(PATIENCE)
+        entered.wait(TIMEOUT)
         begun = time.monotonic()
         change()
-        assert answer.result(2 * PATIENCE), f"the end of {name} was not noticed"
+        assert answer.result(2 * TIMEOUT), f"the end of {name} was not noticed"
         assert time.monotonic() - begun < SOON
 
 
@@ -48,7 +48,7 @@ def watch_returns_at_once_for_what_has_ended(kit: Kit) -> None:
     kit.message("unknown")
     for name in ("done", "dead", "cancelled", "gone", "unknown"):
         begun = time.monotonic()
-        assert kit.store.watch(kit.id(name), PATIENCE)
+        assert kit.store.watch(kit.id(name), TIMEOUT)
         assert time.monotonic() - begun < SOON
 
 
@@ -134,11 +134,11 @@ def watch_lets_each_watcher_have_his_own_task(kit: Kit) -> None:
     kit.publish(*names)
     kit.claim(6)
     with ThreadPoolExecutor(12) as pool:
-        watches = {name: [pool.submit(kit.store.watch, kit.id(name), PATIENCE) for _ in range(2)] for name in names}
+        watches = {name: [pool.submit(kit.store.watch, kit.id(name), TIMEOUT) for _ in range(2)] for name in names}
         for name in reversed(names):
             assert not any(watch.done() for watch in watches[name])
             kit.ack(name)
-            assert all(watch.result(2 * PATIENCE) for watch in watches[name])
+            assert all(watch.result(2 * TIMEOUT) for watch in watches[name])
 
 
 @needs("shared")
@@ -156,7 +156,7 @@ def close_ends_a_watch(kit: Kit) -> None:
 
     def watch() -> bool:
         try:
-            return kit.store.watch(kit.id("A"), PATIENCE)
+            return kit.store.watch(kit.id("A"), TIMEOUT)
         except TransportError:
             return False
 
@@ -164,7 +164,7 @@ def close_ends_a_watch(kit: Kit) -> None:
         begun = time.monotonic()
         answer = pool.submit(watch)
         kit.store.close()
-        assert not answer.result(2 * PATIENCE)
+        assert not answer.result(2 * TIMEOUT)
     assert time.monotonic() - begun < SOON
 
 

@@ -17,7 +17,7 @@ from taskmq.message import Message
 from taskmq.outcome import Ack, Await
 from taskmq.policy.workflow import Edge, Stage, When, arrange
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.testing.conformance.crowd import PATIENCE, answer, children, claim_and_settle, crowd, each_once
+from taskmq.testing.conformance.crowd import TIMEOUT, answer, children, claim_and_settle, crowd, each_once
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
@@ -192,7 +192,7 @@ def step_outlives_workers_that_are_killed(kit: Kit) -> None:
             settle = Settle(items=[Settlement(delivery, Ack()) for delivery in held])
             held = store.settle_and_reserve(settle, wish)[1].deliveries
             pipe.send(None)
-        pipe.poll(PATIENCE)  # block until the process is killed
+        pipe.poll(TIMEOUT)  # block until the process is killed
 
     for rounds in (1, 2, 3):  # few rounds, so that part of the group is left
         with children(kit, 3, job) as pipes:

@@ -124,7 +124,7 @@ class BrokerConnection:
         self.version = ""
         self.release: tuple[int, ...] = ()
         """The broker's major and minor version."""
-        self.patience = REPLY_TIMEOUT
+        self.timeout = REPLY_TIMEOUT
         """Seconds to wait for a confirm or a reply."""
         self.node: pika.ConnectionParameters | None = None
         self._purpose = purpose
@@ -327,8 +327,8 @@ class BrokerConnection:
             except AMQPError:  # the connection is closing, so this work is obsolete
                 log.debug("the connection to RabbitMQ is closing", exc_info=True)
 
-    def connect(self, patience: float = 0.0) -> None:
-        """Wait for a connection: until every node has been tried once, then for ``patience`` more seconds.
+    def connect(self, timeout: float = 0.0) -> None:
+        """Wait for a connection: until every node has been tried once, then for ``timeout`` more seconds.
 
         Raises ConfigError if the broker rejects the login, TransportUnavailable when it cannot be reached.
         """
@@ -343,7 +343,7 @@ class BrokerConnection:
             self._turn.wait_for(lambda: self._tried or self._closing, REPLY_TIMEOUT * len(self.settings.nodes))
             if not self.is_up and self._login_rejected():
                 raise ConfigError(f"RabbitMQ at {self._where()} rejected the login: {self._reason()}")
-            self._turn.wait_for(lambda: self.is_up or self._closing, patience)
+            self._turn.wait_for(lambda: self.is_up or self._closing, timeout)
             if self._closing:
                 raise TransportError("this store is closed")
             if not self.is_up:
@@ -375,9 +375,9 @@ class BrokerConnection:
         """
         if not parcels:
             return set()
-        patience = self.patience
-        end = time.monotonic() + patience
-        self.connect(patience)
+        timeout = self.timeout
+        end = time.monotonic() + timeout
+        self.connect(timeout)
         while self._blocked:
             if time.monotonic() > end:
                 raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent")
@@ -386,7 +386,7 @@ class BrokerConnection:
         self.do(self._publish, ticket, parcels)
         if not ticket.done.wait(max(0.0, end - time.monotonic())):
             why = " (memory or disk alarm)" if self._blocked else ""
-            raise OutcomeUnknown(f"RabbitMQ did not confirm within {patience:g} s{why}")
+            raise OutcomeUnknown(f"RabbitMQ did not confirm within {timeout:g} s{why}")
         if ticket.error is not None:
             raise ticket.error
         if rejected is not None:
@@ -404,17 +404,17 @@ class BrokerConnection:
     def ask(
         self,
         work: Callable[[Channel], Steps[T]],
-        patience: float | None = None,
+        timeout: float | None = None,
         *,
         own_channel: bool = True,
         late: Callable[[T], object] = lambda value: None,
     ) -> T:
         """Run a generator on the I/O thread, by default on a new channel, and return its result.
 
-        If the result arrives after the timeout (``patience``), it is passed to ``late``.
+        If the result arrives after the timeout (``timeout``), it is passed to ``late``.
         """
-        patience = patience or self.patience
-        self.connect(patience)
+        timeout = timeout or self.timeout
+        self.connect(timeout)
         given_up = False
 
         def then(call: BrokerCall[T]) -> None:
@@ -423,9 +423,9 @@ class BrokerConnection:
 
         call = BrokerCall(work, own_channel=own_channel, then=then)
         self.do(self._begin_call, call)
-        if not call.done.wait(patience):
+        if not call.done.wait(timeout):
             given_up = True
-            raise OutcomeUnknown(f"RabbitMQ did not answer within {patience:g} s")
+            raise OutcomeUnknown(f"RabbitMQ did not answer within {timeout:g} s")
         if call.error is not None:
             raise call.error
         return call.value  # type: ignore[return-value]

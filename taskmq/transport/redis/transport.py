@@ -104,7 +104,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         super().__init__(runner, namespace, clock)
         self._wakeup = Wakeup(runner, self._prefix)
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
-        self._patience = min(RESTART_TIMEOUT, runner.settings.patience)
+        self._restart_timeout = min(RESTART_TIMEOUT, runner.settings.reply_timeout)
         self._last_set: tuple[Sequence[str], str] = (), ""
         self._tidied = 0
         self._claim_limit = sys.maxsize
@@ -116,7 +116,9 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
     def publish(self, params: Publish) -> list[Receipt]:
         """Store the messages, all or none."""
         messages = params.messages
-        return until_stored(partial(self._publishes.call, messages), messages, self._patience) if messages else []
+        return (
+            until_stored(partial(self._publishes.call, messages), messages, self._restart_timeout) if messages else []
+        )
 
     def _publish_together(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> None:
         """Combine concurrent ``publish`` calls into one script. If it is rejected, run each call separately."""

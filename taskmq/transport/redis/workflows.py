@@ -29,7 +29,7 @@ _EDGE = re.compile(r"([ofe])(\d+)")
 class RedisWorkflows(RedisInspect):
     """``Workflows`` for Redis."""
 
-    _patience: float
+    _restart_timeout: float
     """Seconds for which enqueueing retries while the server is unreachable."""
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
@@ -45,7 +45,7 @@ class RedisWorkflows(RedisInspect):
             answer = self._run(START, *args, *records.batch(params.messages), home="", again=True)
             return receipts(params.messages[: len(answer)] if len(answer) == 1 else params.messages, answer)
 
-        return until_stored(store, params.messages, self._patience)
+        return until_stored(store, params.messages, self._restart_timeout)
 
     def stages(self, workflow: str) -> list[Stage]:
         """Return the stages of a workflow."""

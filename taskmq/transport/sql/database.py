@@ -85,7 +85,7 @@ def _open_sqlite(url: str) -> Engine:
     settings = Settings(url)
     engine = create_engine(
         f"sqlite:///{settings.path}",
-        connect_args={"timeout": min(settings.patience, 10.0), "check_same_thread": False},
+        connect_args={"timeout": min(settings.lock_timeout, 10.0), "check_same_thread": False},
         poolclass=QueuePool,
         pool_size=8,
         max_overflow=8,

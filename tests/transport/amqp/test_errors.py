@@ -148,7 +148,7 @@ def test_unresponsive_broker_leaves_outcome_unknown(app: App, monkeypatch: pytes
     send.enqueue()
     store = app.store
     assert isinstance(store, AmqpTransport)
-    monkeypatch.setattr(store._sending, "patience", 0.3)
+    monkeypatch.setattr(store._sending, "timeout", 0.3)
     server = rabbitmq_server()
     server.freeze(True)
     try:
@@ -175,7 +175,7 @@ def test_broker_alarm_blocks_publishes_but_not_claims(app: App, monkeypatch: pyt
     server.alarm(what, True)
     try:
         assert "alarm" in [finding.check for finding in app.doctor()]
-        monkeypatch.setattr(link, "patience", 1.0)
+        monkeypatch.setattr(link, "timeout", 1.0)
         with pytest.raises(OutcomeUnknown, match="memory or disk alarm"):
             send.enqueue()
         with pytest.raises(TransportUnavailable, match="RabbitMQ accepts no publishes: memory or disk alarm"):

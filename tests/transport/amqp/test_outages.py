@@ -83,10 +83,10 @@ def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch:
         return lambda name: (lambda callback: None) if name.endswith("9") else get(name)
 
     monkeypatch.setattr("taskmq.transport.amqp.channels.getting", without_answer)
-    monkeypatch.setattr(store._working, "patience", 0.3)
+    monkeypatch.setattr(store._working, "timeout", 0.3)
     with pytest.raises(OutcomeUnknown, match=r"RabbitMQ did not answer within 0\.3 s"):
         kit.claim()
-    monkeypatch.setattr(store._working, "patience", 10.0)
+    monkeypatch.setattr(store._working, "timeout", 10.0)
     assert kit.soon(1) == ["A"]
 
 

@@ -16,8 +16,8 @@ class Connection:
         """Nothing to end."""
 
 
-def pool(size: int = 1, patience: float = 30.0) -> Pool[Connection]:
-    return Pool(Connection, lambda _: True, lambda *_: True, size, patience)
+def pool(size: int = 1, timeout: float = 30.0) -> Pool[Connection]:
+    return Pool(Connection, lambda _: True, lambda *_: True, size, timeout)
 
 
 def test_connections_are_granted_in_fifo_order() -> None:
@@ -46,7 +46,7 @@ def test_connections_are_granted_in_fifo_order() -> None:
 
 def test_busy_pool_times_out() -> None:
     """A busy pool is one clear error, and the turn is not lost."""
-    shared = pool(patience=0.01)
+    shared = pool(timeout=0.01)
     with shared.connection(), pytest.raises(TransportUnavailable, match="all 1 connections"), shared.connection():
         pass
     with shared.connection():

@@ -104,7 +104,9 @@ class Settings:
         if self.cluster:
             self._check_cluster(scheme, kwargs)
         self.connection_class = kwargs.pop("connection_class", redis.Connection)
-        self.patience: float = kwargs.get("socket_timeout", CLUSTER_REPLY_TIMEOUT if self.cluster else REPLY_TIMEOUT)
+        self.reply_timeout: float = kwargs.get(
+            "socket_timeout", CLUSTER_REPLY_TIMEOUT if self.cluster else REPLY_TIMEOUT
+        )
         self.kwargs: dict[str, Any] = {**_timeouts(self.cluster, bool(sentinels)), **kwargs, "protocol": 2}
         if scheme != "unix":
             self.kwargs = {"socket_keepalive": True, "socket_keepalive_options": keep_alive(), **self.kwargs}

@@ -72,7 +72,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.driver = settings.driver
         self.error = self.driver.error
         self._lookout = FailoverDetector(self._is_silent)
-        super().__init__(settings.where, namespace, settings.pool, settings.patience, settings.answer, clock)
+        super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
 
     def _connect(self) -> MysqlConnection:
         connection = connect(self.settings, self.settings.answer)

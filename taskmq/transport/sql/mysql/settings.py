@@ -43,13 +43,13 @@ class Settings:
             raise ConfigError(f"{shown!r} names no database: write mysql://user:password@host/database")
         try:
             self.pool = int(options.pop("pool", POOL))
-            self.patience = float(options.pop("timeout", POOL_TIMEOUT))
+            self.pool_timeout = float(options.pop("timeout", POOL_TIMEOUT))
             self.answer = float(options.pop("read_timeout", READ_TIMEOUT))
             wait = int(options.pop("connect_timeout", CONNECT_TIMEOUT))
         except ValueError:
             self.pool = wait = 0
-            self.patience = self.answer = 0.0
-        if not 1 <= self.pool <= 1000 or not 0 < self.patience < 1e6 or not 0 < self.answer < 1e6 or wait < 1:
+            self.pool_timeout = self.answer = 0.0
+        if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6 or wait < 1:
             raise ConfigError(f"{shown!r}: {OPTIONS}")
         verify = options.pop("ssl_verify_identity", "on")
         if verify not in ("on", "off"):

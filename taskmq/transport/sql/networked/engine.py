@@ -62,7 +62,7 @@ class ServerEngine(ABC, Generic[C]):
 
     * ``where``: the server's description, for messages.
     * ``size``: the number of write connections.
-    * ``patience``: seconds to wait for a connection.
+    * ``pool_timeout``: seconds to wait for a connection.
     * ``answer``: the read timeout in seconds (timeouts.py).
     * ``clock``: replaces the server's clock in tests.
     """
@@ -80,16 +80,16 @@ class ServerEngine(ABC, Generic[C]):
     """The base class of the driver's errors."""
 
     def __init__(
-        self, where: str, namespace: str, size: int, patience: float, answer: float, clock: Clock | None
+        self, where: str, namespace: str, size: int, pool_timeout: float, answer: float, clock: Clock | None
     ) -> None:
         self.namespace = namespace
         self._test_clock = clock
         self.clock: Clock = clock or ServerClock(self._read_server_clock)
         self._where = where
         self._size = size
-        self._patience = patience
+        self._pool_timeout = pool_timeout
         self._answer = answer
-        self.restart = min(patience, RESTART_TIMEOUT)
+        self.restart = min(pool_timeout, RESTART_TIMEOUT)
         self._closed = False
         self._claimable = self.dialect.text(claimable(self.dialect.counts))
         self._unfinished = self.dialect.text(UNFINISHED)
@@ -171,7 +171,8 @@ class ServerEngine(ABC, Generic[C]):
     def _open_pools(self) -> None:
         self._pid = os.getpid()
         self._writers, self._vital, self._readers = (
-            Pool(self._connect, self._usable, self._answers, size, self._patience) for size in (self._size, 1, READERS)
+            Pool(self._connect, self._usable, self._answers, size, self._pool_timeout)
+            for size in (self._size, 1, READERS)
         )
         self._bells = Waiters()
 
@@ -240,7 +241,7 @@ class ServerEngine(ABC, Generic[C]):
     def write(self, work: Callable[[Session], T], *, vital: bool = False, long: bool = False) -> T:
         self._check()
         pool = self._vital if vital else self._writers
-        end = time.monotonic() + self._patience
+        end = time.monotonic() + self._pool_timeout
         for attempt in range(MAX_ATTEMPTS):
             try:
                 return self._attempt(pool, work, long)

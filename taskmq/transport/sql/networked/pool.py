@@ -41,7 +41,7 @@ class Pool(Generic[C]):
     """A pool of at most ``size`` connections, which ``connect`` opens on demand.
 
     ``usable`` returns whether a connection may go back to the pool. ``answers`` returns whether a connection that was
-    idle for the given seconds is still alive. ``patience`` is the number of seconds to wait for a connection.
+    idle for the given seconds is still alive. ``timeout`` is the number of seconds to wait for a connection.
     """
 
     def __init__(
@@ -50,13 +50,13 @@ class Pool(Generic[C]):
         usable: Callable[[C], bool],
         answers: Callable[[C, float], bool],
         size: int,
-        patience: float,
+        timeout: float,
     ) -> None:
         self._connect = connect
         self._usable = usable
         self._answers = answers
         self._size = size
-        self._patience = patience
+        self._timeout = timeout
         self._idle: _Idle[C] = _Idle()
         self._closed = False
         self._start_anew()
@@ -107,14 +107,14 @@ class Pool(Generic[C]):
                 return
             turn.acquire()
             self._waiting.append(turn)
-        if turn.acquire(timeout=self._patience):
+        if turn.acquire(timeout=self._timeout):
             return
         with self._mutex:
             if turn not in self._waiting:  # the turn arrived just after the timeout
                 return
             self._waiting.remove(turn)
         raise TransportUnavailable(
-            f"all {self._size} connections of this process have been busy for {self._patience:g} s; "
+            f"all {self._size} connections of this process have been busy for {self._timeout:g} s; "
             "nothing was stored (raise ?pool= in the URL for more connections)"
         )
 

@@ -73,7 +73,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._lookout: FailoverDetector | None = None
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
-        super().__init__(settings.where, namespace, settings.pool, settings.patience, settings.answer, clock)
+        super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
         self._open_ears()
 
     # ── the driver ──

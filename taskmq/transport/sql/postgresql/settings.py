@@ -82,11 +82,11 @@ class Settings:
         self.several = "," in hosts or "," in dict(rest).get("host", "")
         try:
             self.pool = int(own.get("pool", POOL))
-            self.patience = float(own.get("timeout", POOL_TIMEOUT))
+            self.pool_timeout = float(own.get("timeout", POOL_TIMEOUT))
             self.answer = float(own.get("read_timeout", FAILOVER_READ_TIMEOUT if self.several else READ_TIMEOUT))
         except ValueError:
-            self.pool, self.patience, self.answer = 0, 0.0, 0.0
-        if not 1 <= self.pool <= 1000 or not 0 < self.patience < 1e6 or not 0 < self.answer < 1e6:
+            self.pool, self.pool_timeout, self.answer = 0, 0.0, 0.0
+        if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.answer < 1e6:
             raise ConfigError(f"{shown!r}: {OPTIONS}")
         try:
             self.parameters = {

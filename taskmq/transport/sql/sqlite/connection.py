@@ -66,10 +66,10 @@ class Settings:
         if self.synchronous not in _SYNCHRONOUS:
             raise ConfigError(f"synchronous={self.synchronous!r} is not one of {', '.join(_SYNCHRONOUS)}")
         try:
-            self.patience = float(options.pop("timeout", LOCK_TIMEOUT))
+            self.lock_timeout = float(options.pop("timeout", LOCK_TIMEOUT))
         except ValueError:
-            self.patience = -1.0
-        if not 0 <= self.patience < 1e6:
+            self.lock_timeout = -1.0
+        if not 0 <= self.lock_timeout < 1e6:
             raise ConfigError(f"{without_secrets(url)!r}: timeout is a number of seconds, 0 or more")
         if options:
             raise ConfigError(f"{without_secrets(url)!r}: unknown option {min(options)!r}; known: synchronous, timeout")
@@ -107,7 +107,7 @@ class SqliteEngine:
         path = self.settings.path
         with explained(path), self._gate:
             self._connection = connect(self.settings)
-            self._turnstile = Turnstile(path, self.settings.patience)
+            self._turnstile = Turnstile(path, self.settings.lock_timeout)
             prepare_schema(self._connection, self._turnstile, path)
             self._files = FileIdentity(path, self._connection)
         self._wakeup = Wakeup()

@@ -65,7 +65,7 @@ def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
     settings = Settings(url)
 
     def begin(connection: sqlite3.Connection) -> None:
-        with closing(Turnstile(settings.path, settings.patience)) as turnstile:
+        with closing(Turnstile(settings.path, settings.lock_timeout)) as turnstile:
             turnstile.begin(connection)
 
     @contextmanager

@@ -92,10 +92,10 @@ class Writer:
 class _Wait:
     """One wait for the write lock, which raises TransportUnavailable when it times out."""
 
-    def __init__(self, database: str, patience: float) -> None:
+    def __init__(self, database: str, timeout: float) -> None:
         self._database = database
-        self._patience = patience
-        self._end = time.monotonic() + patience
+        self._timeout = timeout
+        self._end = time.monotonic() + timeout
         self._look = time.monotonic() + HOLDER_CHECK_INTERVAL
         self._stopped = 0
 
@@ -113,15 +113,15 @@ class _Wait:
         time.sleep(random.uniform(*RETRY_DELAY_RANGE))
 
     def _give_up(self, found: Holder | None) -> None:
-        detail = found or f"another program has had it for {self._patience:g} s. Is one stopped or hanging?"
+        detail = found or f"another program has had it for {self._timeout:g} s. Is one stopped or hanging?"
         raise TransportUnavailable(f"{self._database} is locked: {detail} Nothing was stored, try again")
 
 
 class Turnstile:
-    """Gives the processes that write to a database fair turns. ``patience`` is the timeout in seconds."""
+    """Gives the processes that write to a database fair turns. ``timeout`` is the timeout in seconds."""
 
-    def __init__(self, database: str, patience: float) -> None:
-        self._patience = patience
+    def __init__(self, database: str, timeout: float) -> None:
+        self._timeout = timeout
         self._database = database
         self._file: int | None = None
         if fcntl is not None:
@@ -138,11 +138,11 @@ class Turnstile:
         """
         wait = None
         while not self._entered():
-            wait = wait or _Wait(self._database, self._patience)
+            wait = wait or _Wait(self._database, self._timeout)
             wait.pause()
         try:
             while not _begun(connection):
-                wait = wait or _Wait(self._database, self._patience)
+                wait = wait or _Wait(self._database, self._timeout)
                 wait.pause()
         finally:
             self._leave()
