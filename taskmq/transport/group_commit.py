@@ -29,13 +29,13 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Call(Generic[T, R]):
+class GroupCall(Generic[T, R]):
     """One caller's request and its result. The leader calls ``answer`` or sets ``error``."""
 
-    __slots__ = ("done", "error", "long", "result", "settled", "wake", "wish")
+    __slots__ = ("done", "error", "long", "request", "result", "settled", "wake")
 
-    def __init__(self, wish: T, long: bool = False) -> None:
-        self.wish = wish
+    def __init__(self, request: T, long: bool = False) -> None:
+        self.request = request
         self.long = long
         self.wake: threading.Lock | None = None
         """The lock that the caller blocks on, if it has to wait."""
@@ -57,7 +57,7 @@ class Group(Generic[T, R]):
     is raised only in the leader.
     """
 
-    def __init__(self, together: Callable[[Sequence[Call[T, R]]], None], limit: int = 64) -> None:
+    def __init__(self, together: Callable[[Sequence[GroupCall[T, R]]], None], limit: int = 64) -> None:
         self._together = together
         self._limit = limit
         renew_in_forks(self, Group._forget_callers)
@@ -65,12 +65,12 @@ class Group(Generic[T, R]):
     def _forget_callers(self) -> None:
         """Reset the state. After a fork, the parent's calling threads no longer exist."""
         self._mutex = threading.Lock()
-        self._waiting: list[Call[T, R]] = []
-        self._leader: Call[T, R] | None = None
+        self._waiting: list[GroupCall[T, R]] = []
+        self._leader: GroupCall[T, R] | None = None
 
-    def call(self, wish: T, long: bool = False) -> R:
+    def call(self, request: T, long: bool = False) -> R:
         """Run the request, alone or in a group, and return its result or raise its error."""
-        call: Call[T, R] = Call(wish, long)
+        call: GroupCall[T, R] = GroupCall(request, long)
         try:
             with self._mutex:
                 if self._leader is None:
@@ -100,8 +100,8 @@ class Group(Generic[T, R]):
         """Return the number of callers that are waiting for the current group to finish."""
         return len(self._waiting)
 
-    def _lead(self, me: Call[T, R]) -> None:
-        group: list[Call[T, R]] = []
+    def _lead(self, me: GroupCall[T, R]) -> None:
+        group: list[GroupCall[T, R]] = []
         try:
             with self._mutex:
                 group = self._waiting
@@ -122,7 +122,7 @@ class Group(Generic[T, R]):
         finally:
             self._hand_over(me, group)
 
-    def _hand_over(self, me: Call[T, R], group: Sequence[Call[T, R]]) -> None:
+    def _hand_over(self, me: GroupCall[T, R], group: Sequence[GroupCall[T, R]]) -> None:
         """Pass leadership on and wake the group. If interrupted, start over and re-raise afterwards."""
         interrupt: BaseException | None = None
         while True:
@@ -140,12 +140,12 @@ class Group(Generic[T, R]):
         if interrupt is not None:
             raise interrupt
 
-    def _next(self, last: Call[T, R]) -> Call[T, R]:
+    def _next(self, last: GroupCall[T, R]) -> GroupCall[T, R]:
         """Return the waiting call that leads after ``last``."""
         short = (call for call in self._waiting if last.long and not call.long)
         return next(short, self._waiting[0])
 
-    def _leave(self, call: Call[T, R]) -> None:
+    def _leave(self, call: GroupCall[T, R]) -> None:
         """Remove a call that ran alone or was interrupted, and pass leadership on if it was the leader.
 
         It is safe to call this again after an interrupt, because waking a leader twice has no effect.
@@ -166,12 +166,12 @@ def _held_lock() -> threading.Lock:
     return lock
 
 
-def _wake(call: Call[T, R]) -> None:
+def _wake(call: GroupCall[T, R]) -> None:
     if call.wake is None:  # it never waited
         return
     with suppress(RuntimeError):  # already woken
         call.wake.release()
 
 
-def _is_pending(call: Call[T, R]) -> bool:
+def _is_pending(call: GroupCall[T, R]) -> bool:
     return not call.settled and call.error is None

@@ -235,7 +235,7 @@ class Serving(Protocol):
         """Cancel waiting and reserved tasks and ask running ones to stop. Return each state, or None if unknown."""
         ...
 
-    def revive(self, wish: Revival) -> TaskInfo | None:
+    def revive(self, revival: Revival) -> TaskInfo | None:
         """Requeue a finished task with a new retry budget. Do nothing and return None if its state forbids that."""
         ...
 

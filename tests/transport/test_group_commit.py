@@ -13,7 +13,7 @@ from itertools import count
 import pytest
 
 from taskmq.errors import TaskMQError
-from taskmq.transport.group_commit import Call, Group
+from taskmq.transport.group_commit import Group, GroupCall
 
 WAIT = 10
 
@@ -32,15 +32,15 @@ class Desk:
         self.groups: list[list[str]] = []
         self.group: Group[str, str] = Group(self.together)
 
-    def together(self, calls: Sequence[Call[str, str]]) -> None:
+    def together(self, calls: Sequence[GroupCall[str, str]]) -> None:
         self.inside.set()
         assert self.gate.wait(WAIT)
         if self.interrupt:
             self.interrupt = False
             raise Interrupted
-        self.groups.append([call.wish for call in calls])
+        self.groups.append([call.request for call in calls])
         for call in calls:
-            call.answer(call.wish)
+            call.answer(call.request)
 
     def start(self, wish: str, answers: dict[str, object]) -> threading.Thread:
         """A caller; a wish in capitals is a long one."""
@@ -99,9 +99,9 @@ def test_members_of_an_interrupted_group_are_called_again() -> None:
 
     original, interrupted = desk.together, []
 
-    def once(calls: Sequence[Call[str, str]]) -> None:
+    def once(calls: Sequence[GroupCall[str, str]]) -> None:
         if len(calls) == 3 and not interrupted:
-            interrupted.append(calls[0].wish)
+            interrupted.append(calls[0].request)
             raise Interrupted
         original(calls)
 
@@ -146,7 +146,7 @@ def test_interrupted_single_caller_releases_leadership(at: int, fails: bool) -> 
     """Whether its call succeeds or fails, it does not keep the lead."""
     entered = count()
 
-    def together(calls: Sequence[Call[str, str]]) -> None:
+    def together(calls: Sequence[GroupCall[str, str]]) -> None:
         if fails:
             raise TaskMQError("refused")
         calls[0].answer("done")

@@ -282,13 +282,13 @@ class Claims:
         """Add a request to the next batch, with the identical requests that are waiting when the batch starts."""
         together, started = [request], time.monotonic()
 
-        def wishes() -> list[Reserve]:
+        def requests() -> list[Reserve]:
             together.extend(self.pool.company(request))
             return [self._reserve_params(self._claims[each]) for each in together]
 
         first = self._claims[request]
         exchange = self.exchange(first.application, first.environment)
-        exchange.claim(wishes, lambda answer: self._ended(together, started, answer))
+        exchange.claim(requests, lambda answer: self._ended(together, started, answer))
 
     def _ended(self, together: list[int], started: float, answer: list[Found] | Exception) -> None:
         """Pass a finished query's result for each of its claims to the pool."""

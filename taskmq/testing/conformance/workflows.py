@@ -45,7 +45,7 @@ class _Flow:
         self.id = new_workflow()
         numbers = {name: number for number, name in enumerate(graph, 1)}
         edges: list[tuple[Edge, ...]] = [
-            tuple(sorted((when, numbers[parent]) for when, parent in wishes)) for wishes in graph.values()
+            tuple(sorted((when, numbers[parent]) for when, parent in parents)) for parents in graph.values()
         ]
         self.messages: list[Message] = []
         for name, number in numbers.items():
@@ -186,11 +186,11 @@ def step_outlives_workers_that_are_killed(kit: Kit) -> None:
     _Flow(kit, graph, gated=None, **options).start()
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        wish = Reserve(queues=["q"], limit=2, worker=f"w{number}")
-        held = store.reserve(wish).deliveries
+        request = Reserve(queues=["q"], limit=2, worker=f"w{number}")
+        held = store.reserve(request).deliveries
         for _ in range(4):
             settle = Settle(items=[Settlement(delivery, Ack()) for delivery in held])
-            held = store.settle_and_reserve(settle, wish)[1].deliveries
+            held = store.settle_and_reserve(settle, request)[1].deliveries
             pipe.send(None)
         pipe.poll(TIMEOUT)  # block until the process is killed
 
@@ -216,8 +216,8 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
         edges = random_edges(rng, most=8)
         steps = names(f"{program}s", len(edges))
         graph: Graph = {
-            name: [(when, steps[parent - 1]) for when, parent in wishes]
-            for name, wishes in zip(steps, edges, strict=True)
+            name: [(when, steps[parent - 1]) for when, parent in parents]
+            for name, parents in zip(steps, edges, strict=True)
         }
         queues = {name: {"queue": rng.choice(["q", "p"])} for name in steps}
         flow, model = _Flow(kit, graph, gated=None, **queues).start(), GraphModel(edges)

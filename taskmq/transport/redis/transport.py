@@ -55,7 +55,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.group_commit import Call, Group
+from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
 from taskmq.transport.redis import records
@@ -120,33 +120,33 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             until_stored(partial(self._publishes.call, messages), messages, self._restart_timeout) if messages else []
         )
 
-    def _publish_together(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> None:
+    def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
         """Combine concurrent ``publish`` calls into one script. If it is rejected, run each call separately."""
         if self._publish_alone(calls[0]) if len(calls) == 1 else self._publish_as_one(calls):
             return
-        scripts = [self._call(PUBLISH, *records.batch(call.wish), home="") for call in calls]
+        scripts = [self._call(PUBLISH, *records.batch(call.request), home="") for call in calls]
         for call, answer in zip(calls, self._replies(scripts), strict=True):
             try:
-                call.answer(receipts(call.wish, answer))
+                call.answer(receipts(call.request, answer))
             except TaskMQError as error:
                 call.error = error
 
-    def _publish_alone(self, call: Call[Sequence[Message], list[Receipt]]) -> bool:
+    def _publish_alone(self, call: GroupCall[Sequence[Message], list[Receipt]]) -> bool:
         """Store one plain message with a prepacked command. Return False if the general path must be used."""
-        runner, message = self._runner, call.wish[0]
-        if len(call.wish) != 1 or not isinstance(runner, OnServer):
+        runner, message = self._runner, call.request[0]
+        if len(call.request) != 1 or not isinstance(runner, OnServer):
             return False
         now = 0 if self._clock is None else self._clock.now()
         command = records.packed(message, PUBLISH.function, self._prefix, now)
         answer = None if command is None else runner.packed(command)
         if type(answer) is not list:
             return False
-        call.answer(receipts(call.wish, answer) if answer else [Receipt(message.id, False)])
+        call.answer(receipts(call.request, answer) if answer else [Receipt(message.id, False)])
         return True
 
-    def _publish_as_one(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> bool:
+    def _publish_as_one(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> bool:
         """Store the messages of several calls with one script. Return False if they are too large or rejected."""
-        together = [message for call in calls for message in call.wish]
+        together = [message for call in calls for message in call.request]
         if not batching.fits(self, together):
             return False
         answer = self._run(PUBLISH, *records.batch(together), home="")
@@ -154,8 +154,8 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
             return False
         found = receipts(together, answer)
         for call in calls:
-            call.answer(found[: len(call.wish)])
-            found = found[len(call.wish) :]
+            call.answer(found[: len(call.request)])
+            found = found[len(call.request) :]
         return True
 
     def reserve(self, params: Reserve) -> Reserved:

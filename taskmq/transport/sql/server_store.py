@@ -143,10 +143,10 @@ class SqlServing(SqlInspect):
         ended = {info.id: info.state for info in self.get([i for i in task_ids if i not in states]) if info}
         return [states.get(task_id) or ended.get(task_id) for task_id in task_ids]
 
-    def revive(self, wish: Revival) -> TaskInfo | None:
-        done = self._engine.write(lambda s: _revive(s, wish))
+    def revive(self, revival: Revival) -> TaskInfo | None:
+        done = self._engine.write(lambda s: _revive(s, revival))
         self._engine.signal()
-        return self.get([wish.task_id])[0] if done else None
+        return self.get([revival.task_id])[0] if done else None
 
     def search(self, params: Search) -> Found:
         return self.find(params)

@@ -34,7 +34,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.group_commit import Call, Group
+from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
 from taskmq.transport.reconnect import until_stored
 from taskmq.transport.sql.constants import RATED
@@ -88,19 +88,19 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         self._engine.signal({message.queue for message in messages})
         return receipts
 
-    def _publish_together(self, calls: Sequence[Call[Sequence[Message], list[Receipt]]]) -> None:
+    def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
         """Combine several ``publish`` calls into one. If the store rejects it, run each call separately."""
         if len(calls) == 1:
-            calls[0].answer(self._publish(calls[0].wish))
+            calls[0].answer(self._publish(calls[0].request))
             return
         try:
-            receipts = iter(self._publish([message for call in calls for message in call.wish]))
+            receipts = iter(self._publish([message for call in calls for message in call.request]))
             for call in calls:
-                call.answer([next(receipts) for _ in call.wish])
+                call.answer([next(receipts) for _ in call.request])
         except (IdempotencyConflict, QueueFull):
             for call in calls:
                 try:
-                    call.answer(self._publish(call.wish))
+                    call.answer(self._publish(call.request))
                 except TaskMQError as error:
                     call.error = error
 

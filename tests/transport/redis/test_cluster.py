@@ -27,7 +27,7 @@ from taskmq.queue import Partition
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Settlement, Store, Wait
-from taskmq.transport.group_commit import Call
+from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.redis.client.cluster import Cluster, Step, slot_of
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.client.settings import Settings
@@ -592,10 +592,10 @@ def test_a_dead_master_stops_only_its_own_queues(
         store.publish(Publish(messages=[lonely]))  # on a connection that it broke, so nobody knows
     with pytest.raises(OutcomeUnknown, match=f"what this batch had for '{well}' was stored"):
         store.publish(Publish(messages=[second, first]))
-    calls = [Call([message(queue)]) for queue in (ill, well)]
+    calls = [GroupCall([message(queue)]) for queue in (ill, well)]
     store._publish_together(calls)  # of two threads that came together
     assert isinstance(calls[0].error, TransportUnavailable)
-    assert calls[1].result[0].id == calls[1].wish[0].id
+    assert calls[1].result[0].id == calls[1].request[0].id
     claimed = claim(store, 30, *QUEUES)
     assert {delivery.queue for delivery in claimed} == set(QUEUES) - set(_on(cluster, broken.port))
     assert first.id in {delivery.id for delivery in claimed}

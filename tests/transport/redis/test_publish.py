@@ -14,7 +14,7 @@ from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.group_commit import Call
+from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client import local_lua
 from taskmq.transport.redis.client.pipeline import packed_ahead
@@ -36,9 +36,9 @@ def message(queue: str = "q", key: str | None = None, body: bytes = b"{}") -> Me
 
 def test_concurrent_publishes_are_stored_in_order(store: RedisTransport) -> None:
     """Each caller gets the receipts of its own messages, and tasks run in the order of the callers."""
-    calls = [Call([message(), message()]), Call([message()]), Call([message(key="k"), message()])]
+    calls = [GroupCall([message(), message()]), GroupCall([message()]), GroupCall([message(key="k"), message()])]
     store._publish_together(calls)
-    wanted = [m.id for call in calls for m in call.wish]
+    wanted = [m.id for call in calls for m in call.request]
     assert [receipt.id for call in calls for receipt in call.result] == wanted
     claimed = store.reserve(Reserve(queues=["q"], limit=9, worker="w")).deliveries
     assert [delivery.id for delivery in claimed] == wanted
@@ -48,17 +48,17 @@ def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None
     """A conflict and a full queue are raised to who caused them; what came together with them is stored."""
     store.configure_queues({"small": QueueConfig(max_queued=1)})
     calls = [
-        Call([message(key="k", body=b"{}")]),
-        Call([message(key="k", body=b'{"args":[1]}'), message()]),
-        Call([message(key="k", body=b"{}")]),
-        Call([message("small"), message("small")]),
-        Call([message()]),
+        GroupCall([message(key="k", body=b"{}")]),
+        GroupCall([message(key="k", body=b'{"args":[1]}'), message()]),
+        GroupCall([message(key="k", body=b"{}")]),
+        GroupCall([message("small"), message("small")]),
+        GroupCall([message()]),
     ]
     store._publish_together(calls)
     assert [type(call.error) for call in calls] == [type(None), IdempotencyConflict, type(None), QueueFull, type(None)]
-    assert [(r.id, r.duplicate) for r in calls[2].result] == [(calls[0].wish[0].id, True)]
+    assert [(r.id, r.duplicate) for r in calls[2].result] == [(calls[0].request[0].id, True)]
     claimed = store.reserve(Reserve(queues=["q", "small"], limit=9, worker="w")).deliveries
-    assert [delivery.id for delivery in claimed] == [calls[0].wish[0].id, calls[4].wish[0].id]
+    assert [delivery.id for delivery in claimed] == [calls[0].request[0].id, calls[4].request[0].id]
 
 
 @pytest.mark.parametrize(

@@ -179,16 +179,16 @@ class Cluster:
         """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
         return list(all_or_error(self.each(calls, again=again)))
 
-    def each(self, wishes: Sequence[Request], *, again: bool = False, hasty: int = 0) -> list[Any]:
+    def each(self, requests: Sequence[Request], *, again: bool = False, hasty: int = 0) -> list[Any]:
         """Run scripts and bundles. A failure is returned in place of its reply, because the others have run.
 
         The last ``hasty`` requests are not retried with backoff if other requests have a reply.
         """
         steps = [
-            Step(slot_of(wish.keys), call=wish, trace=trace_of(self.settings, wish))
-            if isinstance(wish, Call)
-            else Step(wish.slot, bundle=wish)
-            for wish in wishes
+            Step(slot_of(request.keys), call=request, trace=trace_of(self.settings, request))
+            if isinstance(request, Call)
+            else Step(request.slot, bundle=request)
+            for request in requests
         ]
         return self._run(steps, again, steps[len(steps) - hasty :])
 

@@ -41,7 +41,7 @@ class Peek(NamedTuple):
     """The request that peeks at one queue. ``lines`` is the number of ready lists read, or 0 if it is a script."""
 
     queue: str
-    wish: Request
+    request: Request
     lines: int
 
 

@@ -68,7 +68,7 @@ from taskmq.transport.base import (
     Settle,
     Wait,
 )
-from taskmq.transport.group_commit import Call as Wish
+from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.cluster import Cluster, all_or_error
 from taskmq.transport.redis.client.cluster import Request as Asked
@@ -261,10 +261,10 @@ class RedisClusterTransport(ClusterWorkflows):
 
     # ── the hot path ──
 
-    def _publish_together(self, calls: Sequence[Wish[Sequence[Message], list[Receipt]]]) -> None:
-        parts = [(call, queue, part) for call in calls for queue, part in _by_queue(call.wish).items()]
+    def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
+        parts = [(call, queue, part) for call in calls for queue, part in _by_queue(call.request).items()]
         scripts = [
-            self._call(PUBLISH, *records.batch([call.wish[i] for i in part]), home=self._home(queue))
+            self._call(PUBLISH, *records.batch([call.request[i] for i in part]), home=self._home(queue))
             for call, queue, part in parts
         ]
         answers = iter(zip(parts, self._each(scripts, again=True), strict=True))
@@ -272,10 +272,10 @@ class RedisClusterTransport(ClusterWorkflows):
             found: dict[int, Receipt] = {}
             stored: list[str] = []
             errors: list[Exception] = []
-            for (_, queue, part), answer in (next(answers) for _ in _by_queue(call.wish)):
+            for (_, queue, part), answer in (next(answers) for _ in _by_queue(call.request)):
                 try:
                     all_or_error([answer])
-                    mine = receipts([call.wish[i] for i in part], answer)
+                    mine = receipts([call.request[i] for i in part], answer)
                 except TaskMQError as refusal:
                     errors.append(refusal)
                     continue
@@ -285,7 +285,7 @@ class RedisClusterTransport(ClusterWorkflows):
             if errors:
                 call.error = _partial_batch_error(errors, stored)
             else:
-                call.answer([found[i] for i in range(len(call.wish))])
+                call.answer([found[i] for i in range(len(call.request))])
 
     def publish(self, params: Publish) -> list[Receipt]:
         """Store the messages, atomically for each queue."""
@@ -562,7 +562,7 @@ def _spread(parts: Mapping[str, Sequence[int]], replies: Iterable[Iterable[T]]) 
 
 
 def _requests(looks: Sequence[Peek]) -> list[Asked]:
-    return [look.wish for look in looks]
+    return [look.request for look in looks]
 
 
 def _is_answer(reply: Any) -> bool:

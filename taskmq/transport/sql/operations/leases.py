@@ -9,7 +9,7 @@ import msgspec
 from taskmq.policy import transitions
 from taskmq.policy.lease import consumes_attempt
 from taskmq.transport.base import Maintained, Renewed
-from taskmq.transport.base import Renewal as RenewalWish
+from taskmq.transport.base import Renewal as RenewalRequest
 from taskmq.transport.sql.constants import (
     COUNT_READY,
     COUNT_RETRYING,
@@ -27,7 +27,7 @@ from taskmq.transport.sql.rows import PartitionRow, Renewal, TaskRow
 from taskmq.transport.sql.session import Session
 
 
-def extend(session: Session, items: Sequence[RenewalWish]) -> list[Renewed]:
+def extend(session: Session, items: Sequence[RenewalRequest]) -> list[Renewed]:
     """Renew leases and mark started tasks.
 
     This locks the task rows but not their queues, so that a frozen process holding a queue lock cannot make other

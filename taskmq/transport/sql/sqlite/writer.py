@@ -25,7 +25,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from taskmq.errors import TransportError, TransportUnavailable
-from taskmq.transport.group_commit import Call, Group
+from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.sql.sqlite.errors import map_errors
 from taskmq.transport.sql.sqlite.forks import ForkGate
 from taskmq.transport.sql.sqlite.lock_owner import Holder, holder
@@ -57,13 +57,13 @@ class Writer:
         """Run ``work`` in a transaction, and return its result after the commit or raise its exception."""
         return self.group.call(work, long)  # type: ignore[no-any-return]
 
-    def _commit(self, group: Sequence[Call[Work, Any]]) -> None:
+    def _commit(self, group: Sequence[GroupCall[Work, Any]]) -> None:
         """Run all calls of the group in one transaction."""
         with map_errors(), self._gate:
             try:
                 self._turnstile.begin(self._connection)
                 alone = len(group) == 1
-                results = [group[0].wish()] if alone else [self._in_savepoint(call) for call in group]
+                results = [group[0].request()] if alone else [self._in_savepoint(call) for call in group]
                 self._connection.execute("COMMIT")
             except BaseException:
                 if self._connection.in_transaction:
@@ -72,14 +72,14 @@ class Writer:
         for call, result in zip(group, results, strict=True):
             call.answer(result)
 
-    def _in_savepoint(self, call: Call[Work, Any]) -> Any:
+    def _in_savepoint(self, call: GroupCall[Work, Any]) -> Any:
         """Run a call in a savepoint and return its result. An error is recorded for that call only."""
         run = self._connection.execute
         run("SAVEPOINT caller")
         result = None
         try:
             with map_errors():
-                result = call.wish()
+                result = call.request()
         except Exception as error:
             call.error = error
             if not self._connection.in_transaction:
