@@ -338,35 +338,35 @@ def choose(
     prefetch: PrefetchFollowers | None = None,
     *,
     runs: bool = True,
-    rival: UnopenedQueue | None = None,
+    unopened: UnopenedQueue | None = None,
 ) -> list[Pick]:
     """Return the next ``n`` tasks in order, and update the queues and flows to the state that must be stored.
 
     Followers are taken only if ``runs`` is true. Before that, ``prefetch(flows, k)`` may read k more keys of each flow
-    in one round trip. ``rival`` is the best unopened queue of the claim, which stops when that queue's turn comes.
+    in one round trip. ``unopened`` is the best unopened queue of the claim, which stops when that queue's turn comes.
     """
     if n < 1:
         return []
-    if len(queues) == 1 and queues[0].is_line() and rival is None:
+    if len(queues) == 1 and queues[0].is_line() and unopened is None:
         return queues[0].take_line(n)
     picks: list[Pick] = []
     with suppress(_StopClaim):
-        claimed = _take_heads(picks, queues, n, rival)
-        if runs and rival is None:
+        claimed = _take_heads(picks, queues, n, unopened)
+        if runs and unopened is None:
             _take_followers(picks, claimed, n, prefetch)
     return picks
 
 
 def _take_heads(
-    picks: list[Pick], queues: Sequence[Queue], n: int, rival: UnopenedQueue | None
+    picks: list[Pick], queues: Sequence[Queue], n: int, unopened: UnopenedQueue | None
 ) -> list[tuple[Queue, Flow]]:
     """Pick tasks in turn until there are n or none is eligible. Return the ordered partitions that were claimed."""
     claimed: list[tuple[Queue, Flow]] = []
     gated = any(queue.gate is not None for queue in queues)
     candidates = [queue for queue in queues if queue.room != 0 and queue.best() is not None]
     while candidates:
-        alone = len(candidates) == 1 and rival is None
-        queue = candidates[0] if alone else _next_queue(candidates, rival)
+        alone = len(candidates) == 1 and unopened is None
+        queue = candidates[0] if alone else _next_queue(candidates, unopened)
         flow, key = queue.take()
         if alone:
             queue.served += 1
@@ -382,19 +382,19 @@ def _take_heads(
     return claimed
 
 
-def _next_queue(candidates: Sequence[Queue], rival: UnopenedQueue | None) -> Queue:
+def _next_queue(candidates: Sequence[Queue], unopened: UnopenedQueue | None) -> Queue:
     """Return the queue whose turn it is, and add the turn to its ``served``."""
     bands = [queue.band() for queue in candidates]
     band = max(bands)
-    if rival is not None and rival.band < band:
-        rival = None
+    if unopened is not None and unopened.band < band:
+        unopened = None
     own = [
         (queue.served / queue.weight, queue) for queue, level in zip(candidates, bands, strict=True) if level == band
     ]
     top = max(f for f, _ in own)
-    floor = (top if rival is None else max(top, rival.top)) - CATCH_UP
+    floor = (top if unopened is None else max(top, unopened.top)) - CATCH_UP
     f, queue = min(own, key=lambda one: (max(one[0], floor), one[1].name))
-    if rival is not None and (rival.band > band or rival.key(floor) < (max(f, floor), queue.name)):
+    if unopened is not None and (unopened.band > band or unopened.key(floor) < (max(f, floor), queue.name)):
         raise _StopClaim
     queue.served = queue.served + 1 if f >= floor else floor * queue.weight + 1
     return queue

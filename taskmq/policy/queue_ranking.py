@@ -2,7 +2,7 @@
 
 Opening a queue costs a lock and several reads, and a claim for ten tasks uses at most ten queues. For a queue without a
 limit or rate, the claim rule (claim.py) needs only its head's priority and its service. The queues that rank first by
-those values are opened. The best unopened queue, the ``rival``, represents the rest: when its turn comes, the claim
+those values are opened. The best unopened queue, the ``unopened``, represents the rest: when its turn comes, the claim
 ends, and the next claim opens it.
 
 Opening the first n queues is almost always enough, because a pick increases only the key of its own queue. The catch-up

@@ -57,7 +57,7 @@ class Stores:
                 if store is None:
                     heeded = self.on_open(environment_id)
                     self._first = self._first or self._connected(environment_id)
-                    store = self._first.beside(environment_id)
+                    store = self._first.for_namespace(environment_id)
                     store.heed(heeded)
                     self._open[environment_id] = store
         return store

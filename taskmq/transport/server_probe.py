@@ -82,7 +82,7 @@ def is_silent(address: Address, timeout: float) -> bool:
     return False
 
 
-def refuse_strangers(shown: str, kind: str, addresses: Sequence[Address]) -> bool:
+def reject_wrong_server(shown: str, kind: str, addresses: Sequence[Address]) -> bool:
     """Raise ConfigError if an address has another type of server. Return whether the expected type responded."""
     found = ""
     for address in addresses:
@@ -109,7 +109,7 @@ class ServerProbe:
         try:
             connection = connect()
         except ServerAway:
-            self.known = self.known or refuse_strangers(*self._about)
+            self.known = self.known or reject_wrong_server(*self._about)
             raise
         self.known = True
         return connection
@@ -124,5 +124,5 @@ __all__ = [
     "ServerProbe",
     "identify_server",
     "is_silent",
-    "refuse_strangers",
+    "reject_wrong_server",
 ]

@@ -199,7 +199,7 @@ class QuotaReached(QueueFull):
 class Serving(Protocol):
     """The store operations that the server uses. Every operation may raise TransportError."""
 
-    def beside(self, namespace: str) -> ServingStore:
+    def for_namespace(self, namespace: str) -> ServingStore:
         """Return the store of another namespace that shares these connections. Closing one store closes all."""
         ...
 

@@ -184,9 +184,9 @@ class QueueSelector:
     def _share(self, queue: str) -> float:
         return self._served.get(queue, 0.0) / self.weights.get(queue, 1)
 
-    def took(self, queue: str, rivals: Collection[str]) -> None:
-        """Count a turn for ``queue``. ``rivals`` are the queues that competed for the turn."""
-        floor = max(map(self._share, rivals), default=0.0) - CATCH_UP
+    def took(self, queue: str, competitors: Collection[str]) -> None:
+        """Count a turn for ``queue``. ``competitors`` are the queues that competed for the turn."""
+        floor = max(map(self._share, competitors), default=0.0) - CATCH_UP
         self._served[queue] = max(self._served.get(queue, 0.0), floor * self.weights.get(queue, 1)) + 1
 
 

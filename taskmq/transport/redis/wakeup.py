@@ -45,9 +45,9 @@ class Wakeup:
         self._runner = runner
         cluster = runner.settings.cluster
         self._start = (f"{prefix}{{{WAKE}}}:" if cluster else f"{prefix}wake:").encode()
-        self._start_anew()
+        self._reset_state()
 
-    def _start_anew(self) -> None:
+    def _reset_state(self) -> None:
         self._pid = os.getpid()
         self._mutex = threading.Lock()
         self._wakes = 0
@@ -64,7 +64,7 @@ class Wakeup:
         ``choosy`` means that the caller excludes some tasks, so only ``look`` can confirm that there is work.
         """
         if self._pid != os.getpid():
-            self._start_anew()
+            self._reset_state()
         deadline = time.monotonic() + timeout
         lists: list[bytes] = []
         with self._mutex:
@@ -93,7 +93,7 @@ class Wakeup:
     def wake(self) -> None:
         """Make every blocked wait return."""
         if self._pid != os.getpid():
-            self._start_anew()
+            self._reset_state()
         with self._mutex:
             self._wakes += 1
             waiting = self._waiting

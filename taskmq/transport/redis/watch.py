@@ -38,9 +38,9 @@ class Watching:
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        self._start_anew()
+        self._reset_state()
 
-    def _start_anew(self) -> None:
+    def _reset_state(self) -> None:
         self._pid = os.getpid()
         self._slots = threading.Semaphore(CONNECTIONS)
         self._again_at = 0.0
@@ -48,7 +48,7 @@ class Watching:
     def watch(self, key: bytes, timeout: float, ended: Ended) -> bool:
         """Block until the task at this key has finished or been deleted and return True, or False on timeout."""
         if self._pid != os.getpid():
-            self._start_anew()
+            self._reset_state()
         now = time.monotonic()
         if ended(self._runner.command("GETRANGE", key, 0, 0)):
             return True

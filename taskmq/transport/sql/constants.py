@@ -32,7 +32,7 @@ BLOCK_END = "(blocked_until+0)"
 # values of a queue's ``limited`` column: it has had tasks with limit keys, or also with key rates
 LIMITED, RATED = 1, 2
 
-AT_ONCE = 0
+IMMEDIATELY = 0
 """The ``due_at`` of a task to promote at the next opportunity, before all other due tasks and by any clock."""
 
 # states of a finished task

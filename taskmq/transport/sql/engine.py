@@ -186,7 +186,7 @@ class Engine(Protocol):
         """Whether sessions support the fast path."""
         ...
 
-    def beside(self, namespace: str) -> Self:
+    def for_namespace(self, namespace: str) -> Self:
         """Return an engine for another namespace that shares these connections. Closing one engine closes all."""
         ...
 

@@ -64,7 +64,7 @@ class Session(Protocol):
     """Enqueueing of plain tasks without the queue lock, if the engine benefits from it."""
     fast: FastSession | None
     """Claiming and settling in one round trip, if the engine has round trips."""
-    guest: CallerTransaction | None
+    caller: CallerTransaction | None
     """Statements for enqueueing, if this is the caller's transaction on a database server."""
 
     # ── the store's clock ──

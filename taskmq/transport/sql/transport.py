@@ -75,8 +75,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         self._spare = ExtraQueues()
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
 
-    def beside(self, namespace: str) -> SqlTransport:
-        return type(self)(self._engine.beside(namespace))
+    def for_namespace(self, namespace: str) -> SqlTransport:
+        return type(self)(self._engine.for_namespace(namespace))
 
     # ── the hot path ──
 
@@ -121,8 +121,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
         def work(session: Session) -> list[Receipt]:
             try:
-                if session.guest is not None:
-                    return publish_in_caller_transaction(session.guest, messages)
+                if session.caller is not None:
+                    return publish_in_caller_transaction(session.caller, messages)
                 return publish(session, messages)
             except IdempotencyConflict as conflict:  # the key's holder may be uncommitted
                 rows = session.tasks_by_id(sorted(set(conflict.holders.values())))
@@ -155,36 +155,36 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         if any(is_step(item.delivery.id) or isinstance(item.outcome, Await) for item in items):
             results, items = self._settle_and_claim(items, None)[0], ()  # finished steps may release tasks in any queue
         some = opening(self._engine, claim, _queues(items), self._clock.now(), self._spare.queues)
-        settled, reserved = self._settle_and_claim(items, some.claim, some.rival)
+        settled, reserved = self._settle_and_claim(items, some.claim, some.unopened)
         self._spare.learn(some, reserved)
         return results or settled, some.reserved(reserved)
 
     def _settle_and_claim(
-        self, items: Sequence[Settlement], claim: Reserve | None, rival: Line | None = None
+        self, items: Sequence[Settlement], claim: Reserve | None, unopened: Line | None = None
     ) -> tuple[list[bool], Reserved]:
         """Use the fast path where possible, and the general path for the rest."""
         if claim is not None and not claim.queues:
             return self._settle_and_claim(items, None)[0] if items else [], Reserved(deliveries=[])
-        if rival is not None or not self._engine.fast or not self._fast_path.fits(items, claim):
-            return self._general_path(items, claim, rival)
+        if unopened is not None or not self._engine.fast or not self._fast_path.fits(items, claim):
+            return self._general_path(items, claim, unopened)
         done, got = self._engine.write(lambda session: self._fast_path.go(session, items, claim))()
         if got is not None and all(done):
             return done, got
         left = [item for item, ended in zip(items, done, strict=True) if not ended]
         rest = claim if got is None else None
-        results, reserved = self._general_path(left, rest, rival)
+        results, reserved = self._general_path(left, rest, unopened)
         late = iter(results)
         return [ended or next(late) for ended in done], got or reserved
 
     def _general_path(
-        self, items: Sequence[Settlement], claim: Reserve | None, rival: Line | None
+        self, items: Sequence[Settlement], claim: Reserve | None, unopened: Line | None
     ) -> tuple[list[bool], Reserved]:
-        results, reserved, opened = self._engine.write(lambda session: self._exchange(session, items, claim, rival))
+        results, reserved, opened = self._engine.write(lambda session: self._exchange(session, items, claim, unopened))
         self._release_remaining_steps(opened)
         return results, reserved()
 
     def _exchange(
-        self, session: Session, items: Sequence[Settlement], claim: Reserve | None, rival: Line | None
+        self, session: Session, items: Sequence[Settlement], claim: Reserve | None, unopened: Line | None
     ) -> tuple[list[bool], Promise[Reserved], Opened]:
         """Settle and then claim, loading and writing each queue's state once. Missing queues are not created."""
         names = [item.delivery.queue for item in items]
@@ -196,7 +196,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
             now = session.now()
             opened = Opened()
             results = settle(session, items, queue_states, now, opened) if items else []
-            reserved = _nothing if claim is None else reserve(session, claim, queue_states, now, rival=rival)
+            reserved = _nothing if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
         return results, reserved, opened
 

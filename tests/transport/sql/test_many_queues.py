@@ -94,7 +94,7 @@ def test_sqlite_cost_is_independent_of_queue_count(
 @pytest.mark.parametrize("name", ["sqlite", "postgresql", "mariadb"])
 def test_store_sharing_database_finds_own_queues(name: str, tmp_path: Path) -> None:
     """A server opens its environments like this; a claim from a hundred queues looks for those that have work."""
-    with closing(STORES[name](FakeClock(), tmp_path)) as first, closing(first.beside("other")) as store:  # type: ignore[attr-defined]
+    with closing(STORES[name](FakeClock(), tmp_path)) as first, closing(first.for_namespace("other")) as store:  # type: ignore[attr-defined]
         publish(store, 1, "q7")
         queues = [f"q{number}" for number in range(100)]
         assert [one.queue for one in store.reserve(Reserve(queues=queues, limit=9, worker="w")).deliveries] == ["q7"]
@@ -149,7 +149,7 @@ def test_scan_of_many_queues_returns_top_ranked(name: str, tmp_path: Path) -> No
             asked.append(len(rows))
             return rows
 
-        found = engine._crowd.look(ask, queues, 5, sure=True)
+        found = engine._ranker.look(ask, queues, 5, sure=True)
     assert [line.name for line in found.first] == sorted(queues)[:5]
     assert found.others == []
     assert asked[-1] < 20

@@ -200,9 +200,9 @@ class Cluster:
         """Run commands and return their replies."""
         return list(all_or_error(self._run([Step(_slot_of_command(command), command) for command in commands], True)))
 
-    def keep(self, command: Command, beside: bytes) -> None:
-        """Send a command that replicas must confirm, as for a script. ``beside`` is a key in the same slot."""
-        confirmed = trace(beside) if self.settings.min_replicas else None
+    def keep(self, command: Command, slot_key: bytes) -> None:
+        """Send a command that replicas must confirm, as for a script. ``slot_key`` is a key in the same slot."""
+        confirmed = trace(slot_key) if self.settings.min_replicas else None
         all_or_error(self._run([Step(_slot_of_command(command), command, trace=confirmed)], True))
 
     def block(self, command: Command, seconds: float) -> Any:

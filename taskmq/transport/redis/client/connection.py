@@ -70,9 +70,9 @@ class Server:
         self.settings = settings
         self.sentinels = Sentinels(settings) if settings.primary else None
         self._closed = False
-        self._start_anew()
+        self._reset_state()
 
-    def _start_anew(self) -> None:
+    def _reset_state(self) -> None:
         self._pid = os.getpid()
         self._free: list[tuple[Any, float]] = []
         self._since = 0.0  # connections opened before this time are not reused
@@ -286,7 +286,7 @@ class Server:
     def take(self) -> Any:
         """Return a connection that the caller must ``put`` back or disconnect. May raise TransportUnavailable."""
         if self._pid != os.getpid():
-            self._start_anew()
+            self._reset_state()
         if self._closed:
             raise TransportError("this store is closed")
         try:
@@ -338,7 +338,7 @@ class Server:
                 self._probe_for_sentinel(options)
             mapped = self.error(error, shown)
             if isinstance(mapped, TransportError) and not (self._checked or self.sentinels):
-                settings.refuse_strangers()
+                settings.reject_wrong_server()
                 if isinstance(mapped, ServerAway):
                     mapped = TransportUnavailable(str(mapped))  # it may not be a Redis server, so do not wait for it
             raise mapped from error

@@ -59,7 +59,7 @@ class Sentinels:
             if isinstance(failure, ConfigError):
                 raise failure
         if not self._has_responded:
-            self._settings.refuse_strangers()
+            self._settings.reject_wrong_server()
         kind = ServerAway if self._has_responded else TransportUnavailable
         raise kind(f"{shown}: no sentinel answers: {'; '.join(map(str, failures))}")
 

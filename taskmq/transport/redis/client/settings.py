@@ -13,7 +13,7 @@ from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import keep_alive
 from taskmq.transport.redis.keys import DEFAULT_PREFIX
-from taskmq.transport.server_probe import REDIS, TLS, refuse_strangers
+from taskmq.transport.server_probe import REDIS, TLS, reject_wrong_server
 
 CONNECT_TIMEOUT = 3.0
 """Seconds allowed for connecting and for the first replies. A frozen server may accept connections after a failover."""
@@ -156,11 +156,11 @@ class Settings:
         settings.shown = f"node {host}:{port} of {self.shown}"
         return settings
 
-    def refuse_strangers(self) -> None:
+    def reject_wrong_server(self) -> None:
         """Raise ConfigError if the unreachable server is of another type, or if only one side uses TLS."""
         addresses = [(self.kwargs["host"], self.kwargs["port"])] if "host" in self.kwargs else self.nodes
         kind = TLS if issubclass(self.connection_class, redis.SSLConnection) else REDIS
-        refuse_strangers(self.shown, kind, [] if "path" in self.kwargs else addresses)
+        reject_wrong_server(self.shown, kind, [] if "path" in self.kwargs else addresses)
 
     def _switch(self, given: dict[str, str], name: str, values: dict[str, bool], default: bool) -> bool:
         if name not in given:

@@ -28,7 +28,7 @@ set_text(t, 'queue', q.name)
 if ARGV[6] ~= '' then t.log, t.logged = ARGV[6], true end
 revive(q, q, t, next_seq(), now)
 look_for_missed(q)
-finish_verb(q)
+finish_operation(q)
 write('SET', H .. 'moved:' .. t.id, I(life))
 write('ZADD', H .. 'moved', I(max(now, tonumber(ARGV[8])) + 60000000), t.id)
 commit()

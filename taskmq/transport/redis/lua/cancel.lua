@@ -34,6 +34,6 @@ for i = 1, #ids do
     if t.deleted then T[t.id] = false end
   end
 end
-for i = 1, #QN do finish_verb(QN[i]) end
+for i = 1, #QN do finish_operation(QN[i]) end
 commit()
 return out

@@ -25,7 +25,7 @@ elseif not t.texts.moves_to then
   set_text(t, 'moves_to', ARGV[5])
   change(t)
   look_for_missed(q)
-  finish_verb(q)
+  finish_operation(q)
 end
 local log = redis.call('GET', H .. 'log:' .. t.id)
 local reply = {t.texts.moves_to, record(t), log or '', I(t.numbers.replays or 0), I(t.numbers.delete_at)}

@@ -34,6 +34,6 @@ for i = 1, #ids do
   end
 end
 update_eligibility(q, q.plain)
-finish_verb(q)
+finish_operation(q)
 commit()
 return n

@@ -37,6 +37,6 @@ else
   touch(q, f)
   update_eligibility(q, f)
 end
-finish_verb(q)
+finish_operation(q)
 commit()
 return done

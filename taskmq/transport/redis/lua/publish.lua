@@ -209,6 +209,6 @@ for _, kind in pairs(kinds) do
   end
 end
 
-for i = 1, #names do finish_verb(Q[names[i]]) end
+for i = 1, #names do finish_operation(Q[names[i]]) end
 commit()
 return out

@@ -21,6 +21,6 @@ for i = 1, #ids do
     out[i] = 1
   end
 end
-for i = 1, #QN do finish_verb(QN[i]) end
+for i = 1, #QN do finish_operation(QN[i]) end
 commit()
 return out

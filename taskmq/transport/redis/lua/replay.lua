@@ -29,6 +29,6 @@ for i = 1, #ids do
     look_for_missed(target)
   end
 end
-for i = 1, #QN do finish_verb(QN[i]) end
+for i = 1, #QN do finish_operation(QN[i]) end
 commit()
 return concat(out)

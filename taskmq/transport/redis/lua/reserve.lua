@@ -28,7 +28,7 @@ end
 -- Process the due timers of these queues. They share one batch of each kind, so that a backlog in one queue leaves room
 -- for the others. Returns whether there is more to do, and whether so many tasks expired that the claim is skipped.
 local function do_what_is_due(names)
-  local more, crowded, due, left = false, false, {}, BATCH
+  local more, skip_claim, due, left = false, false, {}, BATCH
   for i = 1, #names do
     local q = Q[names[i]]
     if q.due and q.due <= now then due[#due + 1] = q end
@@ -45,10 +45,10 @@ local function do_what_is_due(names)
     look_again(q)
     left = max(0, left - max(promoted, reaped, expired))
     more = more or more_due or more_ended or reaped >= most
-    crowded = crowded or more_late
+    skip_claim = skip_claim or more_late
   end
   for i = 1, #names do look_for_missed(Q[names[i]]) end
-  if crowded then return true, true end
+  if skip_claim then return true, true end
   left = max(3, floor(left / 4)) -- unpark a few even under a large backlog of timers
   for i = 1, #names do left = left - return_parked(Q[names[i]], left) end
   return more or left == 0, false
@@ -89,12 +89,12 @@ end
 -- @body
 
 local n, lease, handlers, plan = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[8]), plans.of(ARGV[10])
-local from, names, rival, later = 11 + how_many(handlers), nil, nil, nil
+local from, names, unopened, later = 11 + how_many(handlers), nil, nil, nil
 if ARGV[9] == '0' then
   names = #ARGV == from and {ARGV[from]} or without_repeats(ARGV, from)
 elseif many.is_known(ARGV[from]) then
-  names, rival, later = many.open(ARGV[from], n, handlers == -1 and ARGV[7] == '1')
-  local claimed = #names <= n and not QN[1] and fast_path.reserve(ARGV, names, rival)
+  names, unopened, later = many.open(ARGV[from], n, handlers == -1 and ARGV[7] == '1')
+  local claimed = #names <= n and not QN[1] and fast_path.reserve(ARGV, names, unopened)
   if claimed then
     send()
     return claimed
@@ -109,13 +109,13 @@ for i = 1, #names do -- a claim does not create queues
   if q.number then q.number, q.dirty = nil, nil end
 end
 
-local more, crowded = do_what_is_due(names)
-if crowded then
+local more, skip_claim = do_what_is_due(names)
+if skip_claim then
   commit()
   return {'1', ''}
 end
 
-local candidates = {rival = rival}
+local candidates = {unopened = unopened}
 local page = #names == 1 and n or min(n, math.ceil(n / #names) + 1)
 for i = 1, #names do
   local q = Q[names[i]]
@@ -139,7 +139,7 @@ end
 local next_due = #tasks == 0 and when_next(names, later) or ''
 if ARGV[9] ~= '0' then many.retire(names) end
 
-local out = {(more or (rival and #tasks < n) or parked_now > PARK) and '1' or '0', next_due}
+local out = {(more or (unopened and #tasks < n) or parked_now > PARK) and '1' or '0', next_due}
 for i = 1, #candidates do
   local c = candidates[i]
   if c.taken > 0 then

@@ -4,8 +4,8 @@
 -- reply  as for has_work.lua, or {"?", ""} if the digest is unknown
 
 if not many.is_known(ARGV[#ARGV]) then return {'?', ''} end
-local names, rival, later = many.open(ARGV[#ARGV], 0, ARGV[3] == '-1')
-local reply = rival and {1, ''} or many.has_work(names, ARGV, later)
+local names, unopened, later = many.open(ARGV[#ARGV], 0, ARGV[3] == '-1')
+local reply = unopened and {1, ''} or many.has_work(names, ARGV, later)
 if reply[1] == 0 then many.retire(names) end
 commit()
 return reply

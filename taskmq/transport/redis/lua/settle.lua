@@ -143,6 +143,6 @@ for i = 1, n do
     out[i] = holds and settle(t, kind, ago, ARGV, first + 2) or '0'
   end
 end
-for i = 1, #QN do finish_verb(QN[i]) end
+for i = 1, #QN do finish_operation(QN[i]) end
 commit()
 return concat(out) .. (steps.some_left() and '+' or '')

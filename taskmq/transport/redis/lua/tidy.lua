@@ -37,7 +37,7 @@ local q, most = queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
 local promoted, more = promote(q, most)
 local reaped, more_ended = reap(q, most)
 local expired, more_late = expire(q, most)
-finish_verb(q)
+finish_operation(q)
 
 local done, ids = walk({queue_set(q, 'done')}, 1, most), {}
 while #ids < most do

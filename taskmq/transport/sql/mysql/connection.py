@@ -38,7 +38,7 @@ from taskmq.transport.sql.networked.timeouts import (
     idle_transaction_timeout,
     lock_timeout_seconds,
 )
-from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, own_beside
+from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, separate_transactions
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
@@ -130,7 +130,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _schema_version(self) -> int:
         return int(self._look(lambda connection: self._rows(connection, VERSION, {}))[0][0] or 0)
 
-    def _new_crowd(self, namespace: str) -> MysqlRanker:
+    def _new_ranker(self, namespace: str) -> MysqlRanker:
         return MysqlRanker(namespace)
 
     def _pause(self) -> float:
@@ -140,11 +140,11 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         """Run ``work`` in the caller's transaction. Workers see the tasks at their first poll after the commit."""
         self._check()
         driver = self.driver
-        user = driver_connection(connection, driver.connection, driver.named, driver.twin)
+        user = driver_connection(connection, driver.connection, driver.named, driver.async_driver)
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")
         with map_errors(driver.error, translate_for_caller), within(driver.cursor(user), self.settings):
-            session = CallerSession(driver.cursor(user), self.namespace, own_beside(user, self))
+            session = CallerSession(driver.cursor(user), self.namespace, separate_transactions(user, self))
             session.keep_queues(queues)
             result = work(session)
             session.send()
@@ -165,10 +165,10 @@ def connect(settings: Settings, answer: float | None = None) -> MysqlConnection:
         try:
             return driver.connect(settings.parameters, settings.tls, answer)
         except driver.error as error:
-            settings.door.known |= from_server(error)
+            settings.probe.known |= from_server(error)
             raise refused(error, settings.where) from error
 
-    connection = settings.door.enter(enter)
+    connection = settings.probe.enter(enter)
     with map_errors(driver.error), driver.cursor(connection) as cursor:
         limits = {"waits": lock_timeout_seconds(settings.answer), "still": idle_transaction_timeout(settings.answer)}
         for statement in (*SETUP, MARIADB if is_mariadb(connection) else MYSQL):

@@ -108,7 +108,7 @@ class Driver(Protocol):
     connection: type[Any]
     named: str
     """A description of the driver's connection class, for messages."""
-    twin: str
+    async_driver: str
     """The package of an async driver that raises the same errors, or an empty string."""
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
@@ -161,7 +161,7 @@ class PyMysql:
     """The PyMySQL adapter."""
 
     named = "a pymysql.Connection"
-    twin = "aiomysql"
+    async_driver = "aiomysql"
 
     def __init__(self) -> None:
         try:
@@ -270,7 +270,7 @@ class MysqlClient:
     """The mysqlclient adapter. It cannot detect transactions, so an autocommit connection counts as having none."""
 
     named = "a MySQLdb connection"
-    twin = ""
+    async_driver = ""
 
     def __init__(self) -> None:
         try:

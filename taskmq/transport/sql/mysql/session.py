@@ -87,7 +87,7 @@ class MysqlSession(ServerTime, SharedStatements):
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
         self.fast: FastSession | None = None
-        self.guest: CallerTransaction | None = None
+        self.caller: CallerTransaction | None = None
         self.slots: Sequence[int] = range(SLOTS)
         self._cursor = cursor
         self._pending = [Sent(statement) for statement in begin]

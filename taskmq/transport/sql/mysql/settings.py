@@ -72,4 +72,4 @@ class Settings:
         place = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
         self.where = f"database {self.database} on {place}"
         address = (self.parameters["host"], self.parameters["port"])
-        self.door = ServerProbe(self.where, MYSQL, [] if "unix_socket" in options else [address])
+        self.probe = ServerProbe(self.where, MYSQL, [] if "unix_socket" in options else [address])

@@ -62,7 +62,7 @@ class CallerSession(MysqlSession):
     def __init__(self, cursor: MysqlCursor, namespace: str, own: OwnTransactions) -> None:
         super().__init__(cursor, namespace, (), None)
         self.own = own
-        self.guest = self
+        self.caller = self
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         for sent in pending:

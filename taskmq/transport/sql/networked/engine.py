@@ -93,7 +93,7 @@ class ServerEngine(ABC, Generic[C]):
         self._closed = False
         self._claimable = self.dialect.text(claimable(self.dialect.counts))
         self._unfinished = self.dialect.text(UNFINISHED)
-        self._crowd = self._new_crowd(namespace)
+        self._ranker = self._new_ranker(namespace)
         self._open_pools()
         try:
             version = self._schema_version()
@@ -157,7 +157,7 @@ class ServerEngine(ABC, Generic[C]):
         """Return an idle worker's poll interval in seconds."""
 
     @abstractmethod
-    def _new_crowd(self, namespace: str) -> ShortlistRanker:
+    def _new_ranker(self, namespace: str) -> ShortlistRanker:
         """Return a queue ranker for this namespace."""
 
     def _open_ears(self) -> None:
@@ -174,13 +174,13 @@ class ServerEngine(ABC, Generic[C]):
             Pool(self._connect, self._usable, self._answers, size, self._pool_timeout)
             for size in (self._size, 1, READERS)
         )
-        self._bells = Waiters()
+        self._waiters = Waiters()
 
-    def beside(self, namespace: str) -> Self:
+    def for_namespace(self, namespace: str) -> Self:
         self._check()
         other = copy(self)
-        other.namespace, other._bells, other._crowd = namespace, Waiters(), self._new_crowd(namespace)
-        other._writers, other._vital, other._readers = (pool.beside() for pool in self._pools())
+        other.namespace, other._waiters, other._ranker = namespace, Waiters(), self._new_ranker(namespace)
+        other._writers, other._vital, other._readers = (pool.share() for pool in self._pools())
         other._take_channel()
         return other
 
@@ -313,15 +313,15 @@ class ServerEngine(ABC, Generic[C]):
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake this process's waiters."""
-        self._bells.ring(queues)
+        self._waiters.ring(queues)
 
     def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
 
         def look(connection: C) -> Found:
             ask = partial(self._rows, connection)
             if sure:
-                return self._crowd.first(ask, queues, most, now)
-            return self._crowd.look(ask, queues, most, sure=False)
+                return self._ranker.first(ask, queues, most, now)
+            return self._ranker.look(ask, queues, most, sure=False)
 
         return self._look(look)
 
@@ -332,7 +332,7 @@ class ServerEngine(ABC, Generic[C]):
             statement = self.dialect.text(claimable(self.dialect.counts, without=True))
 
         def look(connection: C) -> int:
-            some = self._crowd.names(partial(self._rows, connection), names, sure=not without)
+            some = self._ranker.names(partial(self._rows, connection), names, sure=not without)
             if not some:
                 return NEVER
             parameters = {"namespace": self.namespace, "names": self.dialect.pack(some), "now": now()}
@@ -341,7 +341,7 @@ class ServerEngine(ABC, Generic[C]):
                 return FOUND
             return int(self._rows(connection, self.next_due, parameters)[0][0])
 
-        return self._bells.wait(partial(self._look, look), names, timeout, now, self._pause)
+        return self._waiters.wait(partial(self._look, look), names, timeout, now, self._pause)
 
     def watch(self, task_id: str, timeout: float) -> bool:
         parameters = {"id": task_id, "namespace": self.namespace}
@@ -349,10 +349,10 @@ class ServerEngine(ABC, Generic[C]):
         def ended(connection: C) -> bool:
             return not self._rows(connection, self._unfinished, parameters)
 
-        return self._bells.watch(lambda: retry_while_unreachable(partial(self._look, ended), self.restart), timeout)
+        return self._waiters.watch(lambda: retry_while_unreachable(partial(self._look, ended), self.restart), timeout)
 
     def wake(self) -> None:
-        self._bells.wake()
+        self._waiters.wake()
 
     def damage(self) -> list[Finding]:
         """Return no findings, because the server checks its own files."""

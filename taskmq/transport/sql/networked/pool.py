@@ -59,9 +59,9 @@ class Pool(Generic[C]):
         self._timeout = timeout
         self._idle: _Idle[C] = _Idle()
         self._closed = False
-        self._start_anew()
+        self._reset_state()
 
-    def _start_anew(self) -> None:
+    def _reset_state(self) -> None:
         self._mutex = threading.Lock()
         self._free = self._size
         self._waiting: deque[threading.Lock] = deque()
@@ -125,10 +125,10 @@ class Pool(Generic[C]):
             else:
                 self._free += 1
 
-    def beside(self) -> Pool[C]:
+    def share(self) -> Pool[C]:
         """Return a pool that shares the idle connections but has its own limit of ``size`` callers."""
         other = copy(self)
-        other._start_anew()
+        other._reset_state()
         return other
 
     def clear(self) -> None:
@@ -147,4 +147,4 @@ class Pool(Generic[C]):
         """In a forked child, abandon the parent's connections without closing them."""
         _inherited.extend(connection for connection, _ in self._idle)
         self._idle.clear()
-        self._start_anew()
+        self._reset_state()

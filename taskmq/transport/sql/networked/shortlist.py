@@ -122,7 +122,7 @@ class ShortlistRanker(QueueRanker, ABC):
         known = self._numbers(ask, names)
         if rest := self._rests.get(known):
             self._rests[known] = rest - 1
-        elif len(some.first) == most and known.crowded:
+        elif len(some.first) == most and known.examined_many:
             if guess := self._first_guess(ask, known, some.first[-1]):
                 self._guesses[known] = guess
             else:
@@ -143,7 +143,7 @@ class ShortlistRanker(QueueRanker, ABC):
     def _shortlist(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int, now: int) -> Found | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
-        changes = self._ask(ask, self._statements.news, **known.bounds, now=now, heads=above)
+        changes = self._ask(ask, self._statements.changes, **known.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
         if self._caught_up(ask, known, newest_of(changes)) is not known or sum(due.values()) >= MAX_DUE:
             return None

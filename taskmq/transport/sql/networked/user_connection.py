@@ -28,11 +28,11 @@ _ADVICE = (
 )
 
 
-def driver_connection(connection: Any, kind: type[C], what: str, twin: str) -> C:
+def driver_connection(connection: Any, kind: type[C], what: str, async_driver: str) -> C:
     """Return the driver connection, given either that or a SQLAlchemy Connection or Session that wraps it.
 
-    Raises InvalidArgument for anything else. ``what`` describes the expected connection in the message. ``twin`` is the
-    package of an async driver that raises the same errors.
+    Raises InvalidArgument for anything else. ``what`` describes the expected connection in the message.
+    ``async_driver`` is the package of an async driver that raises the same errors.
     """
     if hasattr(connection, "run_sync"):
         raise InvalidArgument(f"a connection that is an {type(connection).__qualname__} {_ADVICE}")
@@ -41,12 +41,12 @@ def driver_connection(connection: Any, kind: type[C], what: str, twin: str) -> C
     except Exception as error:
         raise _translated(error) from error
     driver = type(found).__module__.partition(".")[0]
-    if adapted is not None and driver == twin:
+    if adapted is not None and driver == async_driver:
         return cast(C, Awaited(found, adapted.run_async))
-    if adapted is not None and twin:
+    if adapted is not None and async_driver:
         raise InvalidArgument(
             f"connection is SQLAlchemy's over {driver}, whose transactions this store cannot use: make the engine with "
-            f'{twin}, create_async_engine("…+{twin}://…")'
+            f'{async_driver}, create_async_engine("…+{async_driver}://…")'
         )
     if not isinstance(found, kind):
         name = f"{type(found).__module__}.{type(found).__qualname__}"
@@ -137,7 +137,7 @@ class ThreadedTransactions:
         return cast(T, self._run(lambda _: asyncio.to_thread(verb, work)))
 
 
-def own_beside(connection: object, own: OwnTransactions) -> OwnTransactions:
+def separate_transactions(connection: object, own: OwnTransactions) -> OwnTransactions:
     """Return the runner of the store's own transactions that suits the caller's connection."""
     return ThreadedTransactions(own, connection._run) if isinstance(connection, Awaited) else own
 

@@ -21,11 +21,11 @@ CLAIMS_WITH_EXTRA_QUEUES = 100
 class QueueSelection(NamedTuple):
     """A claim restricted to the queues to open.
 
-    ``rival`` is the best unopened queue that has work. ``next_due`` is the next due time in the unopened queues.
+    ``unopened`` is the best unopened queue that has work. ``next_due`` is the next due time in the unopened queues.
     """
 
     claim: Reserve
-    rival: Line | None
+    unopened: Line | None
     next_due: int | None
 
     def reserved(self, got: Reserved) -> Reserved:
@@ -35,7 +35,7 @@ class QueueSelection(NamedTuple):
         due_times = [at for at in (got.next_due, self.next_due) if at is not None]
         return Reserved(
             deliveries=got.deliveries,
-            more=got.more or self.rival is not None,
+            more=got.more or self.unopened is not None,
             next_due=min(due_times, default=None),
         )
 
@@ -53,7 +53,7 @@ class ExtraQueues:
 
     def learn(self, opened: QueueSelection, got: Reserved) -> None:
         """Record whether a claim stopped short because an unopened queue had the next turn."""
-        short = opened.rival is not None and len(got.deliveries) < opened.claim.limit
+        short = opened.unopened is not None and len(got.deliveries) < opened.claim.limit
         self._claims_left = CLAIMS_WITH_EXTRA_QUEUES if short else max(0, self._claims_left - 1)
 
 
@@ -68,6 +68,6 @@ def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, 
     if settled:
         names.update(set(settled).intersection(claim.queues))
     names.update(line.name for line in found.first[:most])
-    rival = found.first[most] if len(found.first) > most else None
+    unopened = found.first[most] if len(found.first) > most else None
     later = [moment for name, moment, _ in found.others if moment < NEVER and name not in names]
-    return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), rival, min(later, default=None))
+    return QueueSelection(msgspec.structs.replace(claim, queues=sorted(names)), unopened, min(later, default=None))

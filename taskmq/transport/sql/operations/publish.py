@@ -24,10 +24,10 @@ from taskmq.transport.base import Receipt
 from taskmq.transport.limit_encoding import join
 from taskmq.transport.queue_config import check_room
 from taskmq.transport.sql.constants import (
-    AT_ONCE,
     COUNT_READY,
     COUNT_SCHEDULED,
     DUE,
+    IMMEDIATELY,
     KEY_UNTIL_END,
     KEY_WITH_RECORD,
     KEY_WITH_TTL,
@@ -207,7 +207,7 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
     available_at = begins_at(message, now)
     handler_id = queue_state.handler(message.handler, message.version, message.limit is not None)
     lane, state, kind = None, DUE, COUNT_SCHEDULED
-    if available_at <= now and not queue_state.crowded:
+    if available_at <= now and not queue_state.has_backlog:
         flow = queue_state.flow(code, seq)
         key = (*sort_key(row.aging_us, message.priority, available_at, seq), handler_id)
         lane, kind = queue_state.lane_of(flow, handler_id), COUNT_READY
@@ -245,7 +245,7 @@ def new_task(
         message.version or None,
         limit_key,
         limit_n,
-        None if place.lane is not None else available_at if available_at > now else AT_ONCE,
+        None if place.lane is not None else available_at if available_at > now else IMMEDIATELY,
         _earlier(expires, deadline),
         deadline,
         message.retention,

@@ -37,22 +37,22 @@ class CommittedState(NamedTuple):
     now: int
 
 
-def publish_in_caller_transaction(guest: CallerTransaction, messages: Sequence[Message]) -> list[Receipt]:
+def publish_in_caller_transaction(caller: CallerTransaction, messages: Sequence[Message]) -> list[Receipt]:
     """Store the messages, all or none."""
-    seen = guest.own.look(lambda session: _read_committed(session, messages))
+    seen = caller.own.look(lambda session: _read_committed(session, messages))
     if _needs_registration(seen, messages):
-        guest.own.write(lambda session: _register(session, messages))
-        seen = guest.own.look(lambda session: _read_committed(session, messages))
+        caller.own.write(lambda session: _register(session, messages))
+        seen = caller.own.look(lambda session: _read_committed(session, messages))
     bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
     if bounded:
-        guest.lock_later(sorted(bounded))
-    batch = _take_keys(guest, messages, seen)
+        caller.lock_later(sorted(bounded))
+    batch = _take_keys(caller, messages, seen)
     more = Counter(message.queue for message in batch.accepted)
     for name, row in bounded.items():
-        waiting = guest.count_waiting(sorted(known_handlers(row.handlers).values()))
+        waiting = caller.count_waiting(sorted(known_handlers(row.handlers).values()))
         check_room(name, row.max_queued, waiting, more[name])
     if batch.accepted:
-        add_unlocked(guest, batch.accepted, seen.queues, seen.now)
+        add_unlocked(caller, batch.accepted, seen.queues, seen.now)
     return batch.receipts
 
 
@@ -92,21 +92,21 @@ def _register(session: Session, messages: Sequence[Message]) -> None:
             session.add_handler(row.queue_id, *handler)
 
 
-def _take_keys(guest: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> CheckedBatch:
+def _take_keys(caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> CheckedBatch:
     """Separate new messages from duplicates, and take their keys in the caller's transaction."""
     queue_ids, now = _ids(seen.queues), seen.now
     wanted, own_ids = wanted_keys(messages, queue_ids), {message.id for message in messages}
     holders, taken = holders_of(seen.keys, now), set[tuple[int, str]]()
     if over := expired_keys(seen.keys, now):
-        guest.own.write(lambda session: session.free_keys(over))
+        caller.own.write(lambda session: session.free_keys(over))
     while True:
         batch = check_batch(messages, queue_ids, seen.known, holders, now)
         free = [row for row in batch.keys if (row.queue_id, row.idem_key) not in taken]
-        if not free or guest.add_keys(free) == len(free):
+        if not free or caller.add_keys(free) == len(free):
             return batch
         # Another transaction has taken a key since the read, or this one did in an earlier call.
-        rows = guest.find_keys(wanted) + guest.own.look(lambda session: session.find_keys(wanted))
-        guest.free_keys(expired_keys(rows, now))
+        rows = caller.find_keys(wanted) + caller.own.look(lambda session: session.find_keys(wanted))
+        caller.free_keys(expired_keys(rows, now))
         found = holders_of(rows, now)
         taken = {at for at, (task_id, _) in found.items() if task_id in own_ids}
         holders |= {at: holder for at, holder in found.items() if at not in taken}

@@ -27,10 +27,10 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import (
-    AT_ONCE,
     COUNT_READY,
     COUNT_RETRYING,
     COUNT_SCHEDULED,
+    IMMEDIATELY,
     LIMITED,
     PARKED,
     RATED,
@@ -98,7 +98,7 @@ class QueueState:
         plain.tag, plain.live = row.utag, row.ulive
         plain.head = _SOME_HEAD if plain.live else None
         self.promoted = 0
-        self.crowded = False
+        self.has_backlog = False
         """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
         self._plain_entered = False
 
@@ -363,7 +363,7 @@ class QueueState:
             session.rekey(stale, row.aging_us)
             keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
             tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]
-        self.crowded = len(tasks) >= limit and tasks[-1].due_at == AT_ONCE
+        self.has_backlog = len(tasks) >= limit and tasks[-1].due_at == IMMEDIATELY
         flows = [self.keep(flow) for flow in blocked]
         self.load_codes([task.code for task in tasks if task.code is not None])
         limits = {task.seq: part(task.limit_key, task.limit_n) for task in tasks if task.limit_key is not None}

@@ -44,12 +44,12 @@ def reserve(
     now: int,
     shares: Shares = (),
     quota: Quota | None = None,
-    rival: Line | None = None,
+    unopened: Line | None = None,
 ) -> Promise[Reserved]:
     """Promote, reap and expire one batch in each locked queue, then claim the next tasks.
 
     ``shares`` divides the tasks among several workers, in order, instead of giving them to ``params.worker``. ``quota``
-    is the start quota. ``rival`` is the best of the claim's queues that were not opened.
+    is the start quota. ``unopened`` is the best of the claim's queues that were not opened.
     """
     queue_states = [opened[name] for name in sorted(set(params.queues)) if name in opened]
     if not queue_states:
@@ -76,7 +76,7 @@ def reserve(
         if limit > 0 and not queue_state.row.paused
     ]
     followers = partial(_prefetch_followers, session)
-    picks = claim.choose(candidates, limit, followers, runs=params.runs, rival=rival)
+    picks = claim.choose(candidates, limit, followers, runs=params.runs, unopened=unopened)
     _read_next_heads(session, candidates)
     deliveries = _mark(session, picks, params, now, shares or [(params.worker, params.limit)])
     for candidate in candidates:

@@ -48,10 +48,10 @@ class Opened:
 
 def start(session: Session, params: Start, quota: Quota | None = None) -> list[Receipt]:
     """Store steps and their new stages."""
-    guest, messages = session.guest, params.messages
-    store = partial(publish, session, quota=quota) if guest is None else partial(publish_in_caller_transaction, guest)
+    caller, messages = session.caller, params.messages
+    store = partial(publish, session, quota=quota) if caller is None else partial(publish_in_caller_transaction, caller)
     if messages[0].key is not None and messages[1:]:
-        if session.shared and guest is None:
+        if session.shared and caller is None:
             session.lock_queues(sorted({message.queue for message in messages}))
         receipts = store(messages[:1])
         if receipts[0].duplicate:
@@ -62,7 +62,7 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
         if receipts[0].duplicate and messages[0].key is not None:
             return receipts
     firsts = [stage.first for stage in params.stages]
-    known = {stage.first for stage in session.lock_stages(params.workflow, firsts)} if firsts and guest is None else ()
+    known = {stage.first for stage in session.lock_stages(params.workflow, firsts)} if firsts and caller is None else ()
     new = [stage for stage in params.stages if stage.first not in known]
     session.add_stages(params.workflow, new, next_look(params.workflow, session.now()))
     return receipts

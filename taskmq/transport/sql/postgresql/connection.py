@@ -16,7 +16,7 @@ from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.server_probe import is_silent
 from taskmq.transport.sql.networked.engine import ServerEngine
 from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector
-from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, own_beside
+from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, separate_transactions
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
@@ -162,7 +162,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         with self._writers.connection() as connection:  # a write has just finished, so a connection exists
             connection.exchanger.run([Sent("SELECT pg_notify(%s, %s)", (name, payload))])
 
-    def _new_crowd(self, namespace: str) -> PgRanker:
+    def _new_ranker(self, namespace: str) -> PgRanker:
         return PgRanker(namespace)
 
     def _pause(self) -> float:
@@ -184,7 +184,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()
         if self._listener is not None:
-            self._listener.listen(self._channel, self._bells)
+            self._listener.listen(self._channel, self._waiters)
         return super().wait(queues, timeout, now, without)
 
     # ── the rest ──
@@ -195,7 +195,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         if user.autocommit and user.info.transaction_status == _IDLE:
             raise no_transaction("use connection.transaction()")
         with map_errors(translate_for_caller), within(user, self._schema, self.settings.where) as cursor:
-            session = CallerSession(cursor, self.namespace, own_beside(user, self))
+            session = CallerSession(cursor, self.namespace, separate_transactions(user, self))
             session.keep_queues(queues)
             result = work(session)
             if self._notifier is not None:
@@ -223,10 +223,10 @@ def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, st
         try:
             return kind.connect(**parameters, autocommit=True)
         except psycopg.Error as error:
-            settings.door.known |= "FATAL: " in str(error)  # only a PostgreSQL server reports this
+            settings.probe.known |= "FATAL: " in str(error)  # only a PostgreSQL server reports this
             raise refused(error, settings.where) from error
 
-    connection = settings.door.enter(connect)
+    connection = settings.probe.enter(connect)
     settings.prefer(connection.info.host, connection.info.port)
     if not settings.prepared:
         connection.prepare_threshold = None

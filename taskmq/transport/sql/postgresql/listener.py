@@ -46,7 +46,7 @@ class Listener:
     def __init__(self, connect: Callable[[], PipelineConnection]) -> None:
         self.token = uuid.uuid4().hex[:12]
         self._connect = connect
-        self._bells: dict[str, Waiters] = {}
+        self._waiters: dict[str, Waiters] = {}
         """The waiters for each channel."""
         self._heard: set[str] = set()
         """The channels that are currently being listened to."""
@@ -59,14 +59,14 @@ class Listener:
         """Return whether this channel's notifications are currently being received."""
         return name in self._heard
 
-    def listen(self, name: str, bells: Waiters) -> None:
+    def listen(self, name: str, waiters: Waiters) -> None:
         """Start listening to this channel, unless already listening."""
-        if name in self._bells:
+        if name in self._waiters:
             return
         with self._mutex:
             if self._closed:
                 return
-            self._bells[name] = bells
+            self._waiters[name] = waiters
             if self._thread is None:
                 self._wake_read_fd, self._wake_write_fd = os.pipe()
                 self._thread = threading.Thread(target=self._run, name="taskmq-listen", daemon=True)
@@ -92,11 +92,11 @@ class Listener:
     def _subscribe(self, connection: PipelineConnection) -> None:
         """Run LISTEN for newly added channels."""
         with self._mutex:
-            new = self._bells.keys() - self._heard
+            new = self._waiters.keys() - self._heard
         for name in new:
             connection.exchanger.run([Sent(f"LISTEN {name}", ())])
             self._heard.add(name)
-            self._bells[name].ring()  # notifications sent before LISTEN were missed
+            self._waiters[name].ring()  # notifications sent before LISTEN were missed
 
     def _dispatch(self, connection: PipelineConnection) -> None:
         """Dispatch notifications until the listener is closed or the connection is lost."""
@@ -122,7 +122,7 @@ class Listener:
                 if names != ENDED:
                     notified[name] = None if queues is None or not names else queues | set(names.split(","))
             for name, queues in notified.items():
-                self._bells[name].ring(queues)
+                self._waiters[name].ring(queues)
 
     def close(self) -> None:
         """Stop the thread and close its connection."""

@@ -109,7 +109,7 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         self._limits_locked = False
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
-        self.guest: CallerTransaction | None = None
+        self.caller: CallerTransaction | None = None
         self.fast: FastSession | None = self
         self.slots = range(SLOTS)
         """The slots for count deltas."""

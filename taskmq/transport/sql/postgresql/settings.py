@@ -106,7 +106,7 @@ class Settings:
         if port and not host.startswith("/"):
             self.where += f":{port}"
         self._places = _places(host.split(","), port.split(","))
-        self.door = ServerProbe(
+        self.probe = ServerProbe(
             self.where, POSTGRESQL, [place for place in self._places if not place[0].startswith(("/", "@"))]
         )
 

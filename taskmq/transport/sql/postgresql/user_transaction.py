@@ -60,7 +60,7 @@ class CallerSession(PgSession):
     def __init__(self, cursor: Cursor, namespace: str, own: OwnTransactions) -> None:
         super().__init__(cursor.connection, namespace, (), None)
         self.own = own
-        self.guest = self
+        self.caller = self
         self.slots = LONG_SLOTS
         self._cursor = cursor
 

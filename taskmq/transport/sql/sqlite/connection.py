@@ -95,7 +95,7 @@ class SqliteEngine:
         self.namespace = namespace
         self._gate = ForkGate()
         self.clock: Clock = clock or SystemClock()
-        self._crowd = WatchingRanker(namespace)
+        self._ranker = WatchingRanker(namespace)
         self._closed = False
         self._usual = 0.0
         """A moving average of the CPU seconds that this namespace's calls take."""
@@ -114,11 +114,11 @@ class SqliteEngine:
         self._writer = Writer(self._connection, self._turnstile, self._gate)
         self._session = SqliteSession(self._connection, self.namespace, self.clock)
 
-    def beside(self, namespace: str) -> Self:
+    def for_namespace(self, namespace: str) -> Self:
         self._check()
         other = copy(self)
         other.namespace, other._wakeup = namespace, Wakeup(self._wakeup.spare)
-        other._crowd, other._usual = WatchingRanker(namespace), 0.0
+        other._ranker, other._usual = WatchingRanker(namespace), 0.0
         other._session = SqliteSession(self._connection, namespace, self.clock)
         return other
 
@@ -204,13 +204,13 @@ class SqliteEngine:
 
     def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
         if sure:
-            self._crowd.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
+            self._ranker.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:
-            return self._crowd.look(asker(connection), queues, most, sure=sure)
+            return self._ranker.look(asker(connection), queues, most, sure=sure)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()
-        return self._wakeup.wait(self.reader, self._gate, self.namespace, self._crowd, queues, timeout, now, without)
+        return self._wakeup.wait(self.reader, self._gate, self.namespace, self._ranker, queues, timeout, now, without)
 
     def watch(self, task_id: str, timeout: float) -> bool:
         self._check()

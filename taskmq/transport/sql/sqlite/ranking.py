@@ -111,9 +111,9 @@ class WatchingRanker(QueueRanker):
 
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace)
-        renew_in_forks(self, WatchingRanker._start_anew)
+        renew_in_forks(self, WatchingRanker._reset_state)
 
-    def _start_anew(self) -> None:
+    def _reset_state(self) -> None:
         self._mutex = threading.Lock()
         self._rankings: list[_Ranking] = []
 

@@ -65,7 +65,7 @@ class SqliteSession(SharedStatements):
     unlocked: Unlocked | None = None
     plain: PlainPublish | None = None
     fast: FastSession | None = None
-    guest: CallerTransaction | None = None
+    caller: CallerTransaction | None = None
 
     def __init__(self, connection: sqlite3.Connection, namespace: str, clock: Clock) -> None:
         self.namespace = namespace

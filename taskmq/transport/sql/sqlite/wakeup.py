@@ -76,15 +76,15 @@ class PollingSleeper:
     """A sleeper that only ``ring`` can wake. It gets no file events."""
 
     def __init__(self) -> None:
-        self._bell = threading.Lock()
-        self._bell.acquire()
+        self._event = threading.Lock()
+        self._event.acquire()
 
     def ring(self) -> None:
         with suppress(RuntimeError):  # already set
-            self._bell.release()
+            self._event.release()
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        return self._bell.acquire(timeout=timeout), False
+        return self._event.acquire(timeout=timeout), False
 
 
 class InotifySleeper:
@@ -93,34 +93,34 @@ class InotifySleeper:
     def __init__(self, path: str) -> None:
         import ctypes  # imported lazily, because only waiters need it
 
-        self._bell = self._inotify = -1
+        self._event = self._inotify = -1
         self._last_event_at = float("-inf")
         self.inode = Path(path).stat().st_ino
         libc = ctypes.CDLL(None, use_errno=True)
         self._inotify = libc.inotify_init1(_FLAGS)
         if self._inotify < 0 or libc.inotify_add_watch(self._inotify, os.fsencode(path), _IN_MODIFY) < 0:
             raise OSError(ctypes.get_errno(), "no inotify")
-        self._bell = os.eventfd(0, _FLAGS)
+        self._event = os.eventfd(0, _FLAGS)
         self._poll_all = select.poll()
-        self._poll_all.register(self._bell, select.POLLIN)
+        self._poll_all.register(self._event, select.POLLIN)
         self._poll_event = select.poll()
-        self._poll_event.register(self._bell, select.POLLIN)
+        self._poll_event.register(self._event, select.POLLIN)
         self._poll_all.register(self._inotify, select.POLLIN)
 
     def __del__(self) -> None:
-        for descriptor in (self._bell, self._inotify):
+        for descriptor in (self._event, self._inotify):
             if descriptor >= 0:
                 os.close(descriptor)
 
     def ring(self) -> None:
         with suppress(BlockingIOError):  # the eventfd counter is full
-            os.eventfd_write(self._bell, 1)
+            os.eventfd_write(self._event, 1)
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
         (self._poll_event if deaf else self._poll_all).poll(timeout * 1000)
         woken = written = True
         try:
-            os.eventfd_read(self._bell)
+            os.eventfd_read(self._event)
         except BlockingIOError:
             woken = False
         try:
@@ -197,7 +197,7 @@ class Wakeup:
         reader: Reader,
         gate: AbstractContextManager[None],
         namespace: str,
-        crowd: QueueRanker,
+        ranker: QueueRanker,
         queues: Sequence[str],
         timeout: float,
         now: Callable[[], int],
@@ -209,7 +209,7 @@ class Wakeup:
             statement, left = CLAIMABLE_WITHOUT, {"without": DIALECT.pack(without)}
 
         def look(connection: sqlite3.Connection) -> float:
-            names = crowd.names(asker(connection), queues, sure=not without)
+            names = ranker.names(asker(connection), queues, sure=not without)
             if not names:
                 return NEVER
             parameters = {"namespace": namespace, "names": DIALECT.pack(names)}

@@ -94,7 +94,7 @@ class SubscriptionIds:
     * ``newest``: the newest handler when the ids were read.
     * ``given``: all ids, packed as parameters.
     * ``bounds``: the bounds of the skip scans.
-    * ``crowded``: whether the last ranking had to examine many queues.
+    * ``examined_many``: whether the last ranking had to examine many queues.
     """
 
     subscribed: tuple[str, ...]
@@ -108,7 +108,7 @@ class SubscriptionIds:
     bounds: dict[str, int]
     end: float
     rest: int = 0
-    crowded: bool = False
+    examined_many: bool = False
 
     @property
     def few(self) -> int:
@@ -247,7 +247,7 @@ class QueueRanker:
                 break
             known = newer
         to_examine = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
-        known.crowded = known.rest > 0 or to_examine >= known.few
+        known.examined_many = known.rest > 0 or to_examine >= known.few
         if some == {"queues": set(), "lines": set()}:
             return Found([], {}, [])
         given = known.given | self._pack(known.handlers, some)

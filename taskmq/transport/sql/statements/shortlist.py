@@ -31,7 +31,7 @@ class Statements:
     """An engine's shortlist queries, built from its SQL for ``due`` timers, ready tasks and their ``order``.
 
     * ``indexed``: counts the shortlist indexes that exist.
-    * ``news``: selects the due timers by queue, whether ``urgent`` has rows, and the newest handler.
+    * ``changes``: selects the due timers by queue, whether ``urgent`` has rows, and the newest handler.
     * ``urgent``: counts one page of the tasks whose sort keys begin with one of ``:heads``, by head and queue.
     * ``arrivals``: selects the ``:lanes``, and the ``:queues`` with partitions, that have a task with this ``:head``.
     * ``any_arrivals``: the same for any head.
@@ -42,7 +42,7 @@ class Statements:
         urgent = f"""FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
   WHERE {in_line} AND s1 IN #heads AND {BETWEEN} ORDER BY {order}"""
         self.indexed = indexed
-        self.news = f"""SELECT 'due', queue_id, count(*), NULL FROM ({each}) d GROUP BY queue_id
+        self.changes = f"""SELECT 'due', queue_id, count(*), NULL FROM ({each}) d GROUP BY queue_id
 UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWEST}"""
         self.urgent = f"SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id {urgent} LIMIT {PAGE}) t GROUP BY 1, 2"
         self.arrivals = _arrivals(having, " AND s1=:head", " AND h1=:head")

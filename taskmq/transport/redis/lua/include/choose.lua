@@ -21,18 +21,18 @@ do
 
 local CATCH_UP = 10 -- policy/claim.py
 
--- Return whether the best unopened queue (`rival`), or another unopened one, may precede a queue with this key and
+-- Return whether the best unopened queue (`unopened`), or another unopened one, may precede a queue with this key and
 -- name. If the floor differs from the one used for ranking and a queue is below it, any of them may.
-local function is_before(rival, least, key, name)
-  local known = rival.top - CATCH_UP
-  if least ~= known and rival.service < max(least, known) then return true end
-  local own = max(rival.service, least)
-  return own < key or (own == key and before(rival.name, name))
+local function is_before(unopened, least, key, name)
+  local known = unopened.top - CATCH_UP
+  if least ~= known and unopened.service < max(least, known) then return true end
+  local own = max(unopened.service, least)
+  return own < key or (own == key and before(unopened.name, name))
 end
 
 -- Return the queue with the next turn, and count its service: among the queues with the most urgent head, the one
--- served least for its weight. `rival` is the best unopened queue. Returns nil if an unopened queue has the turn.
-local function next_queue(candidates, rival)
+-- served least for its weight. `unopened` is the best unopened queue. Returns nil if an unopened queue has the turn.
+local function next_queue(candidates, unopened)
   local top_band, top = -1, -1
   for i = 1, #candidates do
     local c = candidates[i]
@@ -42,7 +42,7 @@ local function next_queue(candidates, rival)
       top = max(top, c.served / c.weight)
     end
   end
-  if rival and rival.band == top_band then top = max(top, rival.top) end
+  if unopened and unopened.band == top_band then top = max(top, unopened.top) end
   local least = top - CATCH_UP
   local winner, e
   for i = 1, #candidates do
@@ -52,7 +52,7 @@ local function next_queue(candidates, rival)
       if not winner or own < e or (own == e and before(c.name, winner.name)) then winner, e = c, own end
     end
   end
-  if rival and (rival.band > top_band or (rival.band == top_band and is_before(rival, least, e, winner.name))) then
+  if unopened and (unopened.band > top_band or (unopened.band == top_band and is_before(unopened, least, e, winner.name))) then
     return nil
   end
   if winner.served / winner.weight >= least then
@@ -82,12 +82,12 @@ end
 -- Pick heads until there are n or none remain. Returns the views of the ordered partitions among them. With look_again,
 -- also examine the heads after the last pick, so that those with a full limit are parked.
 local function take_heads(picks, candidates, n, look_again)
-  local claimed, gated, rival = NONE, candidates.gated, candidates.rival
+  local claimed, gated, unopened = NONE, candidates.gated, candidates.unopened
   candidates = with_head(candidates)
   if n == 0 then return claimed end
   while candidates[1] and not halted do
     local c, at = candidates[1], #picks
-    if candidates[2] or rival then c = next_queue(candidates, rival) else c.served = c.served + 1 end
+    if candidates[2] or unopened then c = next_queue(candidates, unopened) else c.served = c.served + 1 end
     if not c then
       halted = true
       break
@@ -142,7 +142,7 @@ end
 function choose(candidates, n, runs, plan)
   if plan then n = plan.heads end
   local only = not candidates[2] and candidates[1]
-  if only and only.is_line and not candidates.rival then
+  if only and only.is_line and not candidates.unopened then
     local picks = only:take_line(only.room and min(only.room, n) or n)
     only.taken = #picks / 2
     only.served = only.served + only.taken
@@ -151,7 +151,7 @@ function choose(candidates, n, runs, plan)
   local picks = {nil, nil}
   local claimed = take_heads(picks, candidates, n, plan and plan.look)
   local heads = #picks / 2
-  if runs and not halted and not candidates.rival then take_followers(picks, claimed, plan and heads + plan.followers or n) end
+  if runs and not halted and not candidates.unopened then take_followers(picks, claimed, plan and heads + plan.followers or n) end
   return picks, heads
 end
 

@@ -14,7 +14,7 @@ resets[#resets + 1] = function()
 end
 local task_key = {}
 local delete, finish, forced_state, log_attempt
-local set_lease, release, hand_back, reap, expire, finish_verb
+local set_lease, release, hand_back, reap, expire, finish_operation
 do
 
 local MAX_BLAMED, MAX_EXPIRIES = 10, 100
@@ -331,7 +331,7 @@ function expire(q, most)
 end
 
 -- Finish an operation on a queue. Every script calls this last for each queue that it changed.
-function finish_verb(q)
+function finish_operation(q)
   look_for_missed(q)
   if q.due and q.due <= now then look_again(q) end
 end

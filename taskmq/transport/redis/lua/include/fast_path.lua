@@ -378,8 +378,8 @@ local function claim_line(name, settings, s, service, n, ARGV)
 end
 
 -- Claim the next tasks of these queues or, in a cluster, as many as the plan says. ARGV is as in reserve.lua. `opened`
--- and `rival` are set for a claim from many queues (many_queues.lua).
-function fast_path.reserve(ARGV, opened, rival)
+-- and `unopened` are set for a claim from many queues (many_queues.lua).
+function fast_path.reserve(ARGV, opened, unopened)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
   if #ARGV > 10 + MOST then return nil end
   local plan, names = home and plans.of(ARGV[10]), opened or distinct(ARGV, 11)
@@ -395,7 +395,7 @@ function fast_path.reserve(ARGV, opened, rival)
   end
   local candidates = candidates_of(names, got, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
-  if rival then candidates.rival = rival end
+  if unopened then candidates.unopened = unopened end
   local picks = choose(candidates, n, ARGV[10] ~= 'heads', plan)
   if halted or not picks[1] then
     halted = false

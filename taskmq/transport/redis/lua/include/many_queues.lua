@@ -52,14 +52,14 @@ local function load(digest)
   local made, bands = match(redis.call('GET', P .. 'ranked:' .. digest) or '0,', '^(%d+),(%d*)$')
   local names = changes.read(digest, MOST)
   r.made, r.bands = tonumber(made), bands
-  r.anew = not names or now < r.made or now >= r.made + LIFE
-  if r.anew then
+  r.rebuild = not names or now < r.made or now >= r.made + LIFE
+  if r.rebuild then
     r.made, r.names = now, live_ones(digest)
     return r
   end
   for band in gmatch(bands, '.') do r.fresh[tonumber(band)] = {} end
-  r.news = #names > 1
-  local ours = r.news and redis.call('SMISMEMBER', P .. 'set:' .. digest, unpack(names)) or NONE
+  r.has_changes = #names > 1
+  local ours = r.has_changes and redis.call('SMISMEMBER', P .. 'set:' .. digest, unpack(names)) or NONE
   for i = 1, #ours do
     if ours[i] == 1 then doubt(r, names[i]) end
   end
@@ -124,7 +124,7 @@ local function store_band(r, band, names)
     local name = names[i]
     if fresh[name] then
       come[#come + 1], come[#come + 2] = real(fresh[name]), name
-    elseif not r.anew then
+    elseif not r.rebuild then
       gone[#gone + 1] = name
     end
   end
@@ -135,7 +135,7 @@ end
 
 -- Store the ranking. `opened` are the queues that this call will change, which the next call must reexamine.
 local function store(r, opened)
-  if not (r.anew or r.news or r.names[1] or opened[1]) then return end
+  if not (r.rebuild or r.has_changes or r.names[1] or opened[1]) then return end
   local bands, marks, is_open, closed = '', {'MSET'}, {}, {}
   for i = 1, #opened do is_open[opened[i]] = true end
   for i = 1, #r.names do
@@ -147,14 +147,14 @@ local function store(r, opened)
     end
   end
   for band = 0, OPEN do
-    if r.anew then write('DEL', key_of(r, band)) end
+    if r.rebuild then write('DEL', key_of(r, band)) end
     if r.fresh[band] then
       store_band(r, band, closed)
       if band < OPEN then bands = bands .. idle.digits(band) end
     end
   end
-  if r.anew or bands ~= r.bands then write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT) end
-  if r.anew then write('EXPIRE', P .. 'set:' .. r.digest, KEPT) end
+  if r.rebuild or bands ~= r.bands then write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT) end
+  if r.rebuild then write('EXPIRE', P .. 'set:' .. r.digest, KEPT) end
   in_pieces(marks, 1)
   in_pieces(changes.mark_read(r.digest, opened, KEPT), 2)
 end
@@ -165,7 +165,7 @@ end
 local function top_of(r, band)
   local key, top = key_of(r, band), 0
   for _, service in pairs(r.fresh[band]) do top = max(top, service) end
-  local last = r.anew and NONE or redis.call('ZRANGE', key, idle.digits(-1 - #r.names), '-1')
+  local last = r.rebuild and NONE or redis.call('ZRANGE', key, idle.digits(-1 - #r.names), '-1')
   for i = #last, 1, -1 do
     if not r.stale[last[i]] then return max(top, tonumber(redis.call('ZSCORE', key, last[i]))) end
   end
@@ -184,7 +184,7 @@ local function first_of(r, band, n, least)
     end
   end
   local key = key_of(r, band)
-  local read = r.anew and NONE or redis.call('ZRANGE', key, '0', idle.digits(n + #r.names - 1), 'WITHSCORES')
+  local read = r.rebuild and NONE or redis.call('ZRANGE', key, '0', idle.digits(n + #r.names - 1), 'WITHSCORES')
   if #read == 2 * (n + #r.names) and tonumber(read[#read]) <= least and tonumber(read[2]) < least then
     read = redis.call('ZRANGEBYSCORE', key, '-inf', real(least), 'WITHSCORES') -- ties are ordered by name
   end
@@ -244,10 +244,10 @@ function many.open(digest, n, takes_all)
   if not takes_all then return live_ones(digest) end
   local r = load(digest)
   refresh(r)
-  local names, rival = first_in_turn(r, n)
+  local names, unopened = first_in_turn(r, n)
   local later
   if names then
-    local nothing = not (names[1] or rival)
+    local nothing = not (names[1] or unopened)
     for name, moment in pairs(r.fresh[OPEN]) do
       if moment <= now then names[#names + 1] = name end
     end
@@ -256,7 +256,7 @@ function many.open(digest, n, takes_all)
     names = live_ones(digest)
   end
   store(r, names)
-  return names, rival, later
+  return names, unopened, later
 end
 
 -- Remove from `live` those of these queues that have nothing to claim, now or later.

@@ -94,7 +94,7 @@ function steps.open(id)
     stand(q, t, f)
     unblock(q, f)
     update_eligibility(q, f)
-    return finish_verb(q)
+    return finish_operation(q)
   end
   leave(q, t, f)
   for i = 1, #TIMES do
@@ -102,7 +102,7 @@ function steps.open(id)
     if at and at >= UNKNOWN then set(t, TIMES[i], at - UNKNOWN + now) end
   end
   if t.numbers.available_at > now then wait_until(q, t, 'D', t.numbers.available_at) else enter(q, t) end
-  finish_verb(q)
+  finish_operation(q)
 end
 
 -- Open as many of these steps as one call may, and record the rest in `left`.
