@@ -71,7 +71,7 @@ class Execution:
         self._cancelled = threading.Event()
         self._send = say
         self._progress_sent_at = 0.0
-        self._news: dict[str, Any] | None = None
+        self._pending_progress: dict[str, Any] | None = None
         """The latest progress message that has not been sent."""
         self.until = float("inf")
         """Monotonic time at which the lease expires unless it is renewed."""
@@ -118,7 +118,7 @@ class Execution:
     def progress(self, done: float, total: float | None = None, note: str | None = None) -> None:
         """Report progress. At most one update per second is sent; the last one is sent when the handler returns."""
         update = {"type": "progress", "task_id": self.task.task_id, "epoch": self.task.epoch, "done": done}
-        self._news = update | _given(total=total, note=None if note is None else note[:MAX_NOTE])
+        self._pending_progress = update | _given(total=total, note=None if note is None else note[:MAX_NOTE])
         now = monotonic()
         if now - self._progress_sent_at >= 1.0:
             self._progress_sent_at = now
@@ -126,7 +126,7 @@ class Execution:
 
     def say_rest(self) -> None:
         """Send the latest progress update if it has not been sent."""
-        update, self._news = self._news, None
+        update, self._pending_progress = self._pending_progress, None
         if update is not None:
             self._send(update)
 

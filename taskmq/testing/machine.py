@@ -101,7 +101,7 @@ contents = st.fixed_dictionaries(
 ODDITIES = ("code", "limit", "run_after", "key", "expires", "deadline")
 """The options that make a task ineligible for the stores' fast paths."""
 
-news = st.sampled_from([None, None, Progress(3, 10, "rows"), Progress(4)])
+progress_reports = st.sampled_from([None, None, Progress(3, 10, "rows"), Progress(4)])
 outcomes: st.SearchStrategy[Outcome] = st.one_of(
     st.sampled_from([Ack(), Ack(b'{"n":1}'), Yield()]),
     st.builds(Retry, delays, st.sampled_from([None, "E: boom"]), st.none(), st.booleans()),
@@ -252,7 +252,7 @@ class StoreMachine(RuleBasedStateMachine):
         ]
         return Settle(items=sides[0]), Settle(items=sides[1])
 
-    @rule(picks=st.lists(st.tuples(st.integers(0, 30), st.booleans(), news), min_size=1, max_size=5))
+    @rule(picks=st.lists(st.tuples(st.integers(0, 30), st.booleans(), progress_reports), min_size=1, max_size=5))
     def extend(self, picks: list[tuple[int, bool, Progress | None]]) -> None:
         """Renew the leases of some claimed deliveries."""
         if not self.held:

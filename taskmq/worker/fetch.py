@@ -77,7 +77,7 @@ class Fetch:
         waiter: Waiter,
         subscription: Subscription,
         options: Options,
-        news: ProgressBuffer,
+        progress: ProgressBuffer,
         trouble: SharedFailures,
     ) -> None:
         self.over = False
@@ -89,7 +89,7 @@ class Fetch:
         self._waiter = waiter
         self._subscription = subscription
         self._options = options
-        self._news = news
+        self._progress = progress
         self.on_lease: Callable[[int], None] = lambda lease: None
         """Called with the shortest lease of each batch, in microseconds."""
         self._should_claim = True
@@ -188,7 +188,7 @@ class Fetch:
         cap = prefetch.max_in_flight(
             slots, self._options.prefetch, self._settling.run_time, self._elapsed(now), self._prefetch_paused
         )
-        return prefetch.room(cap, self._settling.in_hand, min(self._freed, slots))
+        return prefetch.room(cap, self._settling.in_flight, min(self._freed, slots))
 
     def _elapsed(self, now: float) -> float | None:
         """Return the mean elapsed time of the running jobs, or None if there are none."""
@@ -200,8 +200,8 @@ class Fetch:
     def _exchange(self, room: int) -> None:
         """Settle the pending outcomes and claim up to ``room`` tasks, in one store call."""
         jobs = self._settling.pending[:]
-        if jobs and self._news:
-            self._news.send_last(self._store, jobs)
+        if jobs and self._progress:
+            self._progress.send_last(self._store, jobs)
         sent = monotonic()
         settle = Settle(items=settlements(jobs, sent))
         reserve = self._claim(room)
@@ -225,7 +225,7 @@ class Fetch:
         options, left = self._options, self._settling.left
         if left.pairs:
             left.review(self._store.get if self._store.capabilities.records else _no_records)
-        self._subscription.look(at_once=bool(self._drained))
+        self._subscription.look(immediately=bool(self._drained))
         return Reserve(
             queues=self._subscription.queues,
             limit=room,
@@ -303,7 +303,7 @@ class Fetch:
         ):
             return
         timer = self._timer()
-        need = prefetch.wait_for_company(self._settling.gap, self._settling.in_hand)
+        need = prefetch.wait_for_company(self._settling.gap, self._settling.in_flight)
         if need is not None:
             window = self._until(
                 now, now + prefetch.BATCH_WINDOW if timer is None else min(timer, now + prefetch.BATCH_WINDOW)

@@ -50,13 +50,13 @@ class Heartbeat:
         pool: Pool,
         row: Callable[[], WorkerInfo],
         lease: int,
-        news: ProgressBuffer,
+        progress: ProgressBuffer,
         trouble: SharedFailures,
     ) -> None:
         self._store = store
         self._ledger = ledger
         self._pool = pool
-        self._news = news
+        self._progress = progress
         self._row = row
         self._row_lease = lease
         self._shortest = lease
@@ -103,43 +103,47 @@ class Heartbeat:
         return self._shortest / 1e6 / BEATS_PER_LEASE
 
     def _beat(self) -> None:
-        if not self._news.sending.acquire(blocking=False):  # final progress is being sent; renew without waiting for it
+        if not self._progress.sending.acquire(
+            blocking=False
+        ):  # final progress is being sent; renew without waiting for it
             self._send_due({})
             return
         try:
-            self._send_due(self._news.pending())
+            self._send_due(self._progress.pending())
         finally:
-            self._news.sending.release()
+            self._progress.sending.release()
 
-    def _send_due(self, news: dict[int, Progress]) -> None:
-        """Renew the leases that are due and send ``news``, which must have been read before the ledger is."""
+    def _send_due(self, reports: dict[int, Progress]) -> None:
+        """Renew the leases that are due and send ``reports``, which must have been read before the ledger is."""
         now = monotonic()
         jobs = list(self._ledger)
         self._shortest = min([self._row_lease, *(job.delivery.lease for job in jobs)])
         if now >= self._last + self._period or self._outage.failures:
-            self._renew(jobs, now, news)
+            self._renew(jobs, now, reports)
             self._last = now
-        elif news:
+        elif reports:
             self._renew(
-                [job for job in jobs if id(job.delivery) in news and now - job.told >= PROGRESS_INTERVAL], now, news
+                [job for job in jobs if id(job.delivery) in reports and now - job.told >= PROGRESS_INTERVAL],
+                now,
+                reports,
             )
-        if news:
+        if reports:
             alive = {id(job.delivery) for job in jobs}
-            for key in news.keys() - alive:
-                self._news.drop(key, news[key])
+            for key in reports.keys() - alive:
+                self._progress.drop(key, reports[key])
         if now >= self._row_due:
             self.introduce()
 
-    def _renew(self, jobs: list[Job], sent: float, news: dict[int, Progress]) -> None:
+    def _renew(self, jobs: list[Job], sent: float, reports: dict[int, Progress]) -> None:
         """Renew leases, including those of finished but unsettled jobs, whose outcomes must survive a full store."""
         if not jobs:
             return
-        items = [Renewal(job.delivery, job.started > 0, news.get(id(job.delivery))) for job in jobs]
+        items = [Renewal(job.delivery, job.started > 0, reports.get(id(job.delivery))) for job in jobs]
         answers = self._store.extend(Extend(items=items))
         for job, item, answer in zip(jobs, items, answers, strict=True):
             if item.progress is not None:
                 job.told = sent
-                self._news.drop(id(job.delivery), item.progress)
+                self._progress.drop(id(job.delivery), item.progress)
             self._renewed(job, answer, sent)
 
     def _renewed(self, job: Job, answer: Renewed, sent: float) -> None:

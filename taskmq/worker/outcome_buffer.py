@@ -50,7 +50,7 @@ class OutcomeBuffer:
         self._stats = stats
 
     @property
-    def in_hand(self) -> int:
+    def in_flight(self) -> int:
         """The number of jobs that are held or running, excluding those that only wait to be settled."""
         return len(self.ledger) - len(self.pending)
 

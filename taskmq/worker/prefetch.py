@@ -74,12 +74,12 @@ def max_in_flight(
     return concurrency + min(MAX_PREFETCHED, concurrency * int(FILL / forecast))
 
 
-def room(cap: int, in_hand: int, freed: int) -> int:
+def room(cap: int, in_flight: int, freed: int) -> int:
     """Return how many tasks to claim. A worker may always claim for the threads that it has just freed.
 
     Otherwise a cap that has dropped below the number of held jobs would stop all claims until they had drained.
     """
-    return max(cap - in_hand, freed, 0)
+    return max(cap - in_flight, freed, 0)
 
 
 def first_overheld(oldest: Sequence[float | None], now: float) -> int | None:
@@ -94,14 +94,14 @@ def first_overheld(oldest: Sequence[float | None], now: float) -> int | None:
     return None
 
 
-def wait_for_company(gap: float | None, in_hand: int) -> int | None:
+def wait_for_company(gap: float | None, in_flight: int) -> int | None:
     """Return how many outcomes to wait for during the next 2 ms, or None to settle immediately.
 
     The batch is half of the jobs in flight, so that the other half keeps the pool busy during the store call.
     """
-    if gap is None or gap >= BATCH_GAP or in_hand < 2:
+    if gap is None or gap >= BATCH_GAP or in_flight < 2:
         return None
-    return max(1, in_hand // 2)
+    return max(1, in_flight // 2)
 
 
 def threads_to_wake(jobs: int, brisk: float | None) -> int:

@@ -63,14 +63,14 @@ class Shutdown:
         if now >= self._grace_end + STOP_DELAY:
             self._give_up()
 
-    def over(self, now: float, hopeless: bool) -> bool:
+    def over(self, now: float, store_failed: bool) -> bool:
         """Return whether the loop may end: all jobs are settled, or none is running and the store rejects the rest.
 
-        ``hopeless`` means that the store has failed permanently, for example because it is closed.
+        ``store_failed`` means that the store has failed permanently, for example because it is closed.
         """
         if not self._settling.ledger:
             return True
-        if self._settling.in_hand or not (hopeless or now >= self.latest_end):
+        if self._settling.in_flight or not (store_failed or now >= self.latest_end):
             return False
         log.warning(
             "%d outcomes could not be settled because the store is failing. Their leases will expire",

@@ -41,9 +41,9 @@ class Subscription:
         self.queues: Sequence[str] = self._named
         self._warn_of_many()
 
-    def look(self, *, at_once: bool = False) -> None:
+    def look(self, *, immediately: bool = False) -> None:
         """Add new queues and remove deleted ones, if the poll interval has passed."""
-        if not self._patterns or (monotonic() < self._next_poll and not at_once):
+        if not self._patterns or (monotonic() < self._next_poll and not immediately):
             return
         names = queue_names(self._store)
         if names != self._known:

@@ -174,9 +174,9 @@ class Worker:
         self._stats = Stats()
         self._trouble = SharedFailures()
         self._loop = LoopThread()
-        self._news = ProgressBuffer()
+        self._progress = ProgressBuffer()
         waits = BlockingGuard(self.name, self.options.queues, self._loop)
-        self._executor = Executor(app, self._loop, report=self._news.tell, host=waits)
+        self._executor = Executor(app, self._loop, report=self._progress.tell, host=waits)
         self._queue = LocalQueue(self.options.concurrency)
         self._left = UnhandledTasks(self.name, app.handlers)
         self._settling = OutcomeBuffer(self._queue, self._stats, self._left)
@@ -408,7 +408,7 @@ class Worker:
 
             options = self.options
             return ProcessesPool(
-                self._queue, self._executor, self._hello, self._news, options.max_tasks, options.max_memory
+                self._queue, self._executor, self._hello, self._progress, options.max_tasks, options.max_memory
             )
         from taskmq.worker.pools.threads import ThreadsPool
 
@@ -420,7 +420,7 @@ class Worker:
         self._subscription = Subscription(store, options.queues, lambda names: self._configure(store, names))
         self._waiter = Waiter(store, lambda: self._subscription.queues, self._queue.wake, trouble)
         self._heartbeat = Heartbeat(
-            store, self._settling.ledger, self._pool, self._row, options.lease, self._news, trouble
+            store, self._settling.ledger, self._pool, self._row, options.lease, self._progress, trouble
         )
         self._maintenance = Maintenance(store, self.name, trouble)
         self._digests = {name: definition.digest() for name, definition in self._schedules.items()}
@@ -436,7 +436,7 @@ class Worker:
             self._waiter,
             self._subscription,
             options,
-            self._news,
+            self._progress,
             trouble,
         )
         self._fetch.on_lease = self._heartbeat.notice
@@ -595,7 +595,7 @@ class Worker:
             started_at=self._started_at,
             handlers=tuple(sorted([*self.app.handlers, ROOT])),
             running=running,
-            held=max(0, self._settling.in_hand - running),
+            held=max(0, self._settling.in_flight - running),
             clock=time_ns() // 1000,
             schedules=self._digests,
             misfits=self._left.misfits,

@@ -131,7 +131,7 @@ def test_heartbeats_stop_after_settle_is_confirmed(bench: Bench) -> None:
     bench.end(job, Ack())
     bench.settling.collect()
     assert job in bench.settling.ledger
-    assert bench.settling.in_hand == 0
+    assert bench.settling.in_flight == 0
     bench.answer(True)
     assert job not in bench.settling.ledger
 

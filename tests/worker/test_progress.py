@@ -133,7 +133,7 @@ def test_the_progress_of_ended_tasks_is_forgotten(site: MakeSite) -> None:
         one.faulty.calls.wait_until(lambda _: told(one.faulty), "the progress of the last")
         gate.open()
         assert worker.drain(10)
-    assert not worker._news.pending()
+    assert not worker._progress.pending()
 
 
 def context(report: Any = None) -> Context:

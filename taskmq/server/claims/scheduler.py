@@ -124,9 +124,9 @@ class ClaimPool:
     """The number of queries that each connection was charged for in this cycle."""
     _spent: dict[Hashable, int] = field(default_factory=dict)
     """Connections that have spent their budget, with the number of the last arrival before their last query."""
-    _news: dict[tuple[str, str], int] = field(default_factory=dict)
+    _notified: dict[tuple[str, str], int] = field(default_factory=dict)
     """The number of the last arrival in this cycle, by namespace and queue."""
-    _last_news: int = 0
+    _last_notification: int = 0
     _cell: int = 0
     _last_id: int = 0
 
@@ -241,8 +241,8 @@ class ClaimPool:
         """
         if sure:
             self._roll(now)
-            self._last_news += 1
-            self._news[ns, queue] = self._last_news
+            self._last_notification += 1
+            self._notified[ns, queue] = self._last_notification
         for key in [key for key in self._empties if _concerns(key, ns, queue, caps)]:
             del self._empties[key]
         for request in chain(self._flying.values(), self._company.values()):
@@ -325,7 +325,7 @@ class ClaimPool:
             self._cell = cell
             self._used.clear()
             self._spent.clear()
-            self._news.clear()
+            self._notified.clear()
 
     def _remember_empty(self, key: Key, now: float) -> None:
         self._empties.pop(key, None)
@@ -387,7 +387,7 @@ class ClaimPool:
         self._flying[request.id] = request
         used = self._used[request.conn] = self._used.get(request.conn, 0) + 1
         if used >= self.per_conn_cycle:
-            self._spent[request.conn] = self._last_news
+            self._spent[request.conn] = self._last_notification
         self._rings.move_to_end(request.app)
         self._rings[request.app].move_to_end(request.lane)
         return Start(request.id)
@@ -429,7 +429,7 @@ class ClaimPool:
         if followed is None:
             return True
         ns, queues = request.lane
-        return not self.every and any(self._news.get((ns, queue), 0) > followed for queue in queues)
+        return not self.every and any(self._notified.get((ns, queue), 0) > followed for queue in queues)
 
     def _refund(self, conn: Hashable) -> None:
         """Refund the connection's last query, because it returned tasks and more may be available."""

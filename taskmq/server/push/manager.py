@@ -179,4 +179,4 @@ class _EnvironmentTargets:
         idle = self._idle()
         self._node.claims.wake(self._environment_id, *idle)
         for pusher in idle.values():
-            pusher.news.set()
+            pusher.notified.set()

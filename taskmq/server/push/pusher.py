@@ -88,7 +88,7 @@ class Pusher:
     def __init__(self, hub: Hub, lines: TargetPool, target: Target, share: Share, idled: Callable[[], None]) -> None:
         self.target = target
         self.idle = False
-        self.news = asyncio.Event()
+        self.notified = asyncio.Event()
         self._hub = hub
         self._node = hub.node
         self._idled = idled
@@ -117,7 +117,7 @@ class Pusher:
             self._lines.close()
         self.target, self._session.capacity = target, target.settings.concurrency
         self._session.freed.set()
-        self.news.set()
+        self.notified.set()
 
     async def stop(self, grace: float) -> None:
         """Stop claiming, and give running requests ``grace`` seconds to finish."""
@@ -138,16 +138,16 @@ class Pusher:
         await self._retry(self._hub.employ, self._session)
         while True:
             while left := self._breaker.left():
-                await wait_for(self.news, left)
+                await wait_for(self.notified, left)
             while self._free_slots() <= 0:
                 await wait_for(self._session.freed, RETRY_INTERVAL)
             if not await self._retry(self._claim) and not self._breaker.left():
                 self.idle = True
                 self._idled()
-                await self.news.wait()
+                await self.notified.wait()
                 self.idle = False
                 self._idled()
-            self.news.clear()
+            self.notified.clear()
 
     async def _retry(self, ask: Callable[..., Any], *arguments: Any) -> Any:
         """Retry a call until it succeeds, and return its result."""

@@ -198,13 +198,13 @@ async def wait(call: Call) -> Reply:
     while True:
         await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
-        with call.node.claims.hoping(call.identity.environment_id, queues) as news:  # subscribe first
+        with call.node.claims.hoping(call.identity.environment_id, queues) as notified:  # subscribe first
             look = Wait(queues=queues, timeout=0.0, without=body.without)
             found = bool(queues) and await call.on_thread(store.wait, look)
             left = end - clock()
             if found or left <= 0 or call.node.closing:
                 return answer(found)
-            await wait_for(news, min(left, POLL_INTERVAL))
+            await wait_for(notified, min(left, POLL_INTERVAL))
 
 
 async def heartbeat(call: Call) -> Reply:

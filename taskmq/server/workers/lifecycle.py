@@ -69,7 +69,7 @@ def begin(session: Session, item: Item) -> Begin:
 def end(session: Session, item: FinishItem, max_result: int) -> End:
     """Return the store step for a finish. Raises ApiError if the result is too large or too deeply nested."""
     held = session.held.get((item.task_id, item.epoch))
-    progress = held.news if held is not None else None
+    progress = held.last_progress if held is not None else None
     if item.outcome == "success" and item.result is None:
         return End(item.task_id, item.epoch, Ack(None), BARE_SUCCESS, progress)
     result = strict_json.pack(item.result)
@@ -298,7 +298,7 @@ def merged_progress(held: HeldTask | None, done: float, total: Any, note: Any) -
     now = time.monotonic()
     progress = Progress(done, None if total is UNSET else total, None if note is UNSET else note)
     if held is not None:
-        held.news = progress
+        held.last_progress = progress
         if now - held.progressed < 1.0:
             return None
         held.progressed = now

@@ -47,7 +47,7 @@ class HeldTask:
     over: Literal["timeout", "deadline"] = "timeout"
     retry: RetryWire | None = None
     progressed: float = 0.0
-    news: Progress | None = None
+    last_progress: Progress | None = None
     """The latest progress report. The finish includes it, because no renewal may have written it."""
     bound: bool = True
     """Whether finishing it may unblock other tasks: it has a partition or a resource key, or that is unknown."""

@@ -35,10 +35,10 @@ class ConsumerChannel:
         self._waiting: list[Callable[[], object]] = []
         self.channel = connection.channel(on_open_callback=self._opened)
         self.channel.add_on_close_callback(lambda _, error: on_close(error))
-        self.hands = AckTracker(self.channel)
+        self.acks = AckTracker(self.channel)
 
     def _opened(self, channel: Channel) -> None:
-        self.get = getting(channel, self.hands.take)
+        self.get = getting(channel, self.acks.take)
         channel.add_on_cancel_callback(self._on_cancel)
         waiting, self._waiting = self._waiting, []
         for callback in waiting:

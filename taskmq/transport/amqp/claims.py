@@ -84,10 +84,11 @@ class ReceivedMessage:
     """
 
     __slots__ = (
+        "acks",
         "arrived_at",
         "epoch",
         "generation",
-        "hands",
+        "guard",
         "marked",
         "open",
         "pushed",
@@ -96,10 +97,9 @@ class ReceivedMessage:
         "source",
         "tag",
         "task",
-        "will",
         "worker",
     )
-    hands: AckTracker
+    acks: AckTracker
 
     def __init__(
         self, generation: int, tag: int, properties: pika.BasicProperties, task: StoredTask, source: str
@@ -116,7 +116,7 @@ class ReceivedMessage:
         self.pushed: tuple[ReadyListBuffer, str] | None = None
         self.worker = ""
         self.epoch = 0
-        self.will: int | None = None
+        self.guard: int | None = None
         self.marked = False
         self.shown = False
 
@@ -125,7 +125,7 @@ def by_channel(messages: Iterable[ReceivedMessage]) -> Iterable[tuple[AckTracker
     """Group the delivery tags of unpartitioned tasks by the channel on which they arrived."""
     tags: dict[AckTracker, list[int]] = defaultdict(list)
     for held in messages:
-        tags[held.hands].append(held.tag)
+        tags[held.acks].append(held.tag)
     return tags.items()
 
 
@@ -208,7 +208,7 @@ class Claims:
 
     def _begin(self) -> None:
         self.lock = threading.Lock()
-        self.news = threading.Condition(self.lock)
+        self.changed = threading.Condition(self.lock)
         self._scan_lock = threading.Lock()
         self._lines: list[ReadyListBuffer] = []
         self._reads: Callable[[ReadyList], bool] = lambda line: line.pair is None
@@ -241,7 +241,7 @@ class Claims:
 
         def work(channel: Channel) -> Steps[RegistryContents]:
             yield partial(channel.queue_declare, notifications, exclusive=True)
-            yield partial(channel.queue_bind, notifications, self._names.news)
+            yield partial(channel.queue_bind, notifications, self._names.notifications)
             contents = yield from self._directory.reading(channel)
             entries = [(queue, contents.queues[queue]) for queue in self._queues if queue in contents.queues]
             lines = {self._names.line(line): line for queue, entry in entries for line in entry.lines(queue)}
@@ -273,10 +273,10 @@ class Claims:
                 line.ready.clear()
                 line.tag, line.credit = None, 0
             self._fast_claims = 0
-            self.news.notify_all()
+            self.changed.notify_all()
 
     def _heard(self, _channel: Channel, method: Any, _properties: object, body: bytes) -> None:
-        self.link.hands.forget(method.delivery_tag)
+        self.link.acks.forget(method.delivery_tag)
         self.take_in(decode(body))
 
     def take_in(self, contents: RegistryContents) -> None:
@@ -334,7 +334,7 @@ class Claims:
             self._unanswered[line.name] = None
             channel.basic_consume(
                 line.name,
-                self._receiver(line, line.tag, consumers.hands),
+                self._receiver(line, line.tag, consumers.acks),
                 consumer_tag=line.tag,
                 callback=partial(self._answers, line.name),
             )
@@ -352,22 +352,22 @@ class Claims:
             lines = [line.line for line in ended]
             self.link.start(lambda channel: self._directory.restoring(channel, lines), lambda *_: self.arrange())
 
-    def _receiver(self, line: ReadyListBuffer, consumer: str, hands: AckTracker) -> Callable[..., None]:
+    def _receiver(self, line: ReadyListBuffer, consumer: str, acks: AckTracker) -> Callable[..., None]:
         generation = self.link.generation
 
         def receive(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
-            hands.take(method.delivery_tag)
+            acks.take(method.delivery_tag)
             held = ReceivedMessage(
                 generation, method.delivery_tag, properties, received(body, line.line.queue), line.name
             )
-            held.hands, held.pushed = hands, (line, consumer)
+            held.acks, held.pushed = acks, (line, consumer)
             if line.tag == consumer:
                 line.out += 1
                 line.empty = line.empty and line.out < line.credit
             with self.lock:
                 line.ready.append(held)
                 if len(line.ready) == 1:  # otherwise the waiters were already notified
-                    self.news.notify_all()
+                    self.changed.notify_all()
             self._tick_later()
 
         return receive
@@ -453,7 +453,7 @@ class Claims:
             with self.lock:
                 found = list(self._take_buffered(mine, limit))
                 if not found and any(line.expects and mine(line.line) for line in self._lines):
-                    self.news.wait(PREFETCH_WAIT)
+                    self.changed.wait(PREFETCH_WAIT)
                     found = list(self._take_buffered(mine, limit))
         if found:
             self._taken = len(found)
@@ -510,7 +510,7 @@ class Claims:
         if prefetch:
             self._consume(lines, 3 * limit)
         for consumers in self._channels(line for line in lines if line.hears):
-            yield consumers.hands.flush
+            yield consumers.acks.flush
         while lines and len(found) < limit:
             candidates = [line for line in lines if line.line.priority == lines[0].line.priority]
             line = self._turns.next(candidates)
@@ -538,11 +538,11 @@ class Claims:
         answer = yield consumers.get(line.name)
         self._answers(line.name)
         if line.tag is not None:
-            yield consumers.hands.flush
+            yield consumers.acks.flush
         line.empty = answer is None and line.hears
         if answer is not None:
             with self.lock:
-                line.ready.append(self._got(line, answer, consumers.hands))
+                line.ready.append(self._got(line, answer, consumers.acks))
 
     def _channels(self, lines: Iterable[ReadyListBuffer]) -> set[ConsumerChannel]:
         return {self.link.consumers.of(line.name) for line in lines}
@@ -564,19 +564,19 @@ class Claims:
             log.warning("RabbitMQ queue %s is unresponsive, so its tasks cannot run: restart the broker", name)
             self.link.renew()
 
-    def _got(self, line: ReadyListBuffer, answer: tuple[Any, Any, bytes], hands: AckTracker) -> ReceivedMessage:
+    def _got(self, line: ReadyListBuffer, answer: tuple[Any, Any, bytes], acks: AckTracker) -> ReceivedMessage:
         method, properties, body = answer
         held = ReceivedMessage(
             self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name
         )
-        held.hands = hands
+        held.acks = acks
         return held
 
     def _put_back(self, found: list[ReceivedMessage]) -> None:
         """Return messages to their broker queues."""
         if self.link.channel is not None:
-            for hands, tags in by_channel(found):
-                hands.give_back(tags)
+            for acks, tags in by_channel(found):
+                acks.give_back(tags)
 
     def _take_ready(self, line: ReadyListBuffer) -> ReceivedMessage | None:
         with self.lock:

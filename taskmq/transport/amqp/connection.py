@@ -82,11 +82,11 @@ def message(queue: str, body: bytes, message_id: str, exchange: str = "", **prop
 class _PendingBatch:
     """A published batch that is waiting for confirms."""
 
-    __slots__ = ("done", "error", "first_tag", "left", "parcels", "rejected", "returned")
+    __slots__ = ("done", "error", "first_tag", "left", "messages", "rejected", "returned")
 
-    def __init__(self, parcels: Sequence[OutgoingMessage]) -> None:
-        self.parcels = parcels
-        self.left = len(parcels)
+    def __init__(self, messages: Sequence[OutgoingMessage]) -> None:
+        self.messages = messages
+        self.left = len(messages)
         self.first_tag = 0
         self.rejected: list[OutgoingMessage] = []
         self.returned: set[str] = set()
@@ -116,7 +116,7 @@ class BrokerConnection:
         self.settings = settings
         self.connection: SelectConnection | None = None
         self.channel: Channel | None = None
-        self.hands: AckTracker
+        self.acks: AckTracker
         """The unacknowledged deliveries of ``channel``."""
         self.consumers: ConsumerChannels
         self.loop: IOLoop
@@ -229,7 +229,7 @@ class BrokerConnection:
         self._blocked = blocked
 
     def _channel_opened(self, channel: Channel) -> None:
-        self.channel, self.hands = channel, AckTracker(channel)
+        self.channel, self.acks = channel, AckTracker(channel)
         self._tag, self._lowest, self._blocked = 0, 1, False
         self.consumers = ConsumerChannels(
             partial(ConsumerChannel, channel.connection, partial(self._channel_closed, channel), self._on_cancel)
@@ -368,12 +368,12 @@ class BrokerConnection:
         quoted = _REPLY.search(str(why))
         return quoted[3] if quoted else str(why or "no connection yet")
 
-    def publish(self, parcels: Sequence[OutgoingMessage], rejected: list[OutgoingMessage] | None = None) -> set[str]:
+    def publish(self, messages: Sequence[OutgoingMessage], rejected: list[OutgoingMessage] | None = None) -> set[str]:
         """Publish messages, wait for their confirms, and return the ids of those that had no queue.
 
         Messages that the broker rejects are appended to ``rejected``. Without that list they raise an error.
         """
-        if not parcels:
+        if not messages:
             return set()
         timeout = self.timeout
         end = time.monotonic() + timeout
@@ -382,8 +382,8 @@ class BrokerConnection:
             if time.monotonic() > end:
                 raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent")
             time.sleep(BLOCKED_POLL_INTERVAL)
-        ticket = _PendingBatch(parcels)
-        self.do(self._publish, ticket, parcels)
+        ticket = _PendingBatch(messages)
+        self.do(self._publish, ticket, messages)
         if not ticket.done.wait(max(0.0, end - time.monotonic())):
             why = " (memory or disk alarm)" if self._blocked else ""
             raise OutcomeUnknown(f"RabbitMQ did not confirm within {timeout:g} s{why}")
@@ -395,10 +395,10 @@ class BrokerConnection:
             raise _rejection(ticket)
         return ticket.returned
 
-    def post(self, parcels: Sequence[OutgoingMessage]) -> threading.Event:
+    def post(self, messages: Sequence[OutgoingMessage]) -> threading.Event:
         """Publish messages without waiting. Return an event that is set when they are confirmed or have failed."""
-        ticket = _PendingBatch(parcels)
-        self.do(self._publish, ticket, parcels)
+        ticket = _PendingBatch(messages)
+        self.do(self._publish, ticket, messages)
         return ticket.done
 
     def ask(
@@ -484,14 +484,14 @@ class BrokerConnection:
         self._calls = {one for one in self._calls if not one.done.is_set()} | {call}
         call.begin(self.connection, self.channel)
 
-    def _publish(self, ticket: _PendingBatch, parcels: Sequence[OutgoingMessage]) -> None:
+    def _publish(self, ticket: _PendingBatch, messages: Sequence[OutgoingMessage]) -> None:
         channel = self.channel
         if channel is None:
             ticket.end(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
             return
         publish, tickets, tag = channel.basic_publish, self._tickets, self._tag
         ticket.first_tag = tag + 1
-        for exchange, key, properties, body in parcels:
+        for exchange, key, properties, body in messages:
             tag += 1
             tickets[tag] = ticket
             publish(exchange, key, body, properties, mandatory=True)
@@ -510,7 +510,7 @@ class BrokerConnection:
                 continue
             ticket.left -= 1
             if nacked:
-                ticket.rejected.append(ticket.parcels[tag - ticket.first_tag])
+                ticket.rejected.append(ticket.messages[tag - ticket.first_tag])
             if not ticket.left:
                 ticket.end()
         while self._lowest <= last and self._lowest not in self._tickets:
@@ -545,7 +545,7 @@ def _innermost(why: BaseException | None) -> BaseException | None:
 
 
 def _rejection(ticket: _PendingBatch) -> TaskMQError:
-    rejected, total = len(ticket.rejected), len(ticket.parcels)
+    rejected, total = len(ticket.rejected), len(ticket.messages)
     if rejected == total:
         return StoreFull(f"RabbitMQ rejected the tasks (basic.nack): {FULL}; nothing was stored")
     return OutcomeUnknown(f"RabbitMQ rejected {rejected} of {total} messages (basic.nack): {FULL}")

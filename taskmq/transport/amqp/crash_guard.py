@@ -29,7 +29,7 @@ from taskmq.transport.amqp.acks import AckTracker
 from taskmq.transport.amqp.claims import ReceivedMessage
 from taskmq.transport.amqp.connection import REPLY_TIMEOUT, BrokerConnection
 from taskmq.transport.amqp.queue_registry import persist_declarations
-from taskmq.transport.amqp.records import StoredTask, parcel
+from taskmq.transport.amqp.records import StoredTask, outgoing_message
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.shards import CrashNotice, ShardMessage
 from taskmq.transport.amqp.topology import CONSUMER_TIMEOUT, QUORUM, Names
@@ -58,17 +58,17 @@ class CrashGuards:
         renew_in_forks(self, CrashGuards._begin)
 
     def _begin(self) -> None:
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._making = threading.Lock()
         self._arrived: dict[str, int] = {}
         """The delivery tags of guards that have arrived but are not yet attached to their tasks, by task id."""
         self._name = ""
         self._generation = -1
 
-    def leave(self, wills: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
+    def leave(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
         """Replace messages by crash guards. Each item is (message, task after a crash, destination queue)."""
-        tags = self._publish_guards(wills)
-        self._working.ask(partial(self._exchange, [held for held, _, _ in wills], tags), own_channel=False)
+        tags = self._publish_guards(guards)
+        self._working.ask(partial(self._exchange, [held for held, _, _ in guards], tags), own_channel=False)
 
     def leave_notices(self, notices: Sequence[tuple[ShardMessage, StoredTask, str]]) -> list[CrashNotice]:
         """Publish crash notices for tasks that keep their own messages."""
@@ -77,10 +77,10 @@ class CrashGuards:
     def _publish_guards(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> list[int]:
         """Publish crash guards, wait until they are delivered back, and return their delivery tags."""
         self._prepare()
-        self._sending.publish([parcel(task, target, self._name) for _, task, target in guards])
+        self._sending.publish([outgoing_message(task, target, self._name) for _, task, target in guards])
         ids = [task.id for _, task, _ in guards]
-        with self._news:
-            if not self._news.wait_for(lambda: self._arrived.keys() >= set(ids), REPLY_TIMEOUT):
+        with self._changed:
+            if not self._changed.wait_for(lambda: self._arrived.keys() >= set(ids), REPLY_TIMEOUT):
                 raise OutcomeUnknown(
                     f"RabbitMQ has not delivered within {REPLY_TIMEOUT:g} s what was sent to {self._name}"
                 )
@@ -88,20 +88,20 @@ class CrashGuards:
 
     def _exchange(self, tasks: Sequence[ReceivedMessage], tags: Sequence[int], _channel: Channel) -> Steps[None]:
         """Acknowledge the tasks' previous messages, and wait until the broker has processed the acknowledgements."""
-        used: set[AckTracker] = {self._working.hands}
+        used: set[AckTracker] = {self._working.acks}
         for held, tag in zip(tasks, tags, strict=True):
-            before, held.will = held.will, tag
+            before, held.guard = held.guard, tag
             held.generation = self._working.generation
             if before is not None:
-                self._working.hands.finish([before])
+                self._working.acks.finish([before])
             elif isinstance(held, ShardMessage):
                 held.shard.acknowledge(held)
                 yield held.shard.after_all
             else:
-                held.hands.finish([held.tag])
-                used.add(held.hands)
-        for hands in used:
-            yield hands.flush
+                held.acks.finish([held.tag])
+                used.add(held.acks)
+        for acks in used:
+            yield acks.flush
 
     def _prepare(self) -> None:
         """Create the guard queue of the current connection on first use."""
@@ -109,7 +109,7 @@ class CrashGuards:
             self._working.connect(REPLY_TIMEOUT)
             if self._generation == self._working.generation:
                 return
-            with self._news:
+            with self._changed:
                 self._arrived.clear()  # these tags belong to an earlier connection
             name = f"{self._names.prefix}.will.{secrets.token_hex(8)}"
             self._working.ask(partial(self._declare, name), own_channel=False)
@@ -124,10 +124,10 @@ class CrashGuards:
         yield partial(channel.basic_consume, name, self._take)
 
     def _take(self, _channel: Channel, method: Any, properties: Any, _body: bytes) -> None:
-        self._working.hands.take(method.delivery_tag)
-        with self._news:
+        self._working.acks.take(method.delivery_tag)
+        with self._changed:
             self._arrived[str(properties.message_id)] = method.delivery_tag
-            self._news.notify_all()
+            self._changed.notify_all()
 
 
 __all__ = ["CrashGuards"]

@@ -17,7 +17,7 @@ from pika.channel import Channel
 from taskmq.transport.amqp.broker_clock import BrokerClock
 from taskmq.transport.amqp.connection import OutgoingMessage
 from taskmq.transport.amqp.queue_registry import QueueRegistry, RegistryContents
-from taskmq.transport.amqp.records import StoredTask, parcel
+from taskmq.transport.amqp.records import StoredTask, outgoing_message
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.topology import QUORUM, Names
 
@@ -45,7 +45,7 @@ class DelayQueues:
         """Declare the delay queues again on next use, because they may have been deleted."""
         self._made = 0
 
-    def parcel(self, task: StoredTask, line: str, delay: int) -> OutgoingMessage:
+    def outgoing_message(self, task: StoredTask, line: str, delay: int) -> OutgoingMessage:
         """Return a message that reaches the ready list ``line`` no earlier than ``delay`` microseconds from now."""
         if delay > MAX_DELAY:
             task, delay = msgspec.structs.replace(task, later=delay - MAX_DELAY), MAX_DELAY
@@ -56,7 +56,7 @@ class DelayQueues:
         top = units.bit_length()
         self._create(top)
         bits = {f"b{step + 1}": True for step in range(top) if units >> step & 1}
-        return parcel(task, line, self._names.later(top), headers=bits)
+        return outgoing_message(task, line, self._names.later(top), headers=bits)
 
     def detour(self, message: OutgoingMessage) -> OutgoingMessage:
         """Return a message routed through the shortest delay queue, which holds it until its full target has room."""

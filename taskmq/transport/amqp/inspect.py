@@ -209,7 +209,7 @@ class AmqpInspect:
             self._directory.change(_empty)
             self._delete(
                 [*queues, *steps, names.workers, names.directory, names.relay, names.canary],
-                [*steps, names.news, names.layout],
+                [*steps, names.notifications, names.layout],
             )
             self._forget_names()
 
@@ -276,9 +276,9 @@ class AmqpInspect:
 
     def _replay_message(self, queue: str | None, task: StoredTask) -> OutgoingMessage:
         task = self._renewed(msgspec.structs.replace(task, queue=queue or task.queue))
-        return self._parcel(task, None, task.available_at)
+        return self._outgoing_message(task, None, task.available_at)
 
-    def _parcel(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
+    def _outgoing_message(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
         raise NotImplementedError
 
     def _renewed(self, task: StoredTask) -> StoredTask:

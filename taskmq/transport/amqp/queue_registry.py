@@ -197,7 +197,7 @@ class QueueRegistry:
         ``declare`` runs first. ``new`` means that it is expected to create a broker queue.
         """
         names, get, publish = self._names, getting(channel), publishing(channel)
-        yield partial(channel.exchange_declare, names.news, passive=True)
+        yield partial(channel.exchange_declare, names.notifications, passive=True)
         if declare is not None:
             yield from declare(channel)
         deadline = time.monotonic() + BUSY_TIMEOUT
@@ -222,7 +222,7 @@ class QueueRegistry:
             yield publish()
             yield publish(("", names.directory, _encode(contents), _PERSISTENT))
             channel.basic_ack(method.delivery_tag)
-            yield publish((names.news, "", _encode(contents)))
+            yield publish((names.notifications, "", _encode(contents)))
         elif returns >= MAX_RETURNS and self.layout == LAYOUT and (yield get(names.relay)) is None:
             # The message comes back through the relay queue with a new count. Publishing would block during an alarm,
             # and RabbitMQ 3.10 cannot dead-letter reliably into the same queue. The get above fails while the relay
@@ -237,7 +237,7 @@ class QueueRegistry:
     def _make(self) -> None:
         """Create the registry, or wait until another client has created it."""
         names, deadline = self._names, time.monotonic() + BUSY_TIMEOUT
-        exists = partial(_all_exist, Channel.exchange_declare, [names.news])
+        exists = partial(_all_exist, Channel.exchange_declare, [names.notifications])
         with self._making:
             while not self._link.ask(exists):
                 if acquire_lock(self._link, names.lock("directory")):
@@ -256,7 +256,7 @@ class QueueRegistry:
         self.layout = LAYOUT
         yield from self._creating(channel, directory=True)
         yield partial(channel.exchange_declare, self._names.layout, "fanout", durable=True)
-        yield partial(channel.exchange_declare, self._names.news, "fanout", durable=True)
+        yield partial(channel.exchange_declare, self._names.notifications, "fanout", durable=True)
 
     def _creating(self, channel: Channel, *, directory: bool) -> Steps[None]:
         """Create the worker registry's queue and a fresh canary, and with ``directory`` an empty queue registry."""

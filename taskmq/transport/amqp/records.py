@@ -107,7 +107,7 @@ def stored(message: Message, now: int) -> StoredTask:
     )
 
 
-def parcel(task: StoredTask, key: str, exchange: str = "", **properties: Any) -> OutgoingMessage:
+def outgoing_message(task: StoredTask, key: str, exchange: str = "", **properties: Any) -> OutgoingMessage:
     """Return the task as a persistent broker message."""
     return message(key, encode(task), task.id, exchange, **properties)
 
@@ -183,7 +183,7 @@ __all__ = [
     "delivery",
     "encode",
     "info",
-    "parcel",
+    "outgoing_message",
     "received",
     "stored",
 ]

@@ -103,7 +103,7 @@ class PartitionBuffer:
 class Shard:
     """A broker queue that holds ordered partitions, and this process's connection to it."""
 
-    def __init__(self, link: BrokerConnection, queue: str, name: str, news: threading.Condition) -> None:
+    def __init__(self, link: BrokerConnection, queue: str, name: str, changed: threading.Condition) -> None:
         self.queue = queue
         self.name = name
         self.life = 0
@@ -117,7 +117,7 @@ class Shard:
         self.foreign_since: float | None = None
         self.foreign_for = UNRUNNABLE_TIMEOUT
         self._link = link
-        self._news = news
+        self._changed = changed
         self._channel: Channel | None = None
         self._connection: SelectConnection | None = None
         self._ready = False
@@ -178,15 +178,15 @@ class Shard:
         if life != self.life:
             return
         held = ShardMessage(self, method.delivery_tag, properties, body)
-        with self._news:
+        with self._changed:
             self.lanes.setdefault(held.task.partition or "", PartitionBuffer()).line.append(held)
-            self._news.notify_all()
+            self._changed.notify_all()
 
     def _forget(self) -> None:
         """Discard the messages that arrived on the current connection, and reject their crash guards and notices."""
         self._connection = self._channel = None
         self._ready = False
-        with self._news:
+        with self._changed:
             self.life += 1
             held = [one for lane in self.lanes.values() for one in lane.line]
             self.lanes.clear()
@@ -194,10 +194,10 @@ class Shard:
             notices = [one.notice for one in held if one.notice is not None]
         for generation, tag in notices:
             if self._link.channel is not None and generation == self._link.generation:
-                self._link.hands.drop(tag)
+                self._link.acks.drop(tag)
         for one in held:
-            if one.will is not None and self._link.channel is not None and one.generation == self._link.generation:
-                self._link.hands.drop(one.will)  # the original message is no longer in the shard
+            if one.guard is not None and self._link.channel is not None and one.generation == self._link.generation:
+                self._link.acks.drop(one.guard)  # the original message is no longer in the shard
 
     def _renew_later(self, channel: Channel) -> None:
         self._link.loop.call_later(OUTAGE_RECONNECT_DELAY, partial(self._renew, channel))
@@ -222,17 +222,17 @@ class Shard:
     def end(self, tasks: Sequence[ShardMessage]) -> None:
         """Acknowledge finished tasks. Their successors wait for the broker's reply, or a crash could reorder them."""
         for held in tasks:
-            if held.will is None:
+            if held.guard is None:
                 self.acknowledge(held)
         if self._channel is not None and self._channel.is_open:
             self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._ended(tasks))
 
     def _ended(self, tasks: Sequence[ShardMessage]) -> None:
-        with self._news:
+        with self._changed:
             for held in tasks:
                 if self.owns(held):
                     self._finish(held)
-            self._news.notify_all()
+            self._changed.notify_all()
 
     # ── under the lock ──
 
@@ -242,7 +242,7 @@ class Shard:
 
     def is_bound(self) -> bool:
         """Return whether a waiting task has a crash guard. Releasing the shard would make that task a dead letter."""
-        return any(lane.line[0].will is not None for lane in self.lanes.values() if lane.line and not lane.busy)
+        return any(lane.line[0].guard is not None for lane in self.lanes.values() if lane.line and not lane.busy)
 
     def most_returns(self) -> int:
         """Return the highest delivery count among the messages held here."""
@@ -264,8 +264,8 @@ class Shard:
         """Keep a task at the head of its partition, and block the partition for ``delay`` microseconds."""
         lane = self.lanes[held.task.partition or ""]
         lane.busy, lane.until = False, time.monotonic() + delay / 1e6
-        self.leaving = self.leaving and held.will is None
-        self._news.notify_all()
+        self.leaving = self.leaving and held.guard is None
+        self._changed.notify_all()
 
     def _finish(self, held: ShardMessage) -> None:
         """Remove a finished task, so that the next task of its partition may start."""
@@ -279,10 +279,10 @@ class Shard:
 class Shards:
     """The shards of all queues from which this process claims tasks."""
 
-    def __init__(self, link: BrokerConnection, names: Names, news: threading.Condition) -> None:
+    def __init__(self, link: BrokerConnection, names: Names, changed: threading.Condition) -> None:
         self._link = link
         self._names = names
-        self._news = news
+        self._changed = changed
         self._queues: dict[str, list[Shard]] = {}
         self._asked = time.monotonic()
         self._enrolled: set[str] = set()
@@ -302,13 +302,13 @@ class Shards:
         """Consume the shards of exactly these queues. In paused queues, only let the running tasks finish."""
         for queue in self._queues.keys() - set(queues):
             self._close(queue)
-        with self._news:
+        with self._changed:
             for shard in self._all():
                 shard.paused = shard.queue in paused
-            self._news.notify_all()
+            self._changed.notify_all()
         self._close_paused()
         for queue in set(queues).difference(self._queues, paused):
-            shards = [Shard(self._link, queue, self._names.shard(queue, n), self._news) for n in range(SHARDS)]
+            shards = [Shard(self._link, queue, self._names.shard(queue, n), self._changed) for n in range(SHARDS)]
             random.shuffle(shards)
             self._queues[queue] = shards
             for shard in shards:
@@ -331,7 +331,7 @@ class Shards:
 
     def _close_paused(self) -> None:
         for queue, shards in list(self._queues.items()):
-            with self._news:
+            with self._changed:
                 over = all(shard.paused and shard.idle() and not shard.is_bound() for shard in shards)
             if over:
                 self._close(queue)
@@ -346,7 +346,7 @@ class Shards:
             return
         self._balance_later()
         for shard in self._all():
-            with self._news:
+            with self._changed:
                 over = shard.leaving and shard.idle()
             if over or shard.timed_out():
                 shard.leave()
@@ -363,7 +363,7 @@ class Shards:
         if workers < 2:
             return
         now = time.monotonic()
-        with self._news:
+        with self._changed:
             mine = [shard for shard in self._queues.get(queue, ()) if shard.lanes and not shard.leaving]
             free = [shard for shard in mine if not shard.is_bound()]
             movable = [shard for shard in free if shard.most_returns() < MAX_BALANCING_RETURNS]

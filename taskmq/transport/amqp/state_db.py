@@ -190,7 +190,7 @@ class StateDatabase:
 
     # ── running and finished tasks ──
 
-    def twins(self, claimed: Mapping[str, int]) -> set[str]:
+    def duplicates(self, claimed: Mapping[str, int]) -> set[str]:
         """Record the claimed copy of each task, and return the ids of duplicates that must not start."""
         wanted = self._in_namespace, tasks.c.id.in_(list(claimed))
 

@@ -107,12 +107,12 @@ class StatefulAmqpTransport(AmqpTransport):
 
     # ── work ──
 
-    def _without_twins(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
+    def _without_duplicates(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
         known: dict[str, int] = {}
         for one in held:
             if one.task.copy is not None:
                 known.setdefault(one.task.id, one.task.copy)
-        over = self._state_db.twins(known) if known else set()
+        over = self._state_db.duplicates(known) if known else set()
         duplicates = [
             one for one in held if one.task.id in over or known.get(one.task.id, one.task.copy) != one.task.copy
         ]

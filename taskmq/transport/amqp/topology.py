@@ -50,7 +50,7 @@ class Names:
         self.prefix = f"taskmq.{namespace.replace('.', '|')}"
         self.directory = f"{self.prefix}.directory"
         self.relay = f"{self.directory}.relay"
-        self.news = f"{self.prefix}.news"
+        self.notifications = f"{self.prefix}.news"
         self.workers = f"{self.prefix}.workers"
         self.canary = f"{self.prefix}.canary"
         self.layout = f"{self.prefix}.layout.{LAYOUT}"

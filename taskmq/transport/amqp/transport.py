@@ -43,7 +43,7 @@ from taskmq.transport.amqp.delay_queues import DelayQueues, remaining_delay
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.limitations import BROKER_ONLY
 from taskmq.transport.amqp.queue_registry import QueueRegistry, RegistryContents, acquire_lock, release_lock
-from taskmq.transport.amqp.records import MILLISECOND, UNREADABLE, StoredTask, delivery, parcel, stored
+from taskmq.transport.amqp.records import MILLISECOND, UNREADABLE, StoredTask, delivery, outgoing_message, stored
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.settle import SettleResult
@@ -106,7 +106,7 @@ class AmqpTransport(AmqpInspect):
         renew_in_forks(self, AmqpTransport._begin)
 
     def _begin(self) -> None:
-        self._shards = Shards(self._working, self._names, self._claims.news)
+        self._shards = Shards(self._working, self._names, self._claims.changed)
         self._wakes = 0
         self._odd = False
         self._locks: dict[str, str] = {}
@@ -170,8 +170,8 @@ class AmqpTransport(AmqpInspect):
                 lines = {ReadyList(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None}
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
                 self._directory.have(lines, shards)
-                parcels = [self._parcel(task, pair, now) for task, pair in tasks]
-                returned = self._sending.publish([*parcels, *more], rejected)
+                messages = [self._outgoing_message(task, pair, now) for task, pair in tasks]
+                returned = self._sending.publish([*messages, *more], rejected)
                 if not returned:
                     return
                 self._forget_names()  # a queue was deleted, so declare it again
@@ -179,12 +179,12 @@ class AmqpTransport(AmqpInspect):
                 more = [one for one in more if one.properties.message_id in returned]
         unsupported.raise_unsupported("the RabbitMQ queue for these tasks was deleted right after it was declared")
 
-    def _parcel(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
+    def _outgoing_message(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
         if task.partition is not None:
-            return parcel(task, self._names.shard(task.queue, shard_of(task.partition)))
+            return outgoing_message(task, self._names.shard(task.queue, shard_of(task.partition)))
         line = self._names.line(ReadyList(task.queue, task.priority, pair))
         delay = task.available_at - now
-        return self._delay_queues.parcel(task, line, delay) if delay > 0 else parcel(task, line)
+        return self._delay_queues.outgoing_message(task, line, delay) if delay > 0 else outgoing_message(task, line)
 
     # ── reserve ──
 
@@ -203,7 +203,7 @@ class AmqpTransport(AmqpInspect):
                     runnable.append(one)
                 else:
                     results.append(ending)
-            runnable = self._without_twins(runnable)
+            runnable = self._without_duplicates(runnable)
             back = [*runnable, *(one.held for one in results)]
             self._carry_out(results, now)
             back = runnable
@@ -217,7 +217,7 @@ class AmqpTransport(AmqpInspect):
         deliveries = [self._hand_over(one, params, now) for one in runnable]
         return Reserved(deliveries=deliveries, more=more or bool(results), next_due=self._next_due())
 
-    def _without_twins(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
+    def _without_duplicates(self, held: list[ReceivedMessage]) -> list[ReceivedMessage]:
         """Drop duplicate messages. Without a state database, duplicates cannot be detected."""
         return held
 
@@ -353,7 +353,7 @@ class AmqpTransport(AmqpInspect):
     def _withdraw(self, notice: CrashNotice) -> None:
         """Acknowledge a crash notice that is no longer needed. Runs on the I/O thread."""
         if self._working.channel is not None and notice.generation == self._working.generation:
-            self._working.hands.finish([notice.tag])
+            self._working.acks.finish([notice.tag])
 
     def _leave(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
         if guards:
@@ -407,7 +407,7 @@ class AmqpTransport(AmqpInspect):
         connected = self._working.is_up and held.generation == self._working.generation
         if isinstance(held, ShardMessage):
             with self._claims.lock:
-                return held.shard.owns(held) and (connected or held.will is None)
+                return held.shard.owns(held) and (connected or held.guard is None)
         return connected
 
     def _carry_out(self, results: Sequence[SettleResult], now: int) -> None:
@@ -422,7 +422,7 @@ class AmqpTransport(AmqpInspect):
             if (
                 one.state is not None
                 or isinstance(held, ShardMessage)
-                or (one.back and not one.moves and held.will is None)
+                or (one.back and not one.moves and held.guard is None)
             ):
                 continue
             one.back = False
@@ -458,7 +458,7 @@ class AmqpTransport(AmqpInspect):
 
     def _letter(self, task: StoredTask) -> OutgoingMessage:
         kept = str(task.kept(TaskState.FAILED) // MILLISECOND)
-        return parcel(task, self._names.dead(task.queue), expiration=kept)
+        return outgoing_message(task, self._names.dead(task.queue), expiration=kept)
 
     def _finish(self, results: Sequence[SettleResult]) -> None:
         acks: list[ReceivedMessage] = []
@@ -488,18 +488,18 @@ class AmqpTransport(AmqpInspect):
             return
         acks = [held for held in acks if held.generation == link.generation]
         backs = [held for held in backs if held.generation == link.generation]
-        link.hands.finish([held.will for held in acks if held.will is not None])
-        for hands, tags in by_channel(
-            held for held in acks if held.will is None and not isinstance(held, ShardMessage)
+        link.acks.finish([held.guard for held in acks if held.guard is not None])
+        for tracker, tags in by_channel(
+            held for held in acks if held.guard is None and not isinstance(held, ShardMessage)
         ):
-            hands.finish(tags)
-        for hands, tags in by_channel(held for held in backs if held.will is None):
-            hands.give_back(tags)
+            tracker.finish(tags)
+        for tracker, tags in by_channel(held for held in backs if held.guard is None):
+            tracker.give_back(tags)
         for held in backs:
-            if held.will is not None:
-                link.hands.drop(held.will)  # the original message was already acknowledged
+            if held.guard is not None:
+                link.acks.drop(held.guard)  # the original message was already acknowledged
         for held in (*acks, *backs):
-            held.will = None  # otherwise losing the shard would reject the guard a second time
+            held.guard = None  # otherwise losing the shard would reject the guard a second time
             self._claims.answered(held)
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
@@ -550,7 +550,7 @@ class AmqpTransport(AmqpInspect):
         without = frozenset(params.without)
         end = time.monotonic() + params.timeout
         self._claims.listen()
-        with self._claims.news:
+        with self._claims.changed:
             wakes = self._wakes
             while self._wakes == wakes:
                 self._shards.ask()
@@ -561,13 +561,13 @@ class AmqpTransport(AmqpInspect):
                 now, due = time.monotonic(), self._shards.due()
                 if now >= end:
                     return False
-                self._claims.news.wait(min(end, due or end) - now)
+                self._claims.changed.wait(min(end, due or end) - now)
         return False
 
     def wake(self) -> None:
-        with self._claims.news:
+        with self._claims.changed:
             self._wakes += 1
-            self._claims.news.notify_all()
+            self._claims.changed.notify_all()
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
         with self._told(), self._locking:

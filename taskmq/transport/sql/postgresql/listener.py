@@ -146,13 +146,15 @@ class Notifier:
         self._token = "-" if listener is None else listener.token
         self._mutex = threading.Lock()
         self._last = float("-inf")
-        self._news: set[str] | None = set()
+        self._pending_queues: set[str] | None = set()
         self._timer: threading.Timer | None = None
 
     def tell(self, queues: Sequence[str] | None) -> None:
         """Announce work in these queues, or in any queue for None. The notification may be delayed and combined."""
         with self._mutex:
-            self._news = None if queues is None or self._news is None else self._news | set(queues)
+            self._pending_queues = (
+                None if queues is None or self._pending_queues is None else self._pending_queues | set(queues)
+            )
             payload = self._due()
         self._publish(payload)
 
@@ -171,7 +173,7 @@ class Notifier:
 
     def _due(self) -> str | None:
         """Return the payload to send now, or start a timer if it is too early. The caller holds the mutex."""
-        if self._news == set():
+        if self._pending_queues == set():
             return None
         wait = self._last + NOTIFY_INTERVAL - time.monotonic()
         if wait <= 0:
@@ -183,8 +185,8 @@ class Notifier:
         return None
 
     def _take(self) -> str:
-        names = "" if self._news is None else ",".join(sorted(self._news))
-        self._news, self._last = set(), time.monotonic()
+        names = "" if self._pending_queues is None else ",".join(sorted(self._pending_queues))
+        self._pending_queues, self._last = set(), time.monotonic()
         return f"{self._token} {names if len(names) < MAX_PAYLOAD else ''}"
 
     def _flush(self) -> None:
@@ -202,7 +204,7 @@ class Notifier:
         """Send any pending notification."""
         with self._mutex:
             timer, self._timer = self._timer, None
-            payload = None if self._news == set() else self._take()
+            payload = None if self._pending_queues == set() else self._take()
         if timer is not None:
             timer.cancel()
         self._publish(payload)

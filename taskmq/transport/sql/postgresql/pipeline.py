@@ -119,8 +119,8 @@ class Exchanger:
         self.gone: Callable[[float], bool] | None = None
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self._loader = Transformer(connection)
-        self._news = select.poll()
-        self._news.register(self._pgconn.socket, select.POLLIN)
+        self._read_poll = select.poll()
+        self._read_poll.register(self._pgconn.socket, select.POLLIN)
 
     def run(self, statements: Sequence[Sent]) -> None:
         """Send the statements and read their results. Raise the first error, if any.
@@ -149,7 +149,7 @@ class Exchanger:
         if pgconn.status != pq.ConnStatus.OK:
             raise NotSent("the connection is closed")
         try:
-            while self._news.poll(0):
+            while self._read_poll.poll(0):
                 pgconn.consume_input()
         except psycopg.OperationalError as error:
             self._connection.close()
@@ -240,7 +240,7 @@ class Exchanger:
         pgconn = self._pgconn
         while True:
             while pgconn.is_busy():
-                self._await(self._news)
+                self._await(self._read_poll)
                 pgconn.consume_input()
             result = pgconn.get_result()
             if result is not None:

@@ -99,12 +99,12 @@ class ProcessesPool(Pool):
         queue: LocalQueue,
         executor: Executor,
         hello: Callable[[], protocol.Hello],
-        news: ProgressBuffer,
+        progress: ProgressBuffer,
         max_tasks: int | None,
         max_memory: int | None,
     ) -> None:
         super().__init__(queue, executor)
-        self._news = news
+        self._progress = progress
         self._selector = selectors.DefaultSelector()
         self._supervisor = Supervisor(queue, executor, hello, self._selector, max_tasks, max_memory)
         self._supervisor.on_line, self._supervisor.on_death = self._on_line, self._on_death
@@ -158,7 +158,7 @@ class ProcessesPool(Pool):
         """Record a progress report if it is new and belongs to the job with this number."""
         if noted is not None and noted.number == number and noted != child.noted:
             child.noted = noted
-            self._news.tell(job.delivery, noted.progress)
+            self._progress.tell(job.delivery, noted.progress)
 
     def withdraw(self) -> None:
         """Ask all children to return their unstarted jobs."""
