@@ -150,7 +150,7 @@ class Cells:
                 return found
         return None
 
-    def mend(self, line: int, values: dict[str, Any]) -> dict[str, Any]:
+    def fix_row(self, line: int, values: dict[str, Any]) -> dict[str, Any]:
         """Convert a JSON object's strings and whole floats to their parameters' types, as for cells.
 
         Raises RowFault.

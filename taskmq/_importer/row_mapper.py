@@ -152,7 +152,7 @@ class Recipe:
             if self.columns.text:
                 arguments = self.cells.convert(row.line, arguments, point)
             else:
-                arguments = self.cells.mend(row.line, arguments)
+                arguments = self.cells.fix_row(row.line, arguments)
         options = self.columns.options(row)
         key = options.get("key") or keys.key(row)
         try:

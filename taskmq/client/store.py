@@ -135,9 +135,9 @@ class ServerStore:
 
     # ── requests ──
 
-    def _request(self, verb: str, body: Any, kind: type[T], *, again: bool = False) -> T:
+    def _request(self, operation: str, body: Any, kind: type[T], *, again: bool = False) -> T:
         """Call a store operation and return its result. ``again`` marks it as safe to retry."""
-        call: Call[T] = _call(verb, _encode(body), kind, again=again)
+        call: Call[T] = _call(operation, _encode(body), kind, again=again)
         return self._run(call)
 
     def _check_open(self) -> None:
@@ -334,11 +334,11 @@ class ServerStore:
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
         return self._in_pages("replay", task_ids, list[bool], queue=queue)
 
-    def _in_pages(self, verb: str, task_ids: Sequence[str], kind: type[list[T]], **more: Any) -> list[T]:
+    def _in_pages(self, operation: str, task_ids: Sequence[str], kind: type[list[T]], **more: Any) -> list[T]:
         again, found = more.pop("again", False), []
         for start in range(0, len(task_ids), store_api.MAX_TASKS):
             page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS], **more)
-            found += self._into_queues(_call(verb, _encode(page), kind, again=again))
+            found += self._into_queues(_call(operation, _encode(page), kind, again=again))
         return found
 
     def watch(self, task_id: str, timeout: float) -> bool:
@@ -460,10 +460,18 @@ def _is_due_to(error: BaseException | None, kind: type[BaseException]) -> bool:
     return error is not None
 
 
-def _call(verb: str, body: bytes, kind: Any, *, again: bool = False, extra: float = 0.0) -> Call[Any]:
+def _call(operation: str, body: bytes, kind: Any, *, again: bool = False, extra: float = 0.0) -> Call[Any]:
     headers, parse = {"Content-Type": "application/json"}, _reader(kind)
     return Call(
-        "POST", f"{store_api.PATH}{verb}", requests.data_of, body, headers, again, extra, patient=False, parse=parse
+        "POST",
+        f"{store_api.PATH}{operation}",
+        requests.data_of,
+        body,
+        headers,
+        again,
+        extra,
+        patient=False,
+        parse=parse,
     )
 
 

@@ -126,7 +126,7 @@ class LimitedKey(Generic[L]):
     def missed(self, handler: L, limit: Limit) -> None:
         """Owe this list another return, if a slot is free, because the task that could have used it cannot start."""
         line = self.lines.get((handler, limit))
-        if line is not None and line.owed < _max_at_once(limit) and self.free(limit) > 0:
+        if line is not None and line.owed < _max_starts(limit) and self.free(limit) > 0:
             line.owed += 1
 
     def opens_at(self, handler: L, limit: Limit) -> int | None:
@@ -140,7 +140,7 @@ class LimitedKey(Generic[L]):
         line = self.lines.get((handler, limit))
         if line is not None and limit.pace is not None:
             came = key_rate.came(limit.pace, self.booked, line.seen, self.now, self.windows)
-            line.owed = min(_max_at_once(limit), line.owed + came)
+            line.owed = min(_max_starts(limit), line.owed + came)
             line.seen = self.now
 
     def park(self, handler: L, limit: Limit) -> ParkedLine:
@@ -172,7 +172,7 @@ class LimitedKey(Generic[L]):
             line.owed -= 1
 
 
-def _max_at_once(limit: Limit) -> int:
+def _max_starts(limit: Limit) -> int:
     """Return the maximum number of tasks with this limit that can ever start at once."""
     return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else 0
 

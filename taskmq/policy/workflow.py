@@ -99,7 +99,7 @@ def fulfils(when: When, good: bool) -> bool:
     return when == "ended" or (when == "ok") == good
 
 
-def next_look(workflow: str, now: int) -> int:
+def next_review(workflow: str, now: int) -> int:
     """Return when to check a workflow again: after a tenth of its age, but between 1 and 60 minutes.
 
     This check matters only for recovering from a crash.

@@ -12,7 +12,7 @@ from taskmq._workflows.runtime import cancel_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import QueueConfig
-from taskmq.web.bulk import VERBS
+from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
 from taskmq.web.http import Refused, Response, redirect
@@ -196,20 +196,20 @@ def _value(name: str, text: str) -> Any:
 
 def _bulk(look: PageContext, what: str, form: Mapping[str, str]) -> Response:
     """Apply a bulk action to one batch."""
-    verb = VERBS.get(what)
-    if verb is None:
+    action = BULK_ACTIONS.get(what)
+    if action is None:
         raise Refused(404, f"there is no action {what}")
     selection = Selection.of(form, look.now)
     look.queue(selection.queue)
     first = form.get("n") == "first"
     pace = number_of(form.get("pace") or str(PACE), "the pace", 1, MAX_PACE)
     sofar = number_of(form.get("sofar") or "0", "sofar", 0, 1_000_000_000)
-    batch = verb.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
+    batch = action.batch(look.store, selection, form.get("after") or None, FIRST if first else min(BATCH, pace))
     # The preview names its ten tasks, because the oldest ten would differ if the form were submitted again.
     named = form["ids"].split(",")[:FIRST] if first and "ids" in form else batch.ids
     ids = [task_id for task_id in batch.ids if task_id in named]
     try:
-        done = verb.act(look.store, ids) if ids else 0
+        done = action.act(look.store, ids) if ids else 0
     except QueueFull as error:
         raise Refused(409, f"{error}. This batch was not queued; {number(sofar)} were queued earlier") from None
     _log_action(look, what, selection.words(), done)

@@ -16,7 +16,7 @@ from taskmq.transport.base import Store
 from taskmq.web.selection import Batch, Selection, dead, waiting
 
 
-class Verb(NamedTuple):
+class BulkAction(NamedTuple):
     """A bulk action.
 
     ``does`` and ``done`` are its labels, such as "Retry" and "Retried". ``batch`` finds the next tasks, and ``act``
@@ -41,8 +41,8 @@ def _cancel(store: Store, ids: Sequence[str]) -> int:
     return sum(state is not None for state in purge_tasks(store, ids))
 
 
-VERBS = {
-    "retry": Verb("Retry", "Retried", dead, _replay),
-    "delete": Verb("Delete", "Deleted", dead, _purge),
-    "cancel": Verb("Cancel", "Cancelled", waiting, _cancel),
+BULK_ACTIONS = {
+    "retry": BulkAction("Retry", "Retried", dead, _replay),
+    "delete": BulkAction("Delete", "Deleted", dead, _purge),
+    "cancel": BulkAction("Cancel", "Cancelled", waiting, _cancel),
 }

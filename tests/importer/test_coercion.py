@@ -48,4 +48,4 @@ def test_lossy_cell_conversion_is_rejected(name: str, cell: str, told: str) -> N
 
 def test_untyped_json_value_is_unchanged() -> None:
     """3.0 stays a number for a parameter without an annotation."""
-    assert CELLS.mend(1, {"plain": 3.0, "other": 2.0}) == {"plain": 3.0, "other": 2.0}
+    assert CELLS.fix_row(1, {"plain": 3.0, "other": 2.0}) == {"plain": 3.0, "other": 2.0}

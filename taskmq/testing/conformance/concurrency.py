@@ -8,7 +8,7 @@ from collections import Counter
 from taskmq.errors import IdempotencyConflict
 from taskmq.outcome import Ack, Retry
 from taskmq.state import TaskState
-from taskmq.testing.conformance.crowd import at_once
+from taskmq.testing.conformance.claimers import run_concurrently
 from taskmq.testing.conformance.kit import Kit, names
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement
 
@@ -30,14 +30,14 @@ def reserve_gives_each_task_to_one_worker(kit: Kit) -> None:
             mine += _reserve(kit, worker, 1 + worker % 5)
         return mine
 
-    claimed = [name for mine in at_once(8, claim) for name in mine]
+    claimed = [name for mine in run_concurrently(8, claim) for name in mine]
     assert Counter(claimed) == Counter(wanted)
 
 
 def publish_of_one_key_makes_one_task(kit: Kit) -> None:
     """Concurrent enqueues with the same idempotency key create one task (§10.7)."""
     messages = [kit.message(f"T{number}", key="k", args=[1]) for number in range(16)]
-    receipts = at_once(16, lambda number: kit.store.publish(Publish(messages=[messages[number]]))[0])
+    receipts = run_concurrently(16, lambda number: kit.store.publish(Publish(messages=[messages[number]]))[0])
     assert len({receipt.id for receipt in receipts}) == 1
     assert [receipt.duplicate for receipt in receipts].count(False) == 1
     assert len(kit.claim(99)) == 1
@@ -53,7 +53,7 @@ def publish_of_conflicting_keys_accepts_one(kit: Kit) -> None:
         except IdempotencyConflict:
             return None
 
-    accepted = [task_id for task_id in at_once(8, publish) if task_id is not None]
+    accepted = [task_id for task_id in run_concurrently(8, publish) if task_id is not None]
     assert [kit.id(name) for name in kit.claim(99)] == accepted
     assert len(accepted) == 1
 
@@ -61,7 +61,7 @@ def publish_of_conflicting_keys_accepts_one(kit: Kit) -> None:
 def publish_from_many_threads_loses_nothing(kit: Kit) -> None:
     """Batches enqueued concurrently are all stored, and each keeps its order (§10.1, §4)."""
     batches = [[kit.message(f"{number} {item}") for item in range(20)] for number in range(8)]
-    at_once(8, lambda number: kit.store.publish(Publish(messages=batches[number])))
+    run_concurrently(8, lambda number: kit.store.publish(Publish(messages=batches[number])))
     claimed = kit.claim(200)
     assert len(claimed) == 160
     for number in range(8):
@@ -76,7 +76,7 @@ def settle_from_two_threads_is_accepted_once(kit: Kit) -> None:
         kit.publish(name)
         kit.claim()
         item = Settlement(kit.delivery(name), Ack())
-        answers = at_once(4, lambda _, item=item: kit.store.settle(Settle(items=[item]))[0])  # type: ignore[misc]
+        answers = run_concurrently(4, lambda _, item=item: kit.store.settle(Settle(items=[item]))[0])  # type: ignore[misc]
         assert answers.count(True) == 1
         assert kit.state(name) is TaskState.SUCCEEDED
 
@@ -113,7 +113,7 @@ def ordered_partitions_stay_ordered_under_load(kit: Kit) -> None:
                     if isinstance(item.outcome, Retry):
                         break
 
-    at_once(8, work)
+    run_concurrently(8, work)
     for code in codes:
         assert [name for name in log if name.startswith(f"{code} ")] == names(f"{code} ", 12)
 
@@ -123,14 +123,14 @@ def maintain_from_many_threads_counts_each_loss_once(kit: Kit) -> None:
     kit.publish(*names("T", 20), max_attempts=9)
     kit.claim_one_by_one(20)
     kit.advance(31)
-    done = at_once(8, lambda _: kit.store.maintain(Maintain()).reaped)
+    done = run_concurrently(8, lambda _: kit.store.maintain(Maintain()).reaped)
     assert sum(done) == 20
     assert [kit.info(name).attempt for name in names("T", 20)] == [1] * 20
 
 
 def lock_is_taken_by_one_of_many(kit: Kit) -> None:
     """When many owners request a named lease concurrently, exactly one acquires it (base.py)."""
-    assert sum(at_once(16, lambda number: kit.store.lock("leader", f"o{number}", 10_000_000))) == 1
+    assert sum(run_concurrently(16, lambda number: kit.store.lock("leader", f"o{number}", 10_000_000))) == 1
 
 
 def changes_of_two_settings_at_once_both_stand(kit: Kit) -> None:
@@ -142,6 +142,6 @@ def changes_of_two_settings_at_once_both_stand(kit: Kit) -> None:
 
     for value in range(2, 12):
         wanted = [(name, value) for name, _ in wanted]
-        at_once(len(wanted), change)
+        run_concurrently(len(wanted), change)
         config = kit.stats("q").config
         assert [(name, getattr(config, name)) for name, _ in wanted] == wanted

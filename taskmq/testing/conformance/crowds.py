@@ -13,14 +13,14 @@ import time
 from taskmq.errors import QueueFull
 from taskmq.message import Message
 from taskmq.queue import Limit, Rate
-from taskmq.testing.conformance.crowd import (
+from taskmq.testing.conformance.claimers import (
     CLAIMERS,
     Hold,
     Work,
     claim_and_settle,
-    crowd,
     each_once,
-    most_at_once,
+    peak_concurrency,
+    run_claimers,
 )
 from taskmq.testing.conformance.kit import Kit, names
 from taskmq.transport.base import Publish, Reserve, Store
@@ -36,7 +36,7 @@ def _claim_once(*queues: str) -> Work[list[str]]:
 
 def _exactly(kit: Kit, count: int, *queues: str) -> list[str]:
     """Have 50 claimers each try to claim one task. Assert that exactly ``count`` succeed, and return the names."""
-    claimed = [task_id for mine in crowd(kit, _claim_once(*queues)) for task_id in mine]
+    claimed = [task_id for mine in run_claimers(kit, _claim_once(*queues)) for task_id in mine]
     assert len(claimed) == len(set(claimed)) == count
     return [kit.name(task_id) for task_id in claimed]
 
@@ -45,7 +45,7 @@ def _all_done(kit: Kit, holds: list[list[Hold]], most: int, *queues: str, publis
     """Assert that at most ``most`` tasks were in flight concurrently, and that the remaining tasks each run once."""
     flat = [hold for mine in holds for hold in mine]
     done = {kit.name(task_id) for task_id in each_once(flat)}
-    assert 0 < most_at_once(flat) <= most
+    assert 0 < peak_concurrency(flat) <= most
     left = kit.work_off(*queues, n=9)
     assert len(done) + len(left) == published
     assert not done & set(left)
@@ -58,7 +58,7 @@ def crowd_keeps_max_running(kit: Kit) -> None:
     _exactly(kit, 7, "once")
     kit.configure(max_running=5)
     kit.publish(*names("T", 150))
-    _all_done(kit, crowd(kit, claim_and_settle("q")), 5, "q", published=150)
+    _all_done(kit, run_claimers(kit, claim_and_settle("q")), 5, "q", published=150)
     assert (kit.stats().running, kit.stats("once").running) == (0, 7)
 
 
@@ -70,7 +70,7 @@ def crowd_keeps_limits(kit: Kit) -> None:
     assert kit.limit("once")[0] == 7
     for queue in ("c", "d"):
         kit.publish(*names(queue, 60), queue=queue, limit=Limit("k", 4))
-    holds = crowd(kit, claim_and_settle("c", "d"))
+    holds = run_claimers(kit, claim_and_settle("c", "d"))
     _all_done(kit, holds, 4, "c", "d", published=120)
     assert kit.limit("k") == (0, 0)
 
@@ -79,9 +79,9 @@ def crowd_keeps_each_task_s_own_limit(kit: Kit) -> None:
     """Under concurrent claims, a task starts only while fewer tasks of its key run than its own limit (§8, §10.6)."""
     kit.publish(*names("one", 60), limit=Limit("k", 1))
     kit.publish(*names("three", 60), limit=Limit("k", 3))
-    holds = crowd(kit, claim_and_settle("q"))
+    holds = run_claimers(kit, claim_and_settle("q"))
     ones = [hold for mine in holds for hold in mine if kit.name(hold.task_id).startswith("one")]
-    assert most_at_once(ones) <= 1
+    assert peak_concurrency(ones) <= 1
     _all_done(kit, holds, 3, published=120)
 
 
@@ -90,7 +90,7 @@ def crowd_keeps_a_partition_s_max_running(kit: Kit) -> None:
     kit.publish(*names("once", 60), queue="once", partition="x", most=6)
     _exactly(kit, 6, "once")
     kit.publish(*names("T", 120), partition="x", most=3)
-    _all_done(kit, crowd(kit, claim_and_settle("q")), 3, published=120)
+    _all_done(kit, run_claimers(kit, claim_and_settle("q")), 3, published=120)
     assert kit.partition("x") is None
 
 
@@ -98,7 +98,7 @@ def crowd_keeps_a_rate(kit: Kit) -> None:
     """A bucket of N tokens lets concurrent claimers start exactly N tasks, and settling returns no token (§8)."""
     kit.configure(rate=Rate(count=60, per=60.0, burst=9))
     kit.publish(*names("T", 90))
-    holds = crowd(kit, claim_and_settle("q"))
+    holds = run_claimers(kit, claim_and_settle("q"))
     assert len(each_once([hold for mine in holds for hold in mine])) == 9
     kit.advance(4)
     _exactly(kit, 4)
@@ -107,7 +107,7 @@ def crowd_keeps_a_rate(kit: Kit) -> None:
 def crowd_keeps_a_key_s_rate(kit: Kit) -> None:
     """A key's bucket of N tokens lets concurrent claimers start exactly N tasks with that key (§8)."""
     kit.publish(*names("T", 90), limit=Limit("k", rate=Rate(count=60, per=60.0, burst=9)))
-    holds = crowd(kit, claim_and_settle("q"))
+    holds = run_claimers(kit, claim_and_settle("q"))
     assert len(each_once([hold for mine in holds for hold in mine])) == 9
     kit.advance(4)
     _exactly(kit, 4)
@@ -125,7 +125,7 @@ def crowd_keeps_max_queued(kit: Kit) -> None:
         assert receipt.duplicate
         return f"T{number}" if _accepted(store, [messages[number]]) else None
 
-    accepted = {name for name in crowd(kit, work) if name is not None}
+    accepted = {name for name in run_claimers(kit, work) if name is not None}
     assert len(accepted) == 11
     assert set(kit.claim(99)) == {"first", *accepted}
 
@@ -144,7 +144,7 @@ def crowd_keeps_max_queued_beside_claimers(kit: Kit) -> None:
         assert stats.ready + stats.scheduled + stats.retrying <= 9
         return 4 * accepted, []
 
-    told = crowd(kit, work)
+    told = run_claimers(kit, work)
     done = [kit.name(task_id) for _, ids in told for task_id in ids] + kit.work_off(n=9)
     assert len(done) == len(set(done)) == sum(count for count, _ in told)
     assert len(done) >= 8
@@ -179,7 +179,7 @@ def crowd_keeps_a_pause(kit: Kit) -> None:
         claims += [(time.monotonic_ns(), claim(store, number)) for _ in range(2)]
         return at, claims
 
-    told = crowd(kit, work)
+    told = run_claimers(kit, work)
     answered = max(at for at, _ in told)
     claims = [one for _, some in told for one in some]
     late = [holds for began, holds in claims if began > answered]
@@ -196,11 +196,11 @@ def crowd_keeps_ordered_partitions(kit: Kit) -> None:
     codes = [f"!p{number}" for number in range(5)]
     for code in codes:
         kit.publish(*names(f"{code} ", 30), partition=code)
-    told = crowd(kit, claim_and_settle("q", limit=1))
+    told = run_claimers(kit, claim_and_settle("q", limit=1))
     holds = sorted((hold for mine in told for hold in mine), key=lambda hold: hold.since)
     for code in codes:
         mine = [hold for hold in holds if kit.name(hold.task_id).startswith(f"{code} ")]
-        assert most_at_once(mine) <= 1
+        assert peak_concurrency(mine) <= 1
         assert [kit.name(hold.task_id) for hold in mine] == names(f"{code} ", 30)[: len(mine)]
     each_once(holds)
 
@@ -211,7 +211,7 @@ def crowd_keeps_turns_between_queues(kit: Kit) -> None:
     kit.configure("b", weight=2)
     for queue in ("a", "b"):
         kit.publish(*names(queue, 200), queue=queue)
-    crowd(kit, claim_and_settle("a", "b", rounds=2))
+    run_claimers(kit, claim_and_settle("a", "b", rounds=2))
     served = [kit.stats("a").served / 3, kit.stats("b").served / 2]
     assert abs(served[0] - served[1]) <= 1
     assert min(served) > 0

@@ -136,16 +136,16 @@ def close_ends_every_verb(kit: Kit) -> None:
     kit.claim()
     kit.store.close()
     kit.store.close()
-    verbs: list[Callable[[], object]] = [
+    operations: list[Callable[[], object]] = [
         *(lambda: kit.publish("B"), kit.reserve, lambda: kit.hand_back("A"), lambda: kit.renew("A"), kit.maintain),
         *(lambda: kit.state("A"), kit.find, kit.stats, lambda: kit.cancel("A"), lambda: kit.partition("!x")),
         *(lambda: kit.store.lock("l", "me", 1), lambda: kit.store.unlock("l", "me"), lambda: kit.store.forget("w")),
         *(kit.store.workers, lambda: kit.store.pause_queue("q", True), lambda: kit.replay("A"), kit.store.flush),
         *(lambda: kit.store.purge([kit.id("A")]), lambda: kit.store.wait(Wait(queues=["q"], timeout=0.01))),
     ]
-    for number, verb in enumerate(verbs):
+    for number, operation in enumerate(operations):
         try:
-            verb()
+            operation()
         except TransportError:
             continue
         raise AssertionError(f"verb {number} of the list answered although the store is closed")

@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 from taskmq.outcome import Ack
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.conformance.crowd import TIMEOUT, answer, answers, children
+from taskmq.testing.conformance.claimers import TIMEOUT, answer, answers, children
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 

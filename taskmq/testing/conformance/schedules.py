@@ -25,7 +25,7 @@ from taskmq.policy.schedule import UNDECLARED_RETENTION, Cron, Definition, Inter
 from taskmq.queue import Partition
 from taskmq.schedules import put
 from taskmq.state import TaskState
-from taskmq.testing.conformance.crowd import children, crowd
+from taskmq.testing.conformance.claimers import children, run_claimers
 from taskmq.testing.conformance.kit import SECOND, Kit, needs
 from taskmq.transport.base import Find, Reserve, Store, WorkerInfo
 from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
@@ -168,7 +168,7 @@ def tick_makes_one_task_for_a_crowd(kit: Kit) -> None:
     for number in range(5):
         put(kit.store, f"s{number}", _definition(kit))
     kit.advance(60)
-    crowd(kit, lambda store, _: _look(store))
+    run_claimers(kit, lambda store, _: _look(store))
     assert [_ticks(kit, f"s{number}") for number in range(5)] == [[0]] * 5
 
 

@@ -60,7 +60,7 @@ FAMILIES = (
 )
 """The scenario families. Each is a module of this package."""
 
-pytest.register_assert_rewrite(f"{__package__}.crowd", *(f"{__package__}.{family}" for family in FAMILIES))
+pytest.register_assert_rewrite(f"{__package__}.claimers", *(f"{__package__}.{family}" for family in FAMILIES))
 
 
 class Skipped(Exception):

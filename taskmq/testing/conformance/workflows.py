@@ -17,7 +17,7 @@ from taskmq.message import Message
 from taskmq.outcome import Ack, Await
 from taskmq.policy.workflow import Edge, Stage, When, arrange
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.testing.conformance.crowd import TIMEOUT, answer, children, claim_and_settle, crowd, each_once
+from taskmq.testing.conformance.claimers import TIMEOUT, answer, children, claim_and_settle, each_once, run_claimers
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
@@ -168,7 +168,7 @@ def step_runs_once_after_a_crowd(kit: Kit) -> None:
     queues = {name: {"queue": "p"} for name in batch[::2]}
     graph: Graph = {name: [] for name in batch} | {"callback": [("ok", name) for name in batch]}
     _Flow(kit, graph, gated=None, **queues).start()
-    holds = [hold for mine in crowd(kit, claim_and_settle("q", "p")) for hold in mine]
+    holds = [hold for mine in run_claimers(kit, claim_and_settle("q", "p")) for hold in mine]
     ended = {kit.name(task_id): hold for task_id, hold in zip(each_once(holds), holds, strict=True)}
     left = kit.work_off("q", "p", n=9)
     assert sorted([*ended, *left]) == sorted([*batch, "callback", "root"])

@@ -24,7 +24,7 @@ from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.policy import claim
 from taskmq.policy.limits import MAX_PARKED, Parking
-from taskmq.policy.workflow import Ledger, next_look
+from taskmq.policy.workflow import Ledger, next_review
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
 from taskmq.transport import reordering
@@ -187,7 +187,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
                 return receipts
             receipts = self.publish(Publish(messages=params.messages))
             self._ledgers.setdefault(params.workflow, Ledger()).add(params.stages)
-            self._looks.setdefault(params.workflow, next_look(params.workflow, now))
+            self._looks.setdefault(params.workflow, next_review(params.workflow, now))
             return receipts
 
     # ── reserve ──

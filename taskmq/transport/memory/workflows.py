@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from copy import copy
 
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
-from taskmq.policy.workflow import Stage, next_look
+from taskmq.policy.workflow import Stage, next_review
 from taskmq.state import UNKNOWN
 from taskmq.transport.memory.core import MemoryCore
 from taskmq.transport.memory.records import TaskRecord
@@ -28,7 +28,7 @@ class MemoryWorkflows(MemoryCore):
         with self._lock:
             now = self._now()
             stale = [workflow for workflow, at in self._looks.items() if at <= now][:limit]
-            self._looks.update({workflow: next_look(workflow, now) for workflow in stale})
+            self._looks.update({workflow: next_review(workflow, now) for workflow in stale})
             return stale
 
     def forget_workflow(self, workflow: str) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq.errors import InvalidArgument
 from taskmq.outcome import Await
-from taskmq.policy.workflow import Edge, Stage, When, next_look
+from taskmq.policy.workflow import Edge, Stage, When, next_review
 from taskmq.transport.base import Receipt, Settlement, Start
 from taskmq.transport.reconnect import until_stored
 from taskmq.transport.redis import records
@@ -41,7 +41,7 @@ class RedisWorkflows(RedisInspect):
         stages = [word for stage in params.stages for word in stage_words(stage)]
 
         def store() -> list[Receipt]:
-            args = [params.workflow, next_look(params.workflow, self.now()), *keyed, len(params.stages), *stages]
+            args = [params.workflow, next_review(params.workflow, self.now()), *keyed, len(params.stages), *stages]
             answer = self._run(START, *args, *records.batch(params.messages), home="", again=True)
             return receipts(params.messages[: len(answer)] if len(answer) == 1 else params.messages, answer)
 
@@ -97,7 +97,7 @@ class RedisWorkflows(RedisInspect):
         found = self._runner.command("ZRANGEBYSCORE", key, "-inf", now, "LIMIT", 0, limit)
         stale = [workflow.decode() for workflow in found]
         if stale:
-            looks = [word for workflow in stale for word in (next_look(workflow, now), workflow)]
+            looks = [word for workflow in stale for word in (next_review(workflow, now), workflow)]
             self._runner.command("ZADD", key, "XX", *looks)
         return stale
 

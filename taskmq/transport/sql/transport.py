@@ -15,7 +15,7 @@ from taskmq.message import Message
 from taskmq.outcome import Await
 from taskmq.policy.queue_ranking import Line
 from taskmq.policy.quota import SUBMITS
-from taskmq.policy.workflow import Stage, next_look
+from taskmq.policy.workflow import Stage, next_review
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN
 from taskmq.transport import reordering
@@ -267,7 +267,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
         def put_off(session: Session) -> None:
             for workflow in stale:
-                session.look_at_workflow(workflow, next_look(workflow, session.now()))
+                session.look_at_workflow(workflow, next_review(workflow, session.now()))
 
         if stale:
             self._engine.write(put_off)

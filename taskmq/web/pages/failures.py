@@ -7,7 +7,7 @@ from collections import Counter
 
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import QueueStats
-from taskmq.web.bulk import VERBS
+from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, number_of
 from taskmq.web.failures import Group
 from taskmq.web.formatting import DAY, HOUR, MINUTE, clock, count, number, span
@@ -56,8 +56,8 @@ def _bars(group: Group, now: int) -> list[tuple[int, int]]:
 
 def preview(look: PageContext, what: str) -> Page:
     """Preview a bulk action: the number of tasks, three examples, and the consequences."""
-    verb = VERBS.get(what)
-    if verb is None:
+    action = BULK_ACTIONS.get(what)
+    if action is None:
         raise Refused(404, f"there is no action {what}")
     selection = Selection.of(look.asked(*WHICH), look.now)
     queue = look.queue(selection.queue)
@@ -65,7 +65,7 @@ def preview(look: PageContext, what: str) -> Page:
     told = f"{'about ' if about else ''}{count(tasks, 'task')}"
     words = {
         "what": what,
-        "verb": verb,
+        "action": action,
         "selection": selection,
         "tasks": tasks,
         "told": told,
@@ -73,10 +73,10 @@ def preview(look: PageContext, what: str) -> Page:
         "arguments": {task.id: as_call(look.args(task), task.kwargs, look.hide) for task in examples},
         "pace": PACE,
         "first": FIRST,
-        "ids": verb.batch(look.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
+        "ids": action.batch(look.store, selection, None, FIRST).ids if what == "retry" and tasks > FIRST else [],
         "happens": list(_retry_effects(look, queue, examples, tasks)) if what == "retry" else [],
     }
-    return Page("preview.html", f"{verb.does} {told} of {selection.handler or selection.queue}", words, "/failures")
+    return Page("preview.html", f"{action.does} {told} of {selection.handler or selection.queue}", words, "/failures")
 
 
 def _selected(
@@ -84,7 +84,7 @@ def _selected(
 ) -> tuple[list[TaskInfo], int, bool]:
     """Return example tasks, the number of selected tasks, and whether that number is an estimate."""
     if what == "cancel":
-        waiting = VERBS[what].batch(look.store, selection, None, 3).ids
+        waiting = BULK_ACTIONS[what].batch(look.store, selection, None, 3).ids
         tasks = queue.ready + queue.scheduled + queue.retrying
         return [task for task in look.store.get(waiting) if task is not None], tasks, True
     groups = [one for one in look.groups.get(look.snapshot, queue.name).groups if selection.includes(one.kind)]
@@ -139,18 +139,18 @@ def first(look: PageContext) -> Page:
 def rest(look: PageContext, what: str) -> Page:
     """Show a bulk action's progress and the form for its next batch, which the page's script submits."""
     asked = look.asked(*WHICH, "after", "pace", "sofar")
-    verb = VERBS.get(what)
-    if verb is None:
+    action = BULK_ACTIONS.get(what)
+    if action is None:
         raise Refused(404, f"there is no action {what}")
     pace = number_of(asked.get("pace") or str(PACE), "pace", 1, MAX_PACE)
     sofar = number_of(asked.get("sofar", "0"), "sofar", 0, LATEST)
     words = {
         "what": what,
-        "verb": verb,
+        "action": action,
         "selection": Selection.of(asked, look.now),
         "sofar": sofar,
         "after": asked.get("after"),
         "pace": pace,
         "pause": round(1000 * min(BATCH, pace) / pace),
     }
-    return Page("rest.html", f"{verb.done} {count(sofar, 'task')} so far", words, "/failures")
+    return Page("rest.html", f"{action.done} {count(sofar, 'task')} so far", words, "/failures")

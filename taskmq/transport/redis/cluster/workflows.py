@@ -16,7 +16,7 @@ from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq.errors import IdempotencyConflict, InvalidArgument, OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.workflow import next_look, until_its_turn
+from taskmq.policy.workflow import next_review, until_its_turn
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
@@ -89,7 +89,7 @@ class ClusterWorkflows(RedisTransport):
                 commands.append(("HSETNX", waits, "root", root))
             else:
                 commands.append(("ZADD", keys.workflow("stages", workflow), last, f"{first}:{last}:{opens}"))
-        self._runner.command("ZADD", self._at(FLOWS).looks, "NX", next_look(workflow, self.now()), workflow)
+        self._runner.command("ZADD", self._at(FLOWS).looks, "NX", next_review(workflow, self.now()), workflow)
         self._commands(commands)
 
     def open_steps(self, workflow: str) -> bool:

@@ -131,10 +131,10 @@ class ThreadedTransactions:
         """Run ``work`` in a transaction."""
         return self._in_thread(self._own.write, work)
 
-    def _in_thread(self, verb: Callable[[Callable[[Session], T]], T], work: Callable[[Session], T]) -> T:
+    def _in_thread(self, operation: Callable[[Callable[[Session], T]], T], work: Callable[[Session], T]) -> T:
         import asyncio  # already imported by any caller that gets here
 
-        return cast(T, self._run(lambda _: asyncio.to_thread(verb, work)))
+        return cast(T, self._run(lambda _: asyncio.to_thread(operation, work)))
 
 
 def separate_transactions(connection: object, own: OwnTransactions) -> OwnTransactions:

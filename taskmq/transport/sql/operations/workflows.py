@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from taskmq._utils.ids import number_of, step_id, workflow_of
-from taskmq.policy.workflow import Ledger, Stage, fulfils, next_look
+from taskmq.policy.workflow import Ledger, Stage, fulfils, next_review
 from taskmq.transport.base import Receipt, Start
 from taskmq.transport.sql.operations.publish import publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
@@ -64,7 +64,7 @@ def start(session: Session, params: Start, quota: Quota | None = None) -> list[R
     firsts = [stage.first for stage in params.stages]
     known = {stage.first for stage in session.lock_stages(params.workflow, firsts)} if firsts and caller is None else ()
     new = [stage for stage in params.stages if stage.first not in known]
-    session.add_stages(params.workflow, new, next_look(params.workflow, session.now()))
+    session.add_stages(params.workflow, new, next_review(params.workflow, session.now()))
     return receipts
 
 

@@ -1,8 +1,8 @@
 """Run concurrent claimers in threads and processes, and record when each held a task.
 
-``most_at_once`` checks a limit from outside the store. A claimer *definitely* holds a task from the return of its claim
-until it calls settle. These intervals are measured on the machine's monotonic clock, which all processes share. If the
-store enforces a limit exactly, the number of overlapping intervals can never exceed that limit.
+``peak_concurrency`` checks a limit from outside the store. A claimer *definitely* holds a task from the return of its
+claim until it calls settle. These intervals are measured on the machine's monotonic clock, which all processes share.
+If the store enforces a limit exactly, the number of overlapping intervals can never exceed that limit.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Work = Callable[[Store, int], T]
 """A function that one claimer runs. It receives the store and the claimer's number."""
 
 
-def at_once(count: int, job: Callable[[int], T]) -> list[T]:
+def run_concurrently(count: int, job: Callable[[int], T]) -> list[T]:
     """Run the job in ``count`` threads that start together, and return the results in thread order."""
     barrier = threading.Barrier(count)
 
@@ -96,14 +96,14 @@ def answers(kit: Kit, count: int, job: Job) -> list[Any]:
 # ── fifty claimers ──
 
 
-def crowd(kit: Kit, work: Work[T]) -> list[T]:
+def run_claimers(kit: Kit, work: Work[T]) -> list[T]:
     """Run ``work`` in 50 threads, spread over eight processes if the store is shared, and return the results."""
     if not kit.store.capabilities.shared:
-        return at_once(CLAIMERS, lambda number: work(kit.store, number))
+        return run_concurrently(CLAIMERS, lambda number: work(kit.store, number))
 
     def job(store: Store, pipe: Connection, number: int) -> None:
         mine = range(number, CLAIMERS, PROCESSES)
-        pipe.send(at_once(len(mine), lambda index: work(store, mine[index])))
+        pipe.send(run_concurrently(len(mine), lambda index: work(store, mine[index])))
 
     return [one for some in answers(kit, PROCESSES, job) for one in some]
 
@@ -143,7 +143,7 @@ def claim_and_settle(*queues: str, rounds: int = 5, limit: int = 2, depth: int =
     return work
 
 
-def most_at_once(holds: Iterable[Hold]) -> int:
+def peak_concurrency(holds: Iterable[Hold]) -> int:
     """Return the largest number of tasks that were definitely held at the same time."""
     steps = [(hold.since, 1) for hold in holds] + [(hold.until, -1) for hold in holds]
     held = most = 0
