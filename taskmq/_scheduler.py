@@ -219,7 +219,7 @@ def decide_due(store: Store, late: int = 0) -> PollResult:
 
 
 def _decided(
-    store: Store, rows: Iterable[ScheduleRow], now: int, room: int = policy.MOST
+    store: Store, rows: Iterable[ScheduleRow], now: int, room: int = policy.MAX_CATCH_UP
 ) -> list[tuple[Stored | None, WriteSchedule]]:
     found = [(row, _read_or_log(row)) for row in rows]
     readable = [stored for _, stored in found if stored is not None]

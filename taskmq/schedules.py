@@ -362,8 +362,8 @@ class Schedule:
             InvalidArgument: ``count`` is out of range.
 
         """
-        if type(count) is not int or not 1 <= count <= policy.MOST:
-            raise InvalidArgument(f"count {short(count)} is not an integer from 1 to {policy.MOST:,}")
+        if type(count) is not int or not 1 <= count <= policy.MAX_CATCH_UP:
+            raise InvalidArgument(f"count {short(count)} is not an integer from 1 to {policy.MAX_CATCH_UP:,}")
         schedule = self._find().schedule
         version = version_in_force(self._app.store, schedule)
         starts = policy.next_starts(schedule, version, self._app.store.now(), count)

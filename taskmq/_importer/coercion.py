@@ -23,7 +23,7 @@ import msgspec
 from taskmq._handlers.conversion import from_data, lower_first
 from taskmq._handlers.unwrap import may_fit
 from taskmq._importer.locale_formats import WIDE, Decimal, Order, dates, numbers, truths
-from taskmq._importer.reader import RowFault
+from taskmq._importer.reader import RowError
 from taskmq.errors import ConfigError
 
 _NEVER_TEXT = (int, float, bool)
@@ -94,7 +94,7 @@ class Cells:
         return f"select the others with {shlex.join(word for name in known for word in ('--column-arg', name))}"
 
     def convert(self, line: int, cells: dict[str, str], point: bool = True) -> dict[str, Any]:
-        """Convert cells to their parameters' types, or raise RowFault. ``point`` means that decimals use a dot."""
+        """Convert cells to their parameters' types, or raise RowError. ``point`` means that decimals use a dot."""
         arguments: dict[str, Any] = {}
         for name, cell in cells.items():
             annotation = self._types.get(name, str)
@@ -104,11 +104,11 @@ class Cells:
             try:
                 value = self._read(cell, annotation, point)
             except _AmbiguousCell as question:
-                raise RowFault(line, f"{name} is {cell!r}: {question}") from None
+                raise RowError(line, f"{name} is {cell!r}: {question}") from None
             except msgspec.ValidationError as error:
                 if cell.strip():
                     message = f"{name} is {cell!r}: {lower_first(error)}{_example(annotation)}"
-                    raise RowFault(line, message) from error
+                    raise RowError(line, message) from error
                 value = self._empty(line, name, annotation)
             if value is not inspect.Parameter.empty:
                 arguments[name] = value
@@ -153,7 +153,7 @@ class Cells:
     def fix_row(self, line: int, values: dict[str, Any]) -> dict[str, Any]:
         """Convert a JSON object's strings and whole floats to their parameters' types, as for cells.
 
-        Raises RowFault.
+        Raises RowError.
         """
         texts = {
             name: str(value) for name, value in values.items() if _may_be_other(value) and not self._fits(name, value)
@@ -179,7 +179,7 @@ class Cells:
         try:
             return msgspec.convert(None, annotation)
         except msgspec.ValidationError as error:
-            raise RowFault(line, f"{name} is empty, and {self._name} needs it") from error
+            raise RowError(line, f"{name} is empty, and {self._name} needs it") from error
 
 
 def _may_be_other(value: Any) -> bool:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from taskmq._importer.reader import Row, RowFault
+from taskmq._importer.reader import Row, RowError
 from taskmq.errors import ConfigError
 
 _DIGITS = re.compile(r"[+-]?[0-9]{1,9}\Z", re.ASCII)
@@ -59,7 +59,7 @@ class Columns:
         return names
 
     def options(self, row: Row) -> dict[str, Any]:
-        """Return the ``using`` options that come from the row. Raises RowFault."""
+        """Return the ``using`` options that come from the row. Raises RowError."""
         options: dict[str, Any] = {}
         if self.partition is not None:
             options["ordered_by" if self.ordered else "partition"] = _text(row, self.partition)
@@ -98,11 +98,11 @@ def _folded(name: str) -> str:
 
 
 def _value(row: Row, column: str) -> Any:
-    """Return a column's value. Unlike a CSV row, a JSON object may lack it, which raises RowFault."""
+    """Return a column's value. Unlike a CSV row, a JSON object may lack it, which raises RowError."""
     try:
         return row.values[column]
     except KeyError:
-        raise RowFault(row.line, f"there is no {column!r}") from None
+        raise RowError(row.line, f"there is no {column!r}") from None
 
 
 def _text(row: Row, column: str) -> str:
@@ -110,5 +110,5 @@ def _text(row: Row, column: str) -> str:
     if isinstance(value, int) and not isinstance(value, bool):
         return str(value)
     if not isinstance(value, str) or not value:
-        raise RowFault(row.line, f"{column} is {value!r}, but must be a non-empty string or an integer")
+        raise RowError(row.line, f"{column} is {value!r}, but must be a non-empty string or an integer")
     return value

@@ -43,7 +43,7 @@ class Row(NamedTuple):
     values: dict[str, Any]
 
 
-class RowFault(Exception):
+class RowError(Exception):
     """A line of the file is invalid. ``line`` counts from 1."""
 
     def __init__(self, line: int, what: str) -> None:
@@ -74,7 +74,7 @@ def read_table(
     header_line: int | None = None,
     totals: Totals | None = None,
 ) -> Table:
-    """Find and read the header, or raise RowFault. ``fits`` tests whether column names match the handler."""
+    """Find and read the header, or raise RowError. ``fits`` tests whether column names match the handler."""
     csv.field_size_limit(_MAX_CELL)
     sample = list(islice(lines, max(_SAMPLE_LINES, header_line or 0)))
     first = 1
@@ -86,11 +86,11 @@ def read_table(
     records = _records(reader, layout.line - 1)
     header = _names(next(records, (0, []))[1])
     if not header:
-        raise RowFault(layout.line, "no header: the first line must name the columns")
+        raise RowError(layout.line, "no header: the first line must name the columns")
     for name in header:
         if not name or header.count(name) > 1:
             suffix = " twice" if name else "; if another line names the columns, pass --header-line"
-            raise RowFault(layout.line, f"the header names a column {name!r}{suffix}")
+            raise RowError(layout.line, f"the header names a column {name!r}{suffix}")
     rows = _rows(records, header)
     return Table(header, rows if totals == "publish" else _without_totals(rows, totals), layout)
 
@@ -116,7 +116,7 @@ def _layout(sample: list[str], first: int, fits: Fits | None, separator: str | N
         found = even or found
     if len(found) > 1:
         names = " and ".join(f"{SEPARATORS[layout.separator]}s" for layout in found)
-        raise RowFault(first, f"{names} both split the header into columns; choose one with --separator")
+        raise RowError(first, f"{names} both split the header into columns; choose one with --separator")
     return found[0] if found else Layout(first, separator or ",")
 
 
@@ -158,12 +158,12 @@ def _rows(records: Iterator[tuple[int, list[str]]], header: list[str]) -> Iterat
             if (width > 1 or len(cells) > 1) and not any(map(str.strip, cells)):
                 continue
             if len(cells) < width or any(map(str.strip, cells[width:])):
-                raise RowFault(line, _describe_cell_count(cells, header))
+                raise RowError(line, _describe_cell_count(cells, header))
         yield Row(line, dict(zip(header, cells, strict=False)))
 
 
 def _without_totals(rows: Iterator[Row], totals: Totals | None) -> Iterator[Row]:
-    """Filter out rows labelled as a total that have empty cells or come last. Raise RowFault unless told to skip."""
+    """Filter out rows labelled as a total that have empty cells or come last. Raise RowError unless told to skip."""
     held = None
     for row in rows:
         if held is not None:
@@ -182,7 +182,7 @@ def _without_totals(rows: Iterator[Row], totals: Totals | None) -> Iterator[Row]
 
 def _require_totals_option(row: Row, name: str, totals: Totals | None) -> None:
     if totals is None:
-        raise RowFault(row.line, f"{name!r} may be a sum of the rows above; pass --totals skip or --totals publish")
+        raise RowError(row.line, f"{name!r} may be a sum of the rows above; pass --totals skip or --totals publish")
 
 
 def _describe_cell_count(cells: list[str], header: list[str]) -> str:
@@ -202,7 +202,7 @@ def _records(reader: Any, above: int) -> Iterator[tuple[int, list[str]]]:
         try:
             cells = next(reader, None)
         except csv.Error as error:
-            raise RowFault(line, f"not CSV: {error}") from error
+            raise RowError(line, f"not CSV: {error}") from error
         if cells is None:
             return
         if cells:

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq._importer.csv_reader import Row, RowFault
+from taskmq._importer.csv_reader import Row, RowError
 
 _CHUNK = 1 << 16
 _BYTE_OFFSET = re.compile(r"\(byte (\d+)\)\Z")
@@ -18,7 +18,7 @@ _GAP = " \t\r\n,"
 
 
 def read_objects(lines: Iterator[str]) -> Iterator[Row]:
-    """Return the objects, each with its first line number. Iterating raises RowFault for invalid input."""
+    """Return the objects, each with its first line number. Iterating raises RowError for invalid input."""
     blank = 0
     for first in lines:
         if first.strip():
@@ -44,9 +44,9 @@ def _row(line: int, text: str, decode: Any) -> Row:
     except (msgspec.DecodeError, RecursionError) as error:
         offset = _BYTE_OFFSET.search(str(error))
         rest = text.encode()[int(offset[1]) :].decode(errors="replace") if offset else ""
-        raise RowFault(line, f"not JSON: {error}{_at(rest)}") from error
+        raise RowError(line, f"not JSON: {error}{_at(rest)}") from error
     if not isinstance(value, dict):
-        raise RowFault(line, f"not a JSON object but {_kind(value)}")
+        raise RowError(line, f"not a JSON object but {_kind(value)}")
     return Row(line, value)
 
 
@@ -65,7 +65,7 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
         line += text.count("\n", start, at)
         if array and text[at : at + 1] == "]":
             if any(map(str.strip, chain([text[at + 1 :]], lines))):
-                raise RowFault(line, "there is more after the end of the array")
+                raise RowError(line, "there is more after the end of the array")
             return
         try:
             _, end = scan(text, at)
@@ -79,10 +79,10 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
             if not rest and not array:
                 return
             if cut:
-                raise RowFault(line, "the file ends before its JSON does") from error
+                raise RowError(line, "the file ends before its JSON does") from error
             if isinstance(error, json.JSONDecodeError):
-                raise RowFault(line, f"not JSON: {error.msg}{_at(text[error.pos :])}") from error
-            raise RowFault(line, f"not JSON: {error}") from error
+                raise RowError(line, f"not JSON: {error.msg}{_at(text[error.pos :])}") from error
+            raise RowError(line, f"not JSON: {error}") from error
         yield _row(line, text[at:end], decode)
         line += text.count("\n", at, end)
         at = end

@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import IO, Literal, NamedTuple
 
-from taskmq._importer.csv_reader import Fits, Row, RowFault, Table, Totals, read_table
+from taskmq._importer.csv_reader import Fits, Row, RowError, Table, Totals, read_table
 from taskmq._importer.json_reader import read_objects
 
-__all__ = ["Format", "Reading", "Row", "RowFault", "read_rows"]
+__all__ = ["Format", "Reading", "Row", "RowError", "read_rows"]
 
 Format = Literal["csv", "json", "jsonl"]
 
@@ -37,7 +37,7 @@ class Reading(NamedTuple):
 def read_rows(source: IO[bytes], reading: Reading, fits: Fits | None = None) -> tuple[Table | None, Iterator[Row]]:
     """Return the table and its rows. For JSON, which has no header, the table is None.
 
-    An invalid header raises RowFault immediately, and an invalid row raises it during iteration.
+    An invalid header raises RowError immediately, and an invalid row raises it during iteration.
     """
     lines = _decoded(source, reading)
     if reading.form != "csv":
@@ -51,7 +51,7 @@ def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
     buffered = io.BufferedReader(source, 1 << 16)  # type: ignore[type-var]  # any binary file object works
     start = buffered.peek(4)[:4]
     if start in _WORKBOOKS:
-        raise RowFault(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
+        raise RowError(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
     encoding = reading.encoding or _encoding(start)
     errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
     text = io.TextIOWrapper(buffered, encoding, errors, newline="")
@@ -61,14 +61,14 @@ def _decoded(source: IO[bytes], reading: Reading) -> Iterator[str]:
         while line := text.readline(_PIECE if array else -1):
             if not line.isascii() and (stray := _UNDECODED.search(line)):
                 at = before + len(line[: stray.start()].encode()) + 1
-                raise RowFault(
+                raise RowError(
                     number,
                     f"not UTF-8 (byte {at}); specify the encoding, e.g. --encoding cp1252 for Western European Windows",
                 )
             yield line
             number, before = (number + 1, 0) if line[-1] in "\r\n" else (number, before + len(line.encode()))
     except UnicodeError as error:
-        raise RowFault(number, f"not {encoding}: {error}; specify the encoding with --encoding") from error
+        raise RowError(number, f"not {encoding}: {error}; specify the encoding with --encoding") from error
     finally:
         with suppress(ValueError):  # closed already
             text.detach().detach()

@@ -26,7 +26,7 @@ import msgspec
 
 from taskmq._importer.coercion import Cells
 from taskmq._importer.columns import Columns
-from taskmq._importer.reader import Reading, Row, RowFault, read_rows
+from taskmq._importer.reader import Reading, Row, RowError, read_rows
 from taskmq._importer.spool import Item
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Message
@@ -72,10 +72,10 @@ class Recipe:
     key_ttl: str
     cells: Cells | None = None
 
-    def items(self, source: Source, on_fault: Callable[[RowFault], None] | None = None) -> Iterator[Item]:
-        """Yield a task for each row. Raise ConfigError for an invalid header and RowFault for an invalid row.
+    def items(self, source: Source, on_error: Callable[[RowError], None] | None = None) -> Iterator[Item]:
+        """Yield a task for each row. Raise ConfigError for an invalid header and RowError for an invalid row.
 
-        If ``on_fault`` is given, it receives the errors of readable but invalid rows, which are then skipped.
+        If ``on_error`` is given, it receives the errors of readable but invalid rows, which are then skipped.
         """
         keys = RowKeys(self.source_id, self.task.name)
         task = self.task.using(key="row", key_ttl=self.key_ttl)
@@ -92,10 +92,10 @@ class Recipe:
             for row in rows:
                 try:
                     message = self._message(row, arguments_of(row), keys, point, task)
-                except RowFault as fault:
-                    if on_fault is None:
+                except RowError as fault:
+                    if on_error is None:
                         raise
-                    on_fault(fault)
+                    on_error(fault)
                 else:
                     yield row.line, message
 
@@ -160,7 +160,7 @@ class Recipe:
                 return self.task.using(**{"key": key, "key_ttl": self.key_ttl, **options}).message(**arguments)
             return msgspec.structs.replace(task.message(**arguments), key=key)
         except (InvalidArgument, TypeError, ValueError) as error:
-            raise RowFault(row.line, self._misfit(arguments) or str(error)) from error
+            raise RowError(row.line, self._misfit(arguments) or str(error)) from error
 
     def _misfit(self, arguments: dict[str, Any]) -> str | None:
         """Describe how a JSON object's keys fail to match the handler, with the fixing option, or return None."""

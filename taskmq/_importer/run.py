@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from taskmq._importer.reader import RowFault
+from taskmq._importer.reader import RowError
 from taskmq._importer.row_mapper import Recipe, Source
 from taskmq._importer.spool import Item, Spool
 from taskmq._utils.text import counted
@@ -40,10 +40,10 @@ class Counts(NamedTuple):
 class _RowErrors:
     """A file's first row errors and a count of the rest, which are dropped because each retains its row and frames."""
 
-    first: list[RowFault] = field(default_factory=list)
+    first: list[RowError] = field(default_factory=list)
     more: int = 0
 
-    def add(self, fault: RowFault) -> None:
+    def add(self, fault: RowError) -> None:
         if len(self.first) < _MAX_ERRORS_LISTED:
             self.first.append(fault)
         else:
@@ -92,7 +92,7 @@ class Publication:
                         self._spooled = False
         except KeyboardInterrupt as interrupt:
             raise KeyboardInterrupt("interrupted while checking; nothing was published") from interrupt
-        except RowFault as fault:  # the reader failed, so later rows cannot be checked
+        except RowError as fault:  # the reader failed, so later rows cannot be checked
             faults.add(fault)
         if faults.first:
             detail = "; ".join(str(fault) for fault in faults.first)
@@ -109,7 +109,7 @@ class Publication:
                 for chunk in batches(self.app.store, [message for _, message in batch]):
                     self._publish(list(islice(rows, len(chunk))))
                 progress(len(batch))
-        except RowFault as fault:
+        except RowError as fault:
             raise TaskMQError(f"{self.source.name}, {fault}; {self._so_far()}") from fault
         except KeyboardInterrupt as interrupt:
             raise KeyboardInterrupt(f"interrupted; at least {self._so_far()}") from interrupt

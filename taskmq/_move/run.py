@@ -113,7 +113,7 @@ class Move:
     _stay: Counter[str] = field(default_factory=Counter, init=False)
     _owner: str = field(default_factory=new_id, init=False)
 
-    def look(self) -> list[QueueStats]:
+    def check(self) -> list[QueueStats]:
         """Return the source's queues. Raise ConfigError, InvalidArgument or QueueFull if they cannot move."""
         if _is_same_store(self.source, self.target):
             raise ConfigError("--from and --to lead to the same store")
@@ -162,10 +162,10 @@ class Move:
     def run(self, progress: Callable[[int], None] = lambda count: None) -> Left:
         """Move every task that can be moved, and return the counts of those that remain.
 
-        Raise TaskMQError if another move into the target is in progress, and any error of ``look`` or ``publish``. It
+        Raise TaskMQError if another move into the target is in progress, and any error of ``check`` or ``publish``. It
         is safe to repeat after any failure.
         """
-        found = self.look()
+        found = self.check()
         names = [stats.name for stats in found]
         self._acquire_lock()
         try:

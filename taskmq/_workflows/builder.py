@@ -39,7 +39,7 @@ from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, with
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
 from taskmq.message import Message
 from taskmq.options import Fields, PublishOptions, check_options
-from taskmq.policy.workflow import Edge, When, arrange, until_its_turn
+from taskmq.policy.workflow import Edge, When, arrange, as_waiting
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import idempotency
 from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo, Workflows
@@ -127,7 +127,7 @@ class Call:
         )
         fields = {**self.fields.message, "retention": STEP_RETENTION}
         message = Message(id=step_id(workflow, self.number), handler=self.name, body=codec.encode(envelope), **fields)
-        return until_its_turn(message) if gated or self.edges else message
+        return as_waiting(message) if gated or self.edges else message
 
 
 class Step:

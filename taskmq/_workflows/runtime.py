@@ -210,7 +210,7 @@ def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
 # ── recovery ──
 
 
-def look_after(store: Inspect) -> None:
+def recover_workflows(store: Inspect) -> None:
     """Complete interrupted workflow operations. Maintenance calls this periodically."""
     if isinstance(store, Workflows):
         for workflow in store.stale_workflows(PAGE):

@@ -62,7 +62,7 @@ def command(source: str, target: str, queues: tuple[str, ...], namespace: str, d
     with closing(_opened(source, namespace)) as old, closing(_opened(target, namespace)) as new:
         _reject_memory(target)
         move = Move(old, new, queues)
-        found = move.look()
+        found = move.check()
         if dry_run:
             _show(found, as_json)
             return OK

@@ -135,12 +135,12 @@ class Link:
         lock: AbstractContextManager[Any],
         hello: Callable[[], Message],
         welcomed: Callable[[Message, float], None],
-        heard: Callable[[Message, float], None],
+        on_message: Callable[[Message, float], None],
     ) -> None:
         self._client = client
         self._hello = hello
         self._welcomed = welcomed
-        self._heard = heard
+        self._on_message = on_message
         self._lock = lock
         self._ref = 0
         self._sent: dict[int, float] = {}
@@ -219,7 +219,7 @@ class Link:
             try:
                 async for data in link:
                     message = json.loads(data)
-                    self._heard(message, self._sent.pop(message.get("ref", 0), monotonic()))
+                    self._on_message(message, self._sent.pop(message.get("ref", 0), monotonic()))
                     if over():
                         return
             finally:

@@ -24,7 +24,7 @@ INVALID_RESULT_CODES = ("PAYLOAD_TOO_LARGE", "INVALID_ARGUMENT")
 Message = dict[str, Any]
 
 
-class Held:
+class InFlightTask:
     """A delivery that the worker holds."""
 
     def __init__(self, execution: Execution) -> None:
@@ -43,14 +43,14 @@ class HeldTasks:
 
     def __init__(self, send: Callable[[Message], int | None], lock: AbstractContextManager[Any] | None = None) -> None:
         self._lock = lock or threading.RLock()
-        self.queue: queue.SimpleQueue[Held | None] = queue.SimpleQueue()
+        self.queue: queue.SimpleQueue[InFlightTask | None] = queue.SimpleQueue()
         self.shorter = threading.Event()
         """Set when a lease is granted that is shorter than the last result of ``shortest``."""
         self._last_shortest = float("inf")
-        self._lost_running: set[Held] = set()
+        self._lost_running: set[InFlightTask] = set()
         """Lost deliveries whose handlers are still running."""
         self._send = send
-        self._held: dict[Token, Held] = {}
+        self._held: dict[Token, InFlightTask] = {}
         self._starts, self._ends = Batches(send), Batches(send)
         self.unsaid = 0
         """Number of outcomes that are held back to be sent with the next ones."""
@@ -90,26 +90,26 @@ class HeldTasks:
         """Return whether the server has yet to confirm a result."""
         return any(held.result is not None for held in self._held.values())
 
-    def stands(self, held: Held) -> bool:
+    def is_held(self, held: InFlightTask) -> bool:
         """Return whether the worker still holds a delivery."""
         task = held.execution.task
         return self._held.get((task.task_id, task.epoch)) is held
 
-    def may_begin(self, held: Held) -> bool:
+    def may_begin(self, held: InFlightTask) -> bool:
         """Return whether a handler may start. Its lease can already have expired if the server's response was late."""
         self.unbegun -= 1
         if held.execution.expired:
             self.lose(_token(held))
-        return self.stands(held)
+        return self.is_held(held)
 
-    def ended(self, held: Held, result: Message, *, alone: bool = True) -> None:
+    def ended(self, held: InFlightTask, result: Message, *, alone: bool = True) -> None:
         """Record a handler's outcome, which is resent until it is confirmed or the delivery is lost.
 
         If ``alone`` is false, the outcome is held back and sent with others by ``say``.
         """
         self._lost_running.discard(held)
         self.unsaid += 1
-        if self.stands(held) and held.result is None:
+        if self.is_held(held) and held.result is None:
             held.execution.say_rest()
             held.result = result
             self._ends.add(_token(held), result)
@@ -140,7 +140,7 @@ class HeldTasks:
                 self._begin(still, item["lease_ms"], sent)
         self._go()
 
-    def hear(self, message: Message, sent: float) -> bool:
+    def handle_message(self, message: Message, sent: float) -> bool:
         """Apply a server message, and return whether it answers a request about deliveries.
 
         A lease counts from ``sent``, the time of the request, not from the arrival of the response.
@@ -176,18 +176,18 @@ class HeldTasks:
             self._begin(self._held[token], item["lease_ms"], sent)
 
     def _offered(self, task: Dispatched) -> None:
-        held = self._held[task.task_id, task.epoch] = Held(Execution(task, self._send))
+        held = self._held[task.task_id, task.epoch] = InFlightTask(Execution(task, self._send))
         if task.run is None or task.run.pos == 0:
             self._ask(held)
         else:  # stays reserved until the previous task of the run has finished
             self._set_lease(held, task.reserve_ms / 1000)
 
-    def _set_lease(self, held: Held, seconds: float) -> None:
+    def _set_lease(self, held: InFlightTask, seconds: float) -> None:
         held.lease = seconds
         if seconds < self._last_shortest:
             self.shorter.set()
 
-    def _ask(self, held: Held) -> None:
+    def _ask(self, held: InFlightTask) -> None:
         """Queue a ``start`` request, or a ``finish`` request if the delivery has a result."""
         token = _token(held)
         if held.result is None:
@@ -199,7 +199,7 @@ class HeldTasks:
         self._starts.go()
         self._ends.go()
 
-    def _begin(self, held: Held, lease_ms: int, sent: float) -> None:
+    def _begin(self, held: InFlightTask, lease_ms: int, sent: float) -> None:
         """Hand a started task to a worker slot. A repeated call only updates the lease."""
         self._set_lease(held, lease_ms / 1000)
         held.execution.until = sent + held.lease
@@ -275,7 +275,7 @@ class HeldTasks:
                 else:
                     self.lose(token)
 
-    def _retry(self, remaining: Sequence[tuple[Token, Held]]) -> None:
+    def _retry(self, remaining: Sequence[tuple[Token, InFlightTask]]) -> None:
         """Repeat requests whose outcome is unknown."""
         with self._lock:
             for token, held in remaining:
@@ -284,7 +284,7 @@ class HeldTasks:
             self._go()
 
 
-def _token(held: Held) -> Token:
+def _token(held: InFlightTask) -> Token:
     return held.execution.task.task_id, held.execution.task.epoch
 
 

@@ -70,7 +70,7 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.queue_config import config_drift
-from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerAway, until_stored
+from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
 from taskmq.transport.reordering import ORDER_SETTINGS, queues_to_sort
 
 T = TypeVar("T")
@@ -169,7 +169,7 @@ class ServerStore:
             numbers = {"max_queued": details.get("max", 0), "queued": details.get("current", 0)}
             return QueueFull(str(error), queue=details["queue"], **numbers)
         if isinstance(error, RateLimited):
-            return ServerAway(f"{where}: {error}")
+            return ServerUnreachable(f"{where}: {error}")
         if isinstance(error, IdempotencyConflict):
             error.holders = error.details.get("holders", {})
             error.tasks = dict.fromkeys(error.holders.values())  # the server has already read these tasks
@@ -180,7 +180,7 @@ class ServerStore:
             return error
         if _is_due_to(error, ssl.SSLCertVerificationError):
             return ConfigError(f"{error}; to use your own certificate authority, append ?verify=FILE to the URL")
-        return ServerAway(str(error))
+        return ServerUnreachable(str(error))
 
     # ── producers ──
 

@@ -95,7 +95,7 @@ class Worker:
         for name, function in (handlers or {}).items():
             self._handlers[name if isinstance(name, tuple) else (name, "v1")] = function
         self._lock = threading.RLock()
-        self._link = Link(client, self._lock, self._hello, self._welcomed, self._heard)
+        self._link = Link(client, self._lock, self._hello, self._welcomed, self._on_message)
         self._held = HeldTasks(self._link.send, self._lock)
         self._session: str | None = None
         self._claim: int | None = None
@@ -173,11 +173,11 @@ class Worker:
         Return whether the server confirmed that the worker holds no tasks.
         """
         with self._lock:
-            self._ask_to_drain()
+            self._request_drain()
         self._finished.wait(timeout)
         return self._drained.is_set()
 
-    def _ask_to_drain(self) -> None:
+    def _request_drain(self) -> None:
         self._draining = True
         if not self._drain_sent and self._session is not None and self._link.send({"type": "drain"}) is not None:
             self._drain_sent = True
@@ -255,17 +255,17 @@ class Worker:
             self._max_claim = welcome["max_claim"]
             self._held.resume(welcome, sent)
             if self._draining:
-                self._ask_to_drain()
+                self._request_drain()
             self._claim_more()
 
-    def _heard(self, message: dict[str, Any], sent: float) -> None:
+    def _on_message(self, message: dict[str, Any], sent: float) -> None:
         kind, pause = message["type"], 0.0
         with self._lock:
             if message.get("ref") is not None and message["ref"] == self._claim and not message.get("more"):
                 self._claim = None
-            about_tasks = self._held.hear(message, sent)
+            about_tasks = self._held.handle_message(message, sent)
             if kind == "drain" and message["reason"] == "operator":
-                self._ask_to_drain()
+                self._request_drain()
             elif kind == "drain":
                 self._server_draining = True
             elif kind == "drained":

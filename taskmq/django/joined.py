@@ -12,7 +12,7 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.sqlite.connection import SqliteEngine
-from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
+from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors
 from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.sql.transport import SqlTransport
@@ -88,4 +88,4 @@ class _JoinedEngine:
 
     def read(self, work: Callable[[Queries], T], **_: bool) -> T:
         with map_errors():
-            return work(Queries(asker(self._connection), DIALECT, self._engine.namespace))
+            return work(Queries(query_runner(self._connection), DIALECT, self._engine.namespace))

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from taskmq.policy.claim import CATCH_UP
 
 
-class Line(NamedTuple):
+class QueueRank(NamedTuple):
     """A non-empty queue's rank: its priority level, its ``served / weight``, and the largest such value at that
     level.
     """
@@ -29,7 +29,7 @@ class Line(NamedTuple):
     name: str
     top: float
 
-    def is_in_doubt(self, leader: float, late: bool) -> bool:
+    def is_uncertain(self, leader: float, late: bool) -> bool:
         """Return whether the queue's rank depends on the level's leader, which only a claim can determine.
 
         ``leader`` is the largest service of any queue that may be unable to start a task. ``late`` says that some tasks
@@ -49,10 +49,10 @@ class Line(NamedTuple):
         return floor, ""
 
 
-def in_turn(lines: Iterable[tuple[int, float, str]]) -> list[Line]:
+def in_turn(lines: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
     """Sort queues, given as (priority level, service, name), by their next turn."""
     given, tops = [*lines], dict[int, float]()
     for band, service, _ in given:
         tops[band] = max(service, tops.get(band, 0.0))
-    found = [Line(band, service, name, tops[band]) for band, service, name in given]
+    found = [QueueRank(band, service, name, tops[band]) for band, service, name in given]
     return sorted(found, key=lambda line: (-line.band, max(line.service, line.top - CATCH_UP), line.name))

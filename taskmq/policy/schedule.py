@@ -32,14 +32,14 @@ Outcome = Literal["fired", "overlap", "missed"]
 
 MINUTE, HOUR, DAY = 60_000_000, 3_600_000_000, 86_400_000_000
 GRACE = MINUTE
-MOST = 1000
+MAX_CATCH_UP = 1000
 """The maximum number of missed ticks that are run at once."""
 KEPT_VERSIONS, KEPT_DECISIONS = 20, 100
 UNDECLARED_RETENTION = 7 * DAY
 """How long a schedule that no worker declares is kept before it is deleted."""
 PENDING = 10_000_000
 """A tick at most this old counts as being in progress, and survives a change to its schedule."""
-_UNFINISHED = {"skip": 1, "queue": 2, "allow": MOST}
+_UNFINISHED = {"skip": 1, "queue": 2, "allow": MAX_CATCH_UP}
 """How many of the last two tasks must be unfinished for a tick to be skipped."""
 _COMPARED_TICKS = 1000
 """Number of upcoming ticks that must be equal for two definitions to have the same times."""
@@ -74,7 +74,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     overlap: Overlap = "skip"
     jitter: int = 0
     grace: int = GRACE
-    most: int = MOST
+    most: int = MAX_CATCH_UP
     start_at: int | None = None
     end_at: int | None = None
 
@@ -309,7 +309,7 @@ def decide(
     declared: Collection[str],
     unfinished: Collection[str],
     new_id: Callable[[], str],
-    room: int = MOST,
+    room: int = MAX_CATCH_UP,
 ) -> Decided:
     """Decide all ticks up to ``now``.
 

@@ -86,7 +86,7 @@ def arrange(edges: Sequence[Sequence[Edge]], root: str) -> list[Stage]:
     return [Stage(first=0, last=0, size=free, waits=free, root=root), *stages]
 
 
-def until_its_turn(message: Message) -> Message:
+def as_waiting(message: Message) -> Message:
     """Return a step's message as WAITING, with its delay, expiry and deadline counted from its turn."""
     times = {"run_after": message.run_after or Moment(0, relative=True)}
     times |= {name: time for name in ("expires", "deadline") if (time := getattr(message, name)) is not None}

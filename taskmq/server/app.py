@@ -75,7 +75,7 @@ class Application:
         if self.node.closing:
             return
         self.node.closing = True
-        self.node.changes.tell_all()
+        self.node.changes.notify_all()
         left = self.node.settings.grace if grace is None else grace
         await asyncio.gather(self.hub.shutdown(left), self.pushes.stop(left))
 

@@ -149,10 +149,10 @@ class Node(Resources):
         try:
             if await self.on_behalf(environment_id, "sweep", self._maintain, environment_id):
                 self.claims.wake_all(environment_id)
-            self.changes.tell(await self.on_behalf(environment_id, "sweep", self.workflows.tidy, environment_id))
+            self.changes.notify(await self.on_behalf(environment_id, "sweep", self.workflows.tidy, environment_id))
             more = True
             while more:
-                ticks = await self.on_behalf(environment_id, "sweep", self.schedules.look, environment_id)
+                ticks = await self.on_behalf(environment_id, "sweep", self.schedules.poll, environment_id)
                 more = ticks.more
                 if ticks.fired:
                     self.claims.wake_all(environment_id)
@@ -171,7 +171,7 @@ class Node(Resources):
         try:
             while environment_id in self._ended_steps:
                 self._ended_steps.discard(environment_id)
-                self.changes.tell(
+                self.changes.notify(
                     await self.on_behalf(environment_id, "steps", self.workflows.conclude, environment_id)
                 )
         except (TaskMQError, TimeoutError, RuntimeError) as error:

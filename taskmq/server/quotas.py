@@ -31,7 +31,7 @@ class KnownQuotas:
         """Reload the quotas and update the stores."""
         self._known = self._read(connection)
         for environment_id in self._stores.opened():
-            self._stores.of(environment_id).heed(self.bound(environment_id))
+            self._stores.of(environment_id).enforce_quotas(self.bound(environment_id))
 
     def _opened(self, environment_id: str) -> Collection[str]:
         """Read the quotas that a newly opened store must enforce. Its application may not be cached yet."""

@@ -41,14 +41,14 @@ class Schedules:
             self._names[environment_id] = known
         return known.get(wanted)
 
-    def look(self, environment_id: str) -> PollResult:
+    def poll(self, environment_id: str) -> PollResult:
         """Process one batch of due ticks, if it is time for this node to poll."""
         place = self._places.get(environment_id)
         if place is None:
             place = self._places[environment_id] = _EnvironmentScheduler(
                 self._stores.of(environment_id), f"server {self._node}"
             )
-        return place.look()
+        return place.poll()
 
     def close(self) -> None:
         """Release the scheduler leases, so that other nodes can take over immediately."""
@@ -69,11 +69,11 @@ class _EnvironmentScheduler:
         """Return whether this node may fire ticks. Without schedules, skip the write that acquires the lease."""
         return not self._looks.some or self.right.ask()
 
-    def look(self) -> PollResult:
+    def poll(self) -> PollResult:
         if monotonic() < self._next:
             return PollResult(more=False, fired=0, pause=None)
         try:
-            looked = self._looks.look()
+            looked = self._looks.poll()
         except ConfigError:  # the schedules table does not exist yet
             self._next = monotonic() + MIGRATION_POLL_INTERVAL
             return PollResult(more=False, fired=0, pause=None)

@@ -58,7 +58,7 @@ class Stores:
                     heeded = self.on_open(environment_id)
                     self._first = self._first or self._connected(environment_id)
                     store = self._first.for_namespace(environment_id)
-                    store.heed(heeded)
+                    store.enforce_quotas(heeded)
                     self._open[environment_id] = store
         return store
 

@@ -16,15 +16,15 @@ class TaskWaiters:
     def __init__(self) -> None:
         self._waiting: dict[str, set[asyncio.Event]] = {}
 
-    def tell(self, task_ids: Iterable[str]) -> None:
+    def notify(self, task_ids: Iterable[str]) -> None:
         """Wake the waiters of tasks that have changed."""
         for task_id in task_ids:
             for event in self._waiting.get(task_id, ()):
                 event.set()
 
-    def tell_all(self) -> None:
+    def notify_all(self) -> None:
         """Wake all waiters, because the node is stopping."""
-        self.tell(list(self._waiting))
+        self.notify(list(self._waiting))
 
     def listen(self, task_id: str) -> asyncio.Event:
         """Return an event that is set when the task changes. Release it with ``forget``."""

@@ -15,7 +15,7 @@ import msgspec
 from taskmq._utils import envelope as codec
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import ROOT, look_after
+from taskmq._workflows.runtime import ROOT, recover_workflows
 from taskmq.errors import InvalidArgument, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer, Outcome
@@ -25,7 +25,7 @@ from taskmq.transport.server_store import ServingStore
 from taskmq.worker.blocked_queues import BlockedQueueLog
 from taskmq.worker.failure import describe
 from taskmq.worker.maintenance import WORKFLOW_CHECK_INTERVAL
-from taskmq.worker.workflows import Arguments, look
+from taskmq.worker.workflows import Arguments, resolve_step
 
 log = logging.getLogger("taskmq.server")
 
@@ -61,7 +61,7 @@ def _look(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
         envelope = codec.decode(delivery.body)
         if not envelope.needs_store:
             return delivery
-        found = look(store, delivery, envelope)
+        found = resolve_step(store, delivery, envelope)
         if not isinstance(found, Arguments):
             return found
         if len(found.args) > MAX_ARGUMENT_BYTES:
@@ -107,7 +107,7 @@ class Workflows:
         if now - self._looked.setdefault(environment_id, now) > WORKFLOW_CHECK_INTERVAL:
             self._looked[environment_id] = now
             store = self._stores.of(environment_id)
-            look_after(store)
+            recover_workflows(store)
             self._blocked.setdefault(environment_id, BlockedQueueLog(only_partitions=True)).check_if_due(store)
         return (
             self.conclude(environment_id)

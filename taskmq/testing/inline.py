@@ -72,7 +72,7 @@ class InlineWorker:
         """The ids of running tasks that are not waiting for another task."""
         self._moment = self._ran = 0
 
-    def introduce(self) -> None:
+    def register(self) -> None:
         """Register the worker's handlers and the app's schedules with the store."""
         schedules = {name: define() for name, define in self.app.declared.items()}
         row = WorkerInfo(

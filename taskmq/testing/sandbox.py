@@ -63,7 +63,7 @@ class Sandbox:
             raise TaskMQError("a sandbox can be entered only once: create a new one")
         self._used = True
         self._store.configure_queues(self._app.config.queues)
-        self._worker.introduce()
+        self._worker.register()
         self._before = self._app._store, self._app._closed
         self._take()
         return self

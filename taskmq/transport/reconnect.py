@@ -40,7 +40,7 @@ def keep_alive() -> dict[int, int]:
     return {getattr(socket, name): value for name, value in KEEPALIVE_OPTIONS.items() if hasattr(socket, name)}
 
 
-class ServerAway(TransportUnavailable):
+class ServerUnreachable(TransportUnavailable):
     """The server is unreachable, the connection was closed, or a failover is in progress. It may recover soon."""
 
 
@@ -60,12 +60,12 @@ def check_writable(store: Store) -> None:
 
 
 def retry_while_unreachable(work: Callable[[], T], timeout: float) -> T:
-    """Call ``work``, retrying for up to ``timeout`` seconds after it first raises ServerAway."""
+    """Call ``work``, retrying for up to ``timeout`` seconds after it first raises ServerUnreachable."""
     backoff = None
     while True:
         try:
             return work()
-        except ServerAway:
+        except ServerUnreachable:
             backoff = backoff or _Backoff(timeout)
             if not backoff.take():
                 raise
@@ -105,7 +105,7 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
                     raise
                 unknown = unknown or error
             backoff = backoff or _Backoff(timeout)
-            if isinstance(error, OutcomeUnknown | ServerAway) and backoff.take():
+            if isinstance(error, OutcomeUnknown | ServerUnreachable) and backoff.take():
                 continue
             if unknown is None or unknown is error:
                 raise

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import TypeVar
 
 from taskmq.errors import ConfigError
-from taskmq.transport.reconnect import ServerAway
+from taskmq.transport.reconnect import ServerUnreachable
 
 T = TypeVar("T")
 Address = tuple[str, int]
@@ -108,7 +108,7 @@ class ServerProbe:
         """Return the result of ``connect``. Raise ConfigError if it fails because the server is of the wrong type."""
         try:
             connection = connect()
-        except ServerAway:
+        except ServerUnreachable:
             self.known = self.known or reject_wrong_server(*self._about)
             raise
         self.known = True

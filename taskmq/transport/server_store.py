@@ -66,7 +66,7 @@ class Forfeit:
 
 
 Step = Begin | End | HandBack | Forfeit
-Call = tuple[str, Sequence[Step]]
+NamespaceSteps = tuple[str, Sequence[Step]]
 """A session and the steps that it requests."""
 
 
@@ -134,7 +134,7 @@ class Kept:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HeldDelivery:
     """A task that a session holds."""
 
     task_id: str
@@ -211,11 +211,11 @@ class Serving(Protocol):
         """Apply one session's steps in order, in one transaction. A rejected step does not affect the others."""
         ...
 
-    def steps_of_all(self, calls: Sequence[Call]) -> list[list[StepResult]]:
+    def steps_of_all(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
         """Apply the steps of several sessions in one transaction."""
         ...
 
-    def exchange(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Exchanged:
+    def exchange(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Exchanged:
         """Apply the steps and then the claims in one transaction, so that the claims see what the steps released."""
         ...
 
@@ -227,7 +227,7 @@ class Serving(Protocol):
         """
         ...
 
-    def held(self, session: str) -> list[Held]:
+    def held(self, session: str) -> list[HeldDelivery]:
         """Return the tasks that a session holds."""
         ...
 
@@ -255,7 +255,7 @@ class Serving(Protocol):
         """Make enqueueing raise QueueFull, as for a limit of 0, until the queue is configured again."""
         ...
 
-    def heed(self, quotas: Collection[str]) -> None:
+    def enforce_quotas(self, quotas: Collection[str]) -> None:
         """Start enforcing these quotas of the application that owns the namespace.
 
         Enqueueing beyond a quota raises QuotaReached. Claims for a reservation return fewer tasks, or none.
@@ -278,16 +278,16 @@ class ServingStore(Store, Serving, Protocol):
 __all__ = [
     "Begin",
     "Begun",
-    "Call",
     "End",
     "Ended",
     "Exchanged",
     "Forfeit",
     "HandBack",
-    "Held",
+    "HeldDelivery",
     "Keep",
     "Kept",
     "Keyed",
+    "NamespaceSteps",
     "QuotaReached",
     "Refusal",
     "Revival",

@@ -11,7 +11,7 @@ HEIGHT = 92
 _STEPS = (1, 2, 4, 5, 10)
 
 
-class Line(NamedTuple):
+class Series(NamedTuple):
     """The SVG paths of a line and of the area below it."""
 
     line: str
@@ -21,7 +21,7 @@ class Line(NamedTuple):
 class Chart(NamedTuple):
     """A chart. ``top`` is the axis maximum, ``times`` are four axis labels, and ``what`` is the alternative text."""
 
-    lines: Sequence[Line]
+    lines: Sequence[Series]
     top: int
     times: Sequence[int]
     what: str
@@ -53,7 +53,7 @@ def chart(
     return Chart(lines, top, [start + length * part // 3 for part in range(4)], what)
 
 
-def path(values: Sequence[tuple[int, float]], start: int, length: int, top: float, every: int) -> Line:
+def path(values: Sequence[tuple[int, float]], start: int, length: int, top: float, every: int) -> Series:
     """Return one line, with a gap wherever more than two samples are missing."""
     parts: list[list[str]] = []
     ends: list[tuple[float, float]] = []
@@ -68,4 +68,4 @@ def path(values: Sequence[tuple[int, float]], start: int, length: int, top: floa
         last = at
     drawn = ["M" + "L".join(part) for part in parts]
     closed = [f"{one}L{to:.1f} {HEIGHT}L{begin:.1f} {HEIGHT}Z" for one, (begin, to) in zip(drawn, ends, strict=True)]
-    return Line("".join(drawn), "".join(closed))
+    return Series("".join(drawn), "".join(closed))

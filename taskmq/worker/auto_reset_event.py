@@ -6,7 +6,7 @@ from threading import Lock
 
 
 class AutoResetEvent:
-    """A binary semaphore: any number of ``ring`` calls before a wait end exactly one wait.
+    """A binary semaphore: any number of ``signal`` calls before a wait end exactly one wait.
 
     It uses a raw lock because only one thread ever waits. An Event or Condition would need two locks and an allocation
     for each wait.
@@ -18,7 +18,7 @@ class AutoResetEvent:
         self._lock = Lock()
         self._lock.acquire()
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         """End the current wait, or the next one. Safe to call from any thread."""
         try:
             self._lock.release()
@@ -26,7 +26,7 @@ class AutoResetEvent:
             pass
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait for ``ring``. Return False if the timeout, in seconds, passes first."""
+        """Wait for ``signal``. Return False if the timeout, in seconds, passes first."""
         return self._lock.acquire(timeout=-1 if timeout is None else max(0.0, timeout))
 
 

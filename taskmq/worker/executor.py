@@ -152,7 +152,7 @@ class Executor:
         log.critical("task %s (%s) broke its attempt: %s\n%s", delivery.id, delivery.handler, text, frames)
         return _retry_or_dead(delivery, INTERNAL_ERROR_DELAY, text, frames)
 
-    def perished(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome:
+    def on_child_died(self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float) -> Outcome:
         """Return the outcome of an attempt whose child process has died, and call its hooks. Never raises.
 
         ``stop`` is why the process was killed, or None after a crash. ``started`` is the attempt's monotonic start.
@@ -235,7 +235,7 @@ class Executor:
             return attempt  # type: ignore[return-value]
         envelope = attempt.envelope
         if envelope.needs_store:
-            reading = workflows.in_thread(workflows.look, self._app, delivery, envelope)
+            reading = workflows.in_thread(workflows.resolve_step, self._app, delivery, envelope)
             return Pause(self._after_read, attempt, reading, handler=False)
         return self._enter(attempt)
 

@@ -24,7 +24,7 @@ its own thread, because a waiting connection cannot settle. A call that settles 
     _clock_offset       the store's clock minus ours, in µs       each delivery
 
 Sleeping. The loop sleeps until the first outcome. While outcomes arrive less than 1 ms apart, it first waits up to 2 ms
-for half of the jobs in flight (``prefetch.wait_for_company``). It never sleeps past the time at which a job must be
+for half of the jobs in flight (``prefetch.outcomes_to_await``). It never sleeps past the time at which a job must be
 handed back or a task falls due.
 
 Errors. When the store fails, outcomes stay pending and are sent again after a growing delay of at most two seconds.
@@ -105,7 +105,7 @@ class Fetch:
         self._drain_requests: deque[AutoResetEvent] = deque()
         self._drained: list[AutoResetEvent] = []
 
-    def ask_drained(self, event: AutoResetEvent) -> None:
+    def notify_when_drained(self, event: AutoResetEvent) -> None:
         """Set ``event`` once no job is in flight and a claim that began after this call has found nothing."""
         self._drain_requests.append(event)
         self._queue.wake()
@@ -134,7 +134,7 @@ class Fetch:
         if freed:
             self._freed += freed
             self._prefetch_paused = False
-        if self._waiter.heard() or (self._due is not None and now >= self._due):
+        if self._waiter.was_woken() or (self._due is not None and now >= self._due):
             self._should_claim = True
             self._due = None
         if self._wake_threads_at is not None and now >= self._wake_threads_at:
@@ -173,7 +173,7 @@ class Fetch:
 
     def _hand_back(self, now: float) -> None:
         """Hand back the jobs that have been held too long, last first."""
-        level = prefetch.first_overheld(self._queue.oldest(), now)
+        level = prefetch.first_held_too_long(self._queue.oldest(), now)
         if level is not None:
             self._prefetch_paused = True
             self._settling.give_back(self._queue.take_back(level))
@@ -225,7 +225,7 @@ class Fetch:
         options, left = self._options, self._settling.left
         if left.pairs:
             left.review(self._store.get if self._store.capabilities.records else _no_records)
-        self._subscription.look(immediately=bool(self._drained))
+        self._subscription.refresh(immediately=bool(self._drained))
         return Reserve(
             queues=self._subscription.queues,
             limit=room,
@@ -273,7 +273,7 @@ class Fetch:
 
     def _notify_drained(self) -> None:
         for event in self._drained:
-            event.ring()
+            event.signal()
         self._drained = []
 
     # ── errors ──
@@ -303,7 +303,7 @@ class Fetch:
         ):
             return
         timer = self._timer()
-        need = prefetch.wait_for_company(self._settling.gap, self._settling.in_flight)
+        need = prefetch.outcomes_to_await(self._settling.gap, self._settling.in_flight)
         if need is not None:
             window = self._until(
                 now, now + prefetch.BATCH_WINDOW if timer is None else min(timer, now + prefetch.BATCH_WINDOW)

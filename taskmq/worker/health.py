@@ -34,10 +34,10 @@ ALIVE, READY = "alive", "ready"
 
 
 class Health:
-    """A context manager that responds to probes. ``ask_store`` must raise if the store is not usable."""
+    """A context manager that responds to probes. ``check_store`` must raise if the store is not usable."""
 
-    def __init__(self, ask_store: Callable[[], object], labels: Iterable[str] = ()) -> None:
-        self._ask_store = ask_store
+    def __init__(self, check_store: Callable[[], object], labels: Iterable[str] = ()) -> None:
+        self._check_store = check_store
         self._labels = labels
         self._label_sockets: list[socket.socket] = []
         self._socket: socket.socket | None = None
@@ -91,7 +91,7 @@ class Health:
     def _state(self, asked: str) -> str:
         try:
             if asked == READY:
-                self._ask_store()
+                self._check_store()
         except Exception as error:  # any error means that the worker is not ready
             return str(error)
         return asked

@@ -66,7 +66,7 @@ class Heartbeat:
         self._stopped = False
         self._event = AutoResetEvent()
 
-    def introduce(self) -> None:
+    def register(self) -> None:
         """Store the worker's record."""
         now = monotonic()
         self._store.heartbeat(self._row(), self._row_lease)
@@ -75,12 +75,12 @@ class Heartbeat:
     def notice(self, lease: int) -> None:
         """Record a new lease duration in microseconds. A shorter lease than before speeds up the heartbeat."""
         if lease < self._shortest:
-            self._event.ring()
+            self._event.signal()
 
     def stop(self) -> None:
         """Let ``run`` return."""
         self._stopped = True
-        self._event.ring()
+        self._event.signal()
 
     # ── its own thread ──
 
@@ -132,7 +132,7 @@ class Heartbeat:
             for key in reports.keys() - alive:
                 self._progress.drop(key, reports[key])
         if now >= self._row_due:
-            self.introduce()
+            self.register()
 
     def _renew(self, jobs: list[Job], sent: float, reports: dict[int, Progress]) -> None:
         """Renew leases, including those of finished but unsettled jobs, whose outcomes must survive a full store."""

@@ -74,7 +74,7 @@ class LocalQueue:
                 priorities.add(job.band)
                 self._used = tuple(levels[priority] for priority in sorted(priorities, reverse=True))
             levels[job.band].append(job)
-        self._refuse_stopped()
+        self._reject_blocked()
         self._release(wake)
 
     def wake_parked(self) -> None:
@@ -95,11 +95,11 @@ class LocalQueue:
         ``own`` is the calling thread's lock, which it holds on entry and on exit.
         """
         while not self.closed:
-            job = self.look()
+            job = self.take_nowait()
             if job is not None:
                 return job
             self._parked.append(own)
-            job = self.look()
+            job = self.take_nowait()
             if job is None and not self.closed:
                 if self._eager and self.outcomes:
                     self.wake()
@@ -133,10 +133,10 @@ class LocalQueue:
         """Return unstarted jobs to the front of their priority levels, in the given order."""
         for job in reversed(jobs):
             self._by_priority[job.band].appendleft(job)
-        self._refuse_stopped()
+        self._reject_blocked()
         self._release(len(jobs))
 
-    def look(self) -> Job | None:
+    def take_nowait(self) -> Job | None:
         """Take and return the next job, or return None."""
         if self.cleared:
             return self.cleared.popleft()
@@ -172,9 +172,9 @@ class LocalQueue:
         """If the outcome blocks the job's partition, prevent its other jobs from starting in this worker."""
         if blocked_by(outcome, job.delivery.partition):
             self.stopped[_partition_key(job)] = job
-            self._refuse_stopped()
+            self._reject_blocked()
 
-    def _refuse_stopped(self) -> None:
+    def _reject_blocked(self) -> None:
         """Prevent the waiting jobs of blocked partitions from starting.
 
         A job is added before this check, and a partition is added to ``stopped`` before this check, so in any
@@ -186,7 +186,7 @@ class LocalQueue:
                     if _partition_key(job) in self.stopped:
                         job.refuse()
 
-    def ask_mark(self, job: Job, own: Lock) -> None:
+    def request_mark(self, job: Job, own: Lock) -> None:
         """Wait until the store has marked a last attempt as started. The job is then cleared or no longer startable.
 
         The thread must not run another job in the meantime: a job that is marked but not running would lose its last
@@ -226,11 +226,11 @@ class LocalQueue:
 
     def take_back(self, first_band: int = 0) -> list[Job]:
         """Remove the jobs of this level (0 is the highest) and all lower ones, last first to preserve their order."""
-        return [job for level in reversed(self._bands[first_band:]) for job in _from_the_right(level)]
+        return [job for level in reversed(self._bands[first_band:]) for job in _newest_first(level)]
 
     def take_back_all(self) -> list[Job]:
         """Remove all unstarted jobs, last first."""
-        return [*self.take_back(), *_from_the_right(self.cleared)]
+        return [*self.take_back(), *_newest_first(self.cleared)]
 
     def forget_stopped(self, jobs: list[Job]) -> None:
         """Forget the partitions that these settled jobs blocked, since the store now enforces the blocks."""
@@ -269,7 +269,7 @@ class LocalQueue:
     def wake(self) -> None:
         """Wake the fetch thread, or make its next sleep return immediately."""
         self._need = OUT_OF_REACH
-        self._event.ring()
+        self._event.signal()
 
 
 PartitionKey = tuple[str, str | None]
@@ -287,7 +287,7 @@ def _claimed(jobs: deque[Job]) -> float | None:
         return None
 
 
-def _from_the_right(jobs: deque[Job]) -> Iterator[Job]:
+def _newest_first(jobs: deque[Job]) -> Iterator[Job]:
     try:
         while True:
             yield jobs.pop()

@@ -82,7 +82,7 @@ class LoopThread:
             return
 
         def begin() -> None:
-            self._ending = loop.create_task(_wind_up(loop, timeout / 2))
+            self._ending = loop.create_task(_clean_up(loop, timeout / 2))
 
         self._stopping = True
         loop.call_soon_threadsafe(begin)
@@ -91,7 +91,7 @@ class LoopThread:
             loop.close()
 
 
-async def _wind_up(loop: AbstractEventLoop, max_wait: float) -> None:
+async def _clean_up(loop: AbstractEventLoop, max_wait: float) -> None:
     """Clean up as ``asyncio.run`` does, but with a time limit."""
     import asyncio
 

@@ -28,25 +28,25 @@ class Mailbox(Generic[Letter]):
         self.letters: deque[Letter] = deque()
         self.parked = False
         self._wake = wake
-        self._rung = False
+        self._signalled = False
 
     # ── any thread ──
 
     def put(self, letter: Letter) -> None:
         """Add a message and wake the thread."""
         self.letters.append(letter)
-        self.ring()
+        self.signal()
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         """Wake the thread, unless a wake-up is already pending."""
-        if not self._rung:
-            self._rung = True
+        if not self._signalled:
+            self._signalled = True
             self._wake()
 
     def release(self) -> None:
         """Wake the thread because the queue has jobs. The queue calls this as it would release a parked lock."""
         self.parked = False
-        self.ring()
+        self.signal()
 
     def gate(self, letter: Letter) -> Wakeable:
         """Return a Wakeable that adds this message when it is released."""
@@ -56,7 +56,7 @@ class Mailbox(Generic[Letter]):
 
     def opened(self) -> None:
         """Record that the thread is about to read, so that later messages wake it again."""
-        self._rung = False
+        self._signalled = False
 
     def park(self, queue: LocalQueue) -> bool:
         """Ask the queue to wake the thread when it has jobs. Return False, without parking, if it already has some."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 from threading import Event
 
 from taskmq._utils.clock import monotonic
-from taskmq._workflows.runtime import look_after
+from taskmq._workflows.runtime import recover_workflows
 from taskmq.transport.base import Maintain, Store
 from taskmq.worker.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.blocked_queues import BlockedQueueLog
@@ -76,7 +76,7 @@ class Maintenance:
                     self._rounds()
                 if self.right.mine and monotonic() - last_check > WORKFLOW_CHECK_INTERVAL:
                     last_check = monotonic()
-                    look_after(self._store)
+                    recover_workflows(self._store)
                     self._blocked.check_if_due(self._store)
                 self._outage.over()
             except FAILURES as error:

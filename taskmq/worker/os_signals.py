@@ -108,7 +108,7 @@ if hasattr(os, "register_at_fork"):
 class SignalWaiter:
     """A context manager that calls ``first`` on the first shutdown signal and ``again`` on each later one.
 
-    ``wait`` sleeps until a signal arrives or another thread calls ``ring``. Outside the main thread no handlers are
+    ``wait`` sleeps until a signal arrives or another thread calls ``signal``. Outside the main thread no handlers are
     installed, because Python does not allow it.
     """
 
@@ -143,7 +143,7 @@ class SignalWaiter:
             os.close(end)
 
     def wait(self, timeout: float | None = None) -> None:
-        """Sleep until a signal arrives, ``ring`` is called, or the timeout (in seconds) passes."""
+        """Sleep until a signal arrives, ``signal`` is called, or the timeout (in seconds) passes."""
         assert self._pipe is not None
         read = self._pipe[0]
         poller = select.poll()  # select.select fails for descriptors above 1023
@@ -152,7 +152,7 @@ class SignalWaiter:
         with suppress(BlockingIOError):
             os.read(read, 4096)
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         """Wake the waiting thread. Safe to call from any thread, even after the block has ended."""
         with self._lock, suppress(BlockingIOError):
             if self._pipe is not None:

@@ -82,7 +82,7 @@ def room(cap: int, in_flight: int, freed: int) -> int:
     return max(cap - in_flight, freed, 0)
 
 
-def first_overheld(oldest: Sequence[float | None], now: float) -> int | None:
+def first_held_too_long(oldest: Sequence[float | None], now: float) -> int | None:
     """Return the highest priority level with a job that has been held too long, or None.
 
     ``oldest`` has the claim time of each level's first job, highest level first. That level and all lower ones are
@@ -94,7 +94,7 @@ def first_overheld(oldest: Sequence[float | None], now: float) -> int | None:
     return None
 
 
-def wait_for_company(gap: float | None, in_flight: int) -> int | None:
+def outcomes_to_await(gap: float | None, in_flight: int) -> int | None:
     """Return how many outcomes to wait for during the next 2 ms, or None to settle immediately.
 
     The batch is half of the jobs in flight, so that the other half keeps the pool busy during the store call.
@@ -121,10 +121,10 @@ __all__ = [
     "MAX_HOLD",
     "MAX_PREFETCHED",
     "NON_BLOCKING_RUN_TIME",
-    "first_overheld",
+    "first_held_too_long",
     "max_in_flight",
+    "outcomes_to_await",
     "room",
     "smooth",
     "threads_to_wake",
-    "wait_for_company",
 ]

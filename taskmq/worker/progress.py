@@ -26,7 +26,7 @@ class ProgressBuffer:
     def __bool__(self) -> bool:
         return bool(self._latest)
 
-    def tell(self, delivery: Delivery, progress: Progress) -> None:
+    def report(self, delivery: Delivery, progress: Progress) -> None:
         """Record a report. Safe to call from any thread."""
         self._latest[id(delivery)] = (delivery, progress)
 

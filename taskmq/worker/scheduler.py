@@ -42,7 +42,7 @@ class SchedulePoller:
         self.some = False
         self._last_poll = float("-inf")
 
-    def look(self) -> PollResult:
+    def poll(self) -> PollResult:
         """Process a batch of due ticks, if it is time to poll."""
         mine = self._mine()
         if not mine and monotonic() - self._last_poll < STANDBY_POLL_INTERVAL:
@@ -87,7 +87,7 @@ class SchedulerThread:
             try:
                 if not self._is_declared:
                     self._declare()
-                looked = self._poller.look()
+                looked = self._poller.poll()
                 pause = 0.0 if looked.more else POLL_INTERVAL
                 if looked.pause is not None:
                     pause = min(pause, max(0.0, looked.pause / 1e6))

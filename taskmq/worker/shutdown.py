@@ -57,7 +57,7 @@ class Shutdown:
             self._queue.close()
             self._pool.withdraw()
         self._settling.give_back(self._queue.take_back_all())
-        self._refuse_marks()
+        self._reject_unmarked()
         if now >= self._grace_end:
             self._cancel()
         if now >= self._grace_end + STOP_DELAY:
@@ -86,7 +86,7 @@ class Shutdown:
     def _running(self) -> int:
         return sum(job is not None for job in self._queue.running)
 
-    def _refuse_marks(self) -> None:
+    def _reject_unmarked(self) -> None:
         """Prevent last attempts that wait for their mark from starting. Their threads hand them back."""
         while self._queue.marks:
             job = self._queue.marks.popleft()

@@ -32,7 +32,7 @@ def wait_for(ask: Callable[[], T], signals: SignalWaiter, stopping: Callable[[],
     Errors that an operator cannot fix in the meantime are raised.
     """
     future: Future[T] = Future()
-    future.add_done_callback(lambda _: signals.ring())
+    future.add_done_callback(lambda _: signals.signal())
     over = Event()
     Thread(target=_ask, args=(ask, future, over), name="taskmq-open", daemon=True).start()
     while not (future.done() or stopping()):

@@ -39,9 +39,9 @@ class Subscription:
         self._known: list[str] = []
         self._next_poll = 0.0 if self._patterns else inf
         self.queues: Sequence[str] = self._named
-        self._warn_of_many()
+        self._warn_of_many_queues()
 
-    def look(self, *, immediately: bool = False) -> None:
+    def refresh(self, *, immediately: bool = False) -> None:
         """Add new queues and remove deleted ones, if the poll interval has passed."""
         if not self._patterns or (monotonic() < self._next_poll and not immediately):
             return
@@ -54,10 +54,10 @@ class Subscription:
                 self._found(new)
             self._known, self.queues = names, (*self._named, *covered)
             if new:
-                self._warn_of_many()
+                self._warn_of_many_queues()
         self._next_poll = monotonic() + POLL_INTERVAL
 
-    def _warn_of_many(self) -> None:
+    def _warn_of_many_queues(self) -> None:
         if len(self.queues) > QUEUE_WARNING_THRESHOLD:
             log.warning(
                 "this worker takes tasks from %s queues. Each claim asks which of them have work: "

@@ -37,7 +37,7 @@ class Waiter:
         self._wake = wake
         self._go = AutoResetEvent()
         self._armed = False
-        self._heard = False
+        self._woken = False
         self._stopped = False
         self._false_alarms = 0
         self._outage = Outage("waiter: the store", MIN_BACKOFF, MAX_BACKOFF, trouble)
@@ -56,17 +56,17 @@ class Waiter:
             return
         self._false_alarms = self._false_alarms + 1 if fruitless and self._soon else 0
         self._armed, self._without = True, without
-        self._go.ring()
+        self._go.signal()
 
-    def heard(self) -> bool:
+    def was_woken(self) -> bool:
         """Return whether a wait has ended since the last call."""
-        heard, self._heard = self._heard, False
-        return heard
+        woken, self._woken = self._woken, False
+        return woken
 
     def stop(self) -> None:
         """Make ``run`` return, interrupting any wait in progress."""
         self._stopped = True
-        self._go.ring()
+        self._go.signal()
         self._store.wake()
 
     # ── its own thread ──
@@ -80,7 +80,7 @@ class Waiter:
             self._pause()
             self._wait()
             self._armed = False
-            self._heard = True
+            self._woken = True
             self._wake()
 
     def _wait(self) -> None:
@@ -100,7 +100,7 @@ class Waiter:
         """Back off after failures or false alarms."""
         pause = self._backoff or pause_before(self._false_alarms) * random.uniform(0.5, 1.0)
         if pause and not self._stopped and self._go.wait(pause):
-            self._go.ring()  # stopped meanwhile
+            self._go.signal()  # stopped meanwhile
 
 
 def pause_before(false_alarms: int) -> float:

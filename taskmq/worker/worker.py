@@ -176,13 +176,13 @@ class Worker:
         self._loop = LoopThread()
         self._progress = ProgressBuffer()
         waits = BlockingGuard(self.name, self.options.queues, self._loop)
-        self._executor = Executor(app, self._loop, report=self._progress.tell, host=waits)
+        self._executor = Executor(app, self._loop, report=self._progress.report, host=waits)
         self._queue = LocalQueue(self.options.concurrency)
         self._left = UnhandledTasks(self.name, app.handlers)
         self._settling = OutcomeBuffer(self._queue, self._stats, self._left)
         self._pool = self._make_pool()
         self._shutdown = Shutdown(self._queue, self._settling, self._pool, self.options.grace)
-        self._services = ThreadSupervisor(self.name, self._ask_after_failure)
+        self._services = ThreadSupervisor(self.name, self._stop_after_failure)
         self._threads: list[Thread] = []
         self._started_at = 0
         self._starting = Lock()
@@ -247,7 +247,7 @@ class Worker:
         self._configure(store, [*self.app.config.queues, *(name for name in self.options.weights if "*" not in name)])
         self._warn(store)
         self._wire(store)
-        self._introduce()
+        self._register()
         self.app.hooks.fire("worker_start", self, run=self._loop.run)
         try:
             self._launch()
@@ -271,7 +271,7 @@ class Worker:
     def ask_to_stop(self, grace: Duration | None = None) -> None:
         """Start a graceful shutdown and return immediately. Calling this again can only shorten the grace period."""
         self._shutdown.ask(None if grace is None else seconds("grace", grace, 0.0, MAX_GRACE))
-        self._signals.ring()
+        self._signals.signal()
         if not self._started_at:
             self._finished.set()
 
@@ -314,7 +314,7 @@ class Worker:
             raise TaskMQError(f"worker {self.name} has not been started: use it in a with statement, or call start()")
         about_to_block("drain()", "call it outside of handlers")
         event = AutoResetEvent()
-        self._fetch.ask_drained(event)
+        self._fetch.notify_when_drained(event)
         deadline = None if timeout is None else monotonic() + timeout
         while not self._finished.is_set():
             left = 0.5 if deadline is None else min(0.5, deadline - monotonic())
@@ -354,7 +354,7 @@ class Worker:
         """
         print_by_line()
         # Set up probes before the first handler runs, or a fork could inherit a half-initialized socket.
-        with self._signals as signals, switching(SWITCH_INTERVAL), Health(self._ask_store, self._labels()):
+        with self._signals as signals, switching(SWITCH_INTERVAL), Health(self._check_store, self._labels()):
             self._start(lambda: wait_for(self._reach_store, signals, lambda: self._shutdown.asked))
             while not self._finished.is_set():
                 signals.wait(self._poll_interval())
@@ -387,7 +387,7 @@ class Worker:
         check_writable(store)
         return store
 
-    def _ask_store(self) -> None:
+    def _check_store(self) -> None:
         """Raise an error if the worker is not ready."""
         if not self._threads:
             raise TaskMQError("the worker starts, or waits for its store to do so")
@@ -453,10 +453,10 @@ class Worker:
             self._threads.append(start("ticks", self._ticks.run))
         start("fetch", self._work)
 
-    def _introduce(self) -> None:
+    def _register(self) -> None:
         """Register the worker. Raise ConfigError if the store rejects it, and leave other errors to the heartbeat."""
         try:
-            self._heartbeat.introduce()
+            self._heartbeat.register()
         except ConfigError:
             self._finished.set()
             raise
@@ -479,9 +479,9 @@ class Worker:
             self._finish()
         finally:
             self._finished.set()
-            self._signals.ring()
+            self._signals.signal()
 
-    def _ask_after_failure(self) -> None:
+    def _stop_after_failure(self) -> None:
         """Shut down before the leases expire, in case it was the heartbeat thread that died."""
         self._shutdown.ask(min(self.options.grace, self.options.lease / 2e6))
 

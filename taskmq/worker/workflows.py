@@ -84,7 +84,7 @@ def in_thread(work: Callable[..., T], app: HasStore, *args: Any) -> Coroutine[An
     return asyncio.to_thread(lambda: work(app.store, *args))
 
 
-def look(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead | Defer:
+def resolve_step(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead | Defer:
     """Return the arguments of a step, or the outcome of a task whose handler is not to be called."""
     if envelope.guards and _has_expired(store, envelope.guards):
         store.cancel([delivery.id])

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Handle, Limit, Partition
-from taskmq._importer.reader import Row, RowFault
+from taskmq._importer.reader import Row, RowError
 from taskmq._importer.row_mapper import RowKeys
 from taskmq._importer.spool import Spool
 from taskmq.message import Message
@@ -381,7 +381,7 @@ def test_counted_errors_are_not_kept_in_memory(taskmq: Taskmq, shop: Path, monke
 
     def count(*_: object) -> None:
         gc.collect()
-        kept.append(sum(type(one) is RowFault for one in gc.get_objects()))
+        kept.append(sum(type(one) is RowError for one in gc.get_objects()))
 
     monkeypatch.setattr(Spool, "add", count)
     ran = taskmq("enqueue", "shop.send", "--app", "shop", "--from", write("p.csv", PEOPLE + "c,x\n" * 500))

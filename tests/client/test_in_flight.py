@@ -25,7 +25,7 @@ def held_tasks(said: list[dict[str, Any]]) -> HeldTasks:
         return len(said)
 
     made = HeldTasks(send)
-    made.hear({"type": "dispatch", "ref": 1, "tasks": [TASK]}, 0.0)
+    made.handle_message({"type": "dispatch", "ref": 1, "tasks": [TASK]}, 0.0)
     return made
 
 
@@ -33,24 +33,24 @@ def test_task_runs_only_after_start_is_confirmed(held_tasks: HeldTasks, said: li
     """A dispatched task is offered to the slots only when the server has confirmed its start."""
     assert said == [{"type": "start", **TOKEN}]
     assert held_tasks.queue.empty()
-    held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
+    held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     assert not held_tasks.queue.get_nowait().execution.cancelled  # type: ignore[union-attr]
 
 
 def test_lease_counts_from_request_time(held_tasks: HeldTasks) -> None:
     """However late the answer came: the server counts from before it."""
     asked = time.monotonic() - 31
-    held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, asked)
+    held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, asked)
     held = held_tasks.queue.get_nowait()
     assert held is not None
     assert (held.execution.lease_lost, held.execution.cancelled) == (True, True)
-    held_tasks.hear({"type": "renewed", "lease_ms": 30_000, "lost": [], "cancel": []}, asked + 30)
+    held_tasks.handle_message({"type": "renewed", "lease_ms": 30_000, "lost": [], "cancel": []}, asked + 30)
     assert (held.execution.lease_lost, held.execution.cancelled) == (False, False)
 
 
 def test_task_with_expired_lease_does_not_start(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """A start that was confirmed too late is given up: somebody else may be running the task."""
-    held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic() - 31)
+    held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic() - 31)
     held = held_tasks.queue.get_nowait()
     assert held is not None
     assert not held_tasks.may_begin(held)
@@ -62,17 +62,17 @@ def test_task_with_expired_lease_does_not_start(held_tasks: HeldTasks, said: lis
 def test_duplicate_started_updates_lease_and_runs_once(held_tasks: HeldTasks) -> None:
     """The same confirmation twice leads to one run."""
     for _ in range(2):
-        held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
+        held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     assert held_tasks.queue.get_nowait() is not None
     assert held_tasks.queue.empty()
 
 
 def test_lost_lease_notifies_handler_and_drops_result(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """After a lost lease the handler is told, and nothing is sent about its end."""
-    held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
+    held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()
     assert held is not None
-    held_tasks.hear({"type": "error", "ref": 3, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
+    held_tasks.handle_message({"type": "error", "ref": 3, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
     assert held.execution.lease_lost
     said.clear()
     held_tasks.ended(held, {"type": "finish", **TOKEN, "outcome": "success"})
@@ -83,25 +83,27 @@ def test_renewal_racing_finish_loses_nothing(
     held_tasks: HeldTasks, said: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     """The server had stored the end before it looked: the answer to it comes, and the next task of the run starts."""
-    held_tasks.hear({"type": "error", "ref": 1, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
+    held_tasks.handle_message({"type": "error", "ref": 1, "code": "LEASE_LOST", "message": "", **TOKEN}, 0.0)
     first, second = (
         {**TASK, "task_id": letter * 32, "run": {"id": "r", "pos": pos, "len": 2}} for pos, letter in enumerate("ab")
     )
-    held_tasks.hear({"type": "dispatch", "ref": 2, "tasks": [first, second]}, 0.0)
+    held_tasks.handle_message({"type": "dispatch", "ref": 2, "tasks": [first, second]}, 0.0)
     token = {"task_id": "a" * 32, "epoch": 1}
-    held_tasks.hear({"type": "started", "ref": len(said), **token, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
+    held_tasks.handle_message(
+        {"type": "started", "ref": len(said), **token, "attempt": 1, "lease_ms": 30_000}, time.monotonic()
+    )
     held = held_tasks.queue.get_nowait()
     assert held is not None
     held_tasks.ended(held, {"type": "finish", **token, "outcome": "success"})
-    held_tasks.hear({"type": "renewed", "lease_ms": 30_000, "lost": [token], "cancel": []}, time.monotonic())
-    held_tasks.hear({"type": "finished", "ref": len(said), "state": "SUCCEEDED", **token}, 0.0)
+    held_tasks.handle_message({"type": "renewed", "lease_ms": 30_000, "lost": [token], "cancel": []}, time.monotonic())
+    held_tasks.handle_message({"type": "finished", "ref": len(said), "state": "SUCCEEDED", **token}, 0.0)
     assert said[-1] == {"type": "start", "task_id": "b" * 32, "epoch": 1}
     assert caplog.records == []
 
 
 def test_unconfirmed_result_is_resent_on_resume(held_tasks: HeldTasks, said: list[dict[str, Any]]) -> None:
     """A result is sent again after a reconnect, until the server has answered it."""
-    held_tasks.hear({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
+    held_tasks.handle_message({"type": "started", **TOKEN, "attempt": 1, "lease_ms": 30_000}, time.monotonic())
     held = held_tasks.queue.get_nowait()
     assert held is not None
     end = {"type": "finish", **TOKEN, "outcome": "success"}
@@ -109,5 +111,5 @@ def test_unconfirmed_result_is_resent_on_resume(held_tasks: HeldTasks, said: lis
     resumed = [{**TOKEN, "phase": "started", "attempt": 1, "lease_ms": 30_000}]
     held_tasks.resume({"lost": [], "resumed": resumed}, time.monotonic())
     assert said[1:] == [end, end]
-    held_tasks.hear({"type": "finished", "ref": 4, "state": "SUCCEEDED", **TOKEN}, 0.0)
+    held_tasks.handle_message({"type": "finished", "ref": 4, "state": "SUCCEEDED", **TOKEN}, 0.0)
     assert len(held_tasks) == 0

@@ -119,7 +119,7 @@ def limits_of_ended_keys_stay(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parked_return_at_the_end_of_the_line(patch: pytest.MonkeyPatch) -> None:
-    def stand(original: Any, queue: QueueRecord, task: TaskRecord, flow: PartitionRecord) -> None:
+    def make_ready(original: Any, queue: QueueRecord, task: TaskRecord, flow: PartitionRecord) -> None:
         if was_parked.pop(task.id, False):
             del queue.tasks[task.seq]
             task.seq += 10**6
@@ -132,7 +132,7 @@ def parked_return_at_the_end_of_the_line(patch: pytest.MonkeyPatch) -> None:
 
     was_parked: dict[str, bool] = {}
     wrap(patch, QueueRecord, "unpark", unpark)
-    wrap(patch, QueueRecord, "stand", stand)
+    wrap(patch, QueueRecord, "make_ready", make_ready)
 
 
 @mutant("parking")
@@ -381,7 +381,7 @@ def missed_slot_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("missed")
 def slot_of_a_stopped_partition_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(QueueRecord, "look_for_missed", lambda queue: queue._stopped.clear())
+    patch.setattr(QueueRecord, "release_missed_slots", lambda queue: queue._stopped.clear())
 
 
 @mutant("missed")

@@ -106,7 +106,7 @@ def missed_ticks_make_up_the_oldest(patch: pytest.MonkeyPatch) -> None:
 @mutant("schedules")
 def missed_ticks_are_all_made_up(patch: pytest.MonkeyPatch) -> None:
     def newest(original: Any, definition: Definition, after: int, until: int, most: int) -> list[int]:
-        found: list[int] = original(definition, after, until, policy.MOST)
+        found: list[int] = original(definition, after, until, policy.MAX_CATCH_UP)
         return found
 
     wrap(patch, policy, "newest", newest)
@@ -114,12 +114,12 @@ def missed_ticks_are_all_made_up(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("schedules")
 def tick_fires_whatever_is_unfinished(patch: pytest.MonkeyPatch) -> None:
-    patch.setitem(policy._UNFINISHED, "skip", policy.MOST)
+    patch.setitem(policy._UNFINISHED, "skip", policy.MAX_CATCH_UP)
 
 
 @mutant("schedules")
 def tick_joins_a_second_one_that_waits(patch: pytest.MonkeyPatch) -> None:
-    patch.setitem(policy._UNFINISHED, "queue", policy.MOST)
+    patch.setitem(policy._UNFINISHED, "queue", policy.MAX_CATCH_UP)
 
 
 @mutant("schedules")

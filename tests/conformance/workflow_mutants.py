@@ -211,8 +211,8 @@ def cancel_begins_with_the_first_step(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def cancel_that_broke_off_stays_so(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(workflow, "look_after", lambda store: None)
-    patch.setattr("taskmq.testing.conformance.steps.look_after", lambda store: None)
+    patch.setattr(workflow, "recover_workflows", lambda store: None)
+    patch.setattr("taskmq.testing.conformance.steps.recover_workflows", lambda store: None)
 
 
 @mutant("steps")

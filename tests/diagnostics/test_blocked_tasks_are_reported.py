@@ -33,7 +33,7 @@ from taskmq import (
 from taskmq._diagnostics.blockers import WorkflowView, awaits_turn, partition_holder
 from taskmq._scheduler import decide_due
 from taskmq._utils.ids import number_of, workflow_of
-from taskmq._workflows.runtime import ROOT, look_after
+from taskmq._workflows.runtime import ROOT, recover_workflows
 from taskmq.message import Delivery
 from taskmq.policy.workflow import parents_of
 from taskmq.testing.conformance.places import LEASE, Factory, Places, us
@@ -201,7 +201,7 @@ class Program:
 
     def maintain(self) -> None:
         self.places.maintain()
-        look_after(self.places.store)
+        recover_workflows(self.places.store)
         decide_due(self.places.store)
 
     # ── the operator ──

@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 
 from taskmq._importer.coercion import Cells
-from taskmq._importer.reader import RowFault
+from taskmq._importer.reader import RowError
 
 
 def book(number: int, at: datetime, plain, **more) -> None:
@@ -42,7 +42,7 @@ def test_us_date_and_time_formats_are_parsed(cell: str, meant: str) -> None:
 )
 def test_lossy_cell_conversion_is_rejected(name: str, cell: str, told: str) -> None:
     """A long number that Excel has shortened is not filled with zeros, and a date is no second of 1970."""
-    with pytest.raises(RowFault, match=told):
+    with pytest.raises(RowError, match=told):
         CELLS.convert(1, {name: cell})
 
 

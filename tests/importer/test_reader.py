@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from taskmq._importer.reader import Format, Reading, Row, RowFault, read_rows
+from taskmq._importer.reader import Format, Reading, Row, RowError, read_rows
 from taskmq._importer.row_mapper import RowKeys
 
 
@@ -76,7 +76,7 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
 )
 def test_parse_error_names_line(form: Format, data: bytes, told: str) -> None:
     """What cannot be read is told with the line it is on."""
-    with pytest.raises(RowFault) as fault:
+    with pytest.raises(RowError) as fault:
         rows(data, form)
     assert str(fault.value).startswith(told)
 
@@ -90,9 +90,9 @@ def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.Monk
     for size in range(1, len(data)):
         monkeypatch.setattr("taskmq._importer.reader._PIECE", size)
         assert rows(data, "json") == [(1, one) for one in values]
-        with pytest.raises(RowFault, match="more after the end"):
+        with pytest.raises(RowError, match="more after the end"):
             rows(data + b"\n\n" + data, "json")
-        with pytest.raises(RowFault, match=rf"line 1: not UTF-8 \(byte {len(data)}\)"):
+        with pytest.raises(RowError, match=rf"line 1: not UTF-8 \(byte {len(data)}\)"):
             rows(data[:-1] + b"\xff", "json")
 
 
@@ -127,7 +127,7 @@ def test_a_table_is_the_same_however_it_is_saved(data: bytes) -> None:
 def test_ambiguous_separator_is_rejected() -> None:
     """A header that is a table by commas and by semicolons is refused unless the user says which one counts."""
     data = b"a;b,c\n1;2,3\n"
-    with pytest.raises(RowFault, match="commas and semicolons both split the header into columns"):
+    with pytest.raises(RowError, match="commas and semicolons both split the header into columns"):
         rows(data)
     assert [row.values for row in read_rows(io.BytesIO(data), Reading("csv", separator=";"))[1]] == [
         {"a": "1", "b,c": "2,3"}

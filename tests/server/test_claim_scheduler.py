@@ -229,7 +229,7 @@ def test_identical_claims_are_batched_in_arrival_order() -> None:
         ids.append(answer.id)
     a, b, c, _, e = ids
     assert pool.poll(0.0) == [Start(a)]
-    assert pool.company(a) == [c, e]
+    assert pool.attach_matching(a) == [c, e]
     assert (pool.in_flight, pool.poll(0.0)) == (1, [])
     pool.gone(0.0, "e")
     assert pool.complete(0.01, a, 40) == [Answer(a, 40)]
@@ -250,9 +250,9 @@ def test_while_another_application_waits_each_claim_has_its_own_turn() -> None:
         assert isinstance(answer, Accepted)
         ids.append(answer.id)
     a1, a2, b = ids
-    assert (pool.poll(0.0), pool.company(a1)) == ([Start(a1)], [])
+    assert (pool.poll(0.0), pool.attach_matching(a1)) == ([Start(a1)], [])
     pool.complete(0.01, a1, 1)
-    assert (pool.poll(0.01), pool.company(b)) == ([Start(b)], [])
+    assert (pool.poll(0.01), pool.attach_matching(b)) == ([Start(b)], [])
     pool.complete(0.02, b, 1)
     assert pool.poll(0.02) == [Start(a2)]
 

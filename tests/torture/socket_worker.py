@@ -52,13 +52,13 @@ def main(url: str, folder: str, clock: str, _lease: str) -> int:
             finishes.clear()  # refs begin anew
             super()._welcomed(welcome, sent)
 
-        def _heard(self, message: Message, sent: float) -> None:
+        def _on_message(self, message: Message, sent: float) -> None:
             items = finishes.pop(message.get("ref", 0), None)
             codes = [answer.get("error", answer).get("code") for answer in message.get("items", [message])]
             if items is not None and set(codes) <= {None, *REFUSED}:
                 counted = [code is None for code in codes]
                 journal.tell("settled", thread=message["ref"], items=items, counted=counted)
-            super()._heard(message, sent)
+            super()._on_message(message, sent)
 
     def work(execution: Execution) -> None:
         task = execution.task

@@ -59,7 +59,7 @@ def test_signal_waiter_works_with_more_than_1024_open_files() -> None:
         with SignalWaiter(lambda: None, lambda: None) as waiter:
             assert waiter._pipe is not None
             assert waiter._pipe[0] > 1024
-            waiter.ring()
+            waiter.signal()
             waiter.wait()
     finally:
         for file in files:

@@ -44,7 +44,7 @@ def names(jobs: list[Job]) -> list[str]:
 
 
 def taken(queue: LocalQueue) -> Iterator[str]:
-    while (found := queue.look()) is not None:
+    while (found := queue.take_nowait()) is not None:
         yield found.delivery.id
 
 
@@ -107,7 +107,7 @@ def test_blocked_partition_jobs_are_released(outcome: Outcome) -> None:
     queue = LocalQueue(1)
     first, second, other = job(name="1", partition="api"), job(name="2", partition="api"), job(name="x")
     queue.put([first, second, other], wake=0)
-    assert queue.look() is first
+    assert queue.take_nowait() is first
     queue.done(first, outcome)
     assert not second.startable(0.0)
     assert other.startable(0.0)

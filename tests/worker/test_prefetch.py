@@ -50,22 +50,22 @@ def test_a_freed_thread_may_always_reserve() -> None:
 
 def test_overheld_job_is_released_with_lower_priorities() -> None:
     """What is handed back never leaves a less urgent job behind that would overtake it."""
-    assert prefetch.first_overheld([None, 0.99, 0.97, 0.995], 1.0) == 2
-    assert prefetch.first_overheld([0.99, None, 0.985], 1.0) is None
-    assert prefetch.first_overheld([], 1.0) is None
+    assert prefetch.first_held_too_long([None, 0.99, 0.97, 0.995], 1.0) == 2
+    assert prefetch.first_held_too_long([0.99, None, 0.985], 1.0) is None
+    assert prefetch.first_held_too_long([], 1.0) is None
 
 
 def test_isolated_outcomes_are_settled_immediately() -> None:
     """Outcomes that come 1 ms apart or more do not wait for company."""
-    assert prefetch.wait_for_company(None, 100) is None
-    assert prefetch.wait_for_company(0.001, 100) is None
-    assert prefetch.wait_for_company(0.0001, 1) is None
+    assert prefetch.outcomes_to_await(None, 100) is None
+    assert prefetch.outcomes_to_await(0.001, 100) is None
+    assert prefetch.outcomes_to_await(0.0001, 1) is None
 
 
 def test_frequent_outcomes_wait_for_half_of_in_flight_tasks() -> None:
     """Outcomes that come close together are settled when half of what is in hand has ended."""
-    assert prefetch.wait_for_company(0.0001, 264) == 132
-    assert prefetch.wait_for_company(0.0001, 3) == 1
+    assert prefetch.outcomes_to_await(0.0001, 264) == 132
+    assert prefetch.outcomes_to_await(0.0001, 3) == 1
 
 
 def test_smooth_follows_a_change_within_some_tens_of_values() -> None:

@@ -54,15 +54,15 @@ def site() -> Iterator[Site]:
 
 def test_waiter_waits_when_armed_and_notifies_once(site: Site) -> None:
     """Armed twice it waits once; when that wait ends it wakes the fetch loop, which hears of it once."""
-    assert not site.waiter.heard()
+    assert not site.waiter.was_woken()
     site.waiter.arm(fruitless=False)
     site.waiter.arm(fruitless=False)
     site.store.waits.wait()
-    assert not site.waiter.heard()
+    assert not site.waiter.was_woken()
     site.store.alarm.set()
     site.wakes.wait()
-    assert site.waiter.heard()
-    assert not site.waiter.heard()
+    assert site.waiter.was_woken()
+    assert not site.waiter.was_woken()
     assert len(site.store.waits.items) == 1
 
 
@@ -81,7 +81,7 @@ def test_store_error_wakes_fetch_loop(site: Site) -> None:
     site.store.alarm.set()
     site.waiter.arm(fruitless=False)
     site.wakes.wait()
-    assert site.waiter.heard()
+    assert site.waiter.was_woken()
 
 
 def test_stop_cuts_a_wait_short(site: Site) -> None:

@@ -142,7 +142,7 @@ def test_interrupted_cluster_start_runs_nothing_and_fails(
     assert cluster.work() == []
     cluster.kit.advance(61)
     assert [root.id in text for text in findings(cluster)] == [True]
-    cluster.look_after()
+    cluster.recover_workflows()
     assert cluster.work() == ["taskmq.workflow"]
     assert (cluster.app.get(root.id).state, cluster.app.get(root.id).reason) == (TaskState.FAILED, "start")
     run = start_in_two_queues(cluster, key="k")
@@ -156,7 +156,7 @@ def test_cluster_start_completes_once_its_steps_are_released(cluster: _Shop, mon
     with monkeypatch.context() as patch:
         patch.setattr(cluster.kit.store, "_advance", fail)
         run = start_in_two_queues(cluster)
-    cluster.look_after()
+    cluster.recover_workflows()
     cluster.work()
     assert run.result(0) == ["receipt 1", 2]
 
@@ -172,6 +172,6 @@ def test_workflow_with_an_uncounted_end_finishes(cluster: _Shop, monkeypatch: py
     cluster.kit.advance(61)
     assert findings(cluster) == [f"workflow {run.id} is unfinished, but none of its steps can run"]
     for _ in range(2):
-        cluster.look_after()
+        cluster.recover_workflows()
         cluster.work()
     assert run.result(0) == ["receipt 1", 2]

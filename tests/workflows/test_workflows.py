@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
-from taskmq._workflows.runtime import look_after
+from taskmq._workflows.runtime import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.transport.registry import open_schema, open_store
 from tests.stores import STORES
@@ -389,7 +389,7 @@ def test_steps_of_a_worker_that_died_are_deleted(shop: Shop) -> None:
     (workflow,) = flows
     assert [task.state for task in shop.app.tasks(handler=shop.resize.name)] == [TaskState.WAITING]
     store._looks[workflow] = 0
-    look_after(store)
+    recover_workflows(store)
     assert [*shop.app.tasks(handler=shop.resize.name)] == []
     assert store.stages(workflow) == []
 
@@ -415,7 +415,7 @@ def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
 
         with app.worker():
             assert fetch.enqueue(7).result(PATIENCE) == 7
-            look_after(app.store)
+            recover_workflows(app.store)
             with pytest.raises(ConfigError, match="run taskmq migrate up"):
                 app.start(fetch.step(7))
             open_schema(side.url(place)).up()

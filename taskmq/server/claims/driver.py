@@ -179,7 +179,7 @@ class Claims:
                     event.set()
 
     @contextlib.contextmanager
-    def hoping(self, environment: str, queues: Iterable[str]) -> Iterator[asyncio.Event]:
+    def subscribed(self, environment: str, queues: Iterable[str]) -> Iterator[asyncio.Event]:
         """Yield an event that is set whenever tasks may be claimable in these queues."""
         event, lane = asyncio.Event(), (environment, tuple(sorted(queues)))
         self._waiters.setdefault(lane, set()).add(event)
@@ -283,7 +283,7 @@ class Claims:
         together, started = [request], time.monotonic()
 
         def requests() -> list[Reserve]:
-            together.extend(self.pool.company(request))
+            together.extend(self.pool.attach_matching(request))
             return [self._reserve_params(self._claims[each]) for each in together]
 
         first = self._claims[request]
@@ -394,13 +394,13 @@ class Claims:
         assert self._loop is not None
         loop = self._loop
 
-        def heard(looked: float) -> None:
+        def on_notify(looked: float) -> None:
             with contextlib.suppress(RuntimeError):  # the loop has ended
-                loop.call_soon_threadsafe(self._heard, environment, looked)
+                loop.call_soon_threadsafe(self._on_notify, environment, looked)
 
-        self._listeners[environment] = Listener(lambda: self._resources.stores.of(environment), heard)
+        self._listeners[environment] = Listener(lambda: self._resources.stores.of(environment), on_notify)
 
-    def _heard(self, environment: str, looked: float) -> None:
+    def _on_notify(self, environment: str, looked: float) -> None:
         """Handle a listener's notification that tasks may be available."""
         for lane in {*self.pool.hopeful(), *self._waiters}:
             if lane[0] == environment and self._last_query_at.get(lane, 0.0) < looked - NOTIFICATION_LAG:

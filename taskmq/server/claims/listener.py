@@ -26,11 +26,11 @@ IMMEDIATE_RETURN = 0.05
 
 
 class Listener:
-    """A daemon thread for one environment. It calls ``heard`` with the monotonic time of each notification."""
+    """A daemon thread for one environment. It calls ``on_notify`` with the monotonic time of each notification."""
 
-    def __init__(self, store: Callable[[], ServingStore], heard: Callable[[float], None]) -> None:
+    def __init__(self, store: Callable[[], ServingStore], on_notify: Callable[[float], None]) -> None:
         self._store = store
-        self._heard = heard
+        self._on_notify = on_notify
         self._stopped = threading.Event()
         self._wanted = threading.Event()
         self._queues: tuple[str, ...] = ()
@@ -71,7 +71,7 @@ class Listener:
                 continue
             now = time.monotonic()
             if found:
-                self._heard(now)
+                self._on_notify(now)
                 pause = min(MAX_BACKOFF, max(MIN_BACKOFF, pause * 2)) if now - began < IMMEDIATE_RETURN else MIN_BACKOFF
             else:
                 pause = 0.0

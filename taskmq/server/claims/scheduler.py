@@ -19,8 +19,8 @@ task to arrive, which grants one more query. Speculative notifications, such as 
 Reconnecting does not reset the budget. With ``every``, all queries count against the budget.
 
 While no other application is waiting for a slot, waiting claims with the same key share one query, up to the size of
-the largest allowed claim (``company``). A hundred workers that claim ten tasks each then need ten queries. While other
-applications are waiting, each claim needs its own turn, or more connections would gain more tasks.
+the largest allowed claim (``attach_matching``). A hundred workers that claim ten tasks each then need ten queries.
+While other applications are waiting, each claim needs its own turn, or more connections would gain more tasks.
 
 A request that is waiting for its turn never times out. Only a parked request, which is known to be empty, is answered
 after a cycle, so that an idle worker gets a reply about once a second. A request with ``waits=False`` is answered
@@ -188,7 +188,7 @@ class ClaimPool:
         ]
         return [*actions, *map(self._empty, over_budget)]
 
-    def company(self, id: int) -> list[int]:  # noqa: A002 - the contract's name
+    def attach_matching(self, id: int) -> list[int]:  # noqa: A002 - the contract's name
         """Attach waiting requests with the same key to a query that is about to run, and return their ids."""
         first = self._requests[id]
         room = self.turn - first.n

@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_BATCH
-from taskmq.policy.schedule import MOST, Misfire, Overlap
+from taskmq.policy.schedule import MAX_CATCH_UP, Misfire, Overlap
 from taskmq.queue import MAX_WEIGHT
 from taskmq.server.database.queue_settings import Count, QueueSettings, StartRate
 from taskmq.server.errors import ApiError, invalid, too_large
@@ -208,7 +208,7 @@ class MisfireRule(msgspec.Struct, forbid_unknown_fields=True):
     """How missed ticks are handled. ``max`` applies to the policy ``all``, and ``grace_ms`` to ``skip``."""
 
     policy: Misfire = "once"
-    max: Annotated[int, Meta(ge=1, le=MOST)] = MOST
+    max: Annotated[int, Meta(ge=1, le=MAX_CATCH_UP)] = MAX_CATCH_UP
     grace_ms: Annotated[int, Meta(ge=0, le=DAY_MS)] = 60_000
 
 

@@ -167,14 +167,14 @@ class _EnvironmentTargets:
         if self._listener is None:
             loop = asyncio.get_running_loop()
 
-            def heard(_: float) -> None:
+            def on_notify(_: float) -> None:
                 with contextlib.suppress(RuntimeError):  # the loop has ended
-                    loop.call_soon_threadsafe(self._heard)
+                    loop.call_soon_threadsafe(self._on_notify)
 
-            self._listener = Listener(lambda: self._node.stores.of(self._environment_id), heard)
+            self._listener = Listener(lambda: self._node.stores.of(self._environment_id), on_notify)
         self._listener.listen(self._idle().keys())
 
-    def _heard(self) -> None:
+    def _on_notify(self) -> None:
         """Wake the idle pushers, because tasks may be available."""
         idle = self._idle()
         self._node.claims.wake(self._environment_id, *idle)

@@ -24,7 +24,7 @@ from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import SLOW_REQUEST, Call, Reply
 from taskmq.server.http.serializers import cut, cut_front
 from taskmq.server.store_api import deliveries
-from taskmq.server.store_api.deliveries import Held
+from taskmq.server.store_api.deliveries import SignedDelivery
 from taskmq.server.store_api.names import as_stored, owner, queues_of
 from taskmq.server.store_api.responses import answer
 from taskmq.server.store_api.validation import check_left_body
@@ -73,7 +73,7 @@ async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
     store = node.store_of(call.identity)
     async with node.precedence.turn(call.identity.application_id, "steps", len(items)):
         done = await node.on_behalf(environment, "steps", store.settle, Settle(items=items)) if items else []
-    node.changes.tell(item.delivery.id for item in items)
+    node.changes.notify(item.delivery.id for item in items)
     node.claims.freed(environment, {item.delivery.queue for item in items})
     if any(is_step(item.delivery.id) for item in items):
         node.conclude(environment)
@@ -84,18 +84,18 @@ async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
     return [one is not None and next(results) for one in held]
 
 
-def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Held | None], list[Settlement]]:
+def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[SignedDelivery | None], list[Settlement]]:
     """Return the delivery of each token, and the settlements of those that the caller may settle."""
     held = _all_held(call, [item.token for item in ended])
     pairs = [(one, item) for one, item in zip(held, ended, strict=True) if one is not None]
     return held, [Settlement(one.delivery(), _checked(call, told.outcome), told.started_ago) for one, told in pairs]
 
 
-def _all_held(call: Call, tokens: Sequence[str]) -> list[Held | None]:
+def _all_held(call: Call, tokens: Sequence[str]) -> list[SignedDelivery | None]:
     return [_held(call, token) for token in tokens]
 
 
-def _held(call: Call, token: str) -> Held | None:
+def _held(call: Call, token: str) -> SignedDelivery | None:
     """Return a token's delivery, or None if it is not from this environment or the caller may not consume it."""
     found = deliveries.read(call.node.cursor_key, call.identity.environment_id, token)
     return found if found is not None and call.access.allows(CONSUME, found.queue_id) else None
@@ -118,7 +118,7 @@ def _checked(call: Call, outcome: Outcome) -> Outcome:
     return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
 
 
-def _check_left(call: Call, held: Held, outcome: Leave, field: str) -> None:
+def _check_left(call: Call, held: SignedDelivery, outcome: Leave, field: str) -> None:
     """Raise ApiError if a worker changes a task that it leaves to other workers. Blocking."""
     (info,) = call.node.store_of(call.identity).get([held.task_id])
     if info is not None:
@@ -198,7 +198,7 @@ async def wait(call: Call) -> Reply:
     while True:
         await call.reauthenticate()
         queues = list(await queues_of(call, body.queues, CONSUME))
-        with call.node.claims.hoping(call.identity.environment_id, queues) as notified:  # subscribe first
+        with call.node.claims.subscribed(call.identity.environment_id, queues) as notified:  # subscribe first
             look = Wait(queues=queues, timeout=0.0, without=body.without)
             found = bool(queues) and await call.on_thread(store.wait, look)
             left = end - clock()

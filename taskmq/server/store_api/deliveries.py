@@ -17,7 +17,7 @@ from taskmq.message import Delivery
 _SIGNATURE = 16
 
 
-class Held(msgspec.Struct, array_like=True, frozen=True):
+class SignedDelivery(msgspec.Struct, array_like=True, frozen=True):
     """The contents of a delivery token. ``plain`` means that the task has neither a partition nor a limit."""
 
     task_id: str
@@ -38,12 +38,12 @@ class Held(msgspec.Struct, array_like=True, frozen=True):
 def sign(key: bytes, environment_id: str, delivery: Delivery) -> str:
     """Return the signed token for a delivery from the store."""
     plain = delivery.partition is None and delivery.limit_key is None
-    held = Held(delivery.id, delivery.epoch, delivery.token, delivery.queue, delivery.lease, plain)
+    held = SignedDelivery(delivery.id, delivery.epoch, delivery.token, delivery.queue, delivery.lease, plain)
     content = msgspec.msgpack.encode(held)
     return base64.b64encode(_signature(key, environment_id, content) + content).decode()
 
 
-def read(key: bytes, environment_id: str, token: str) -> Held | None:
+def read(key: bytes, environment_id: str, token: str) -> SignedDelivery | None:
     """Return a token's contents, or None if it is not a valid token of this environment."""
     try:
         data = base64.b64decode(token, validate=True)
@@ -52,7 +52,7 @@ def read(key: bytes, environment_id: str, token: str) -> Held | None:
     signature, content = data[:_SIGNATURE], data[_SIGNATURE:]
     if not hmac.compare_digest(signature, _signature(key, environment_id, content)):
         return None
-    return msgspec.msgpack.decode(content, type=Held)
+    return msgspec.msgpack.decode(content, type=SignedDelivery)
 
 
 def _signature(key: bytes, environment_id: str, content: bytes) -> bytes:

@@ -146,7 +146,7 @@ async def replay(call: Call) -> Reply:
 def _changed(call: Call, infos: Sequence[TaskInfo | None]) -> None:
     """Notify the waiters of these tasks, and the claims on their queues."""
     there = [info for info in infos if info is not None]
-    call.node.changes.tell(info.id for info in there)
+    call.node.changes.notify(info.id for info in there)
     call.node.claims.wake(call.identity.environment_id, *{info.queue for info in there})
     if any(info.returned is not None or is_step(info.id) for info in there):
         call.node.conclude(call.identity.environment_id)

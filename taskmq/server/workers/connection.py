@@ -384,7 +384,7 @@ class Connection:
         lifecycle.count(self.node.metrics, wanted, [result for result, _ in results])
         session.stay(wanted)
         self._reply(message, replies)
-        self.node.changes.tell(step.task_id for step in wanted)
+        self.node.changes.notify(step.task_id for step in wanted)
         everywhere = any(held is None or held.bound for held in freed)
         self.hub.freed(session, None if everywhere else queues)
 

@@ -37,7 +37,7 @@ from taskmq.server.workers.limits import DRAINED_TIMEOUT
 from taskmq.server.workers.session import HeldTask, Session, held_of, until_of
 from taskmq.state import Progress
 from taskmq.transport.base import WorkerInfo
-from taskmq.transport.server_store import Forfeit, HandBack, Held, Step
+from taskmq.transport.server_store import Forfeit, HandBack, HeldDelivery, Step
 
 log = logging.getLogger("taskmq.server")
 
@@ -247,7 +247,7 @@ class Hub:
         store = self.node.stores.of(session.environment_id)
         listed = dict.fromkeys((item.task_id, item.epoch) for item in wanted.deliveries)
 
-        def work() -> tuple[list[Held], dict[str, HeldTask]]:
+        def work() -> tuple[list[HeldDelivery], dict[str, HeldTask]]:
             access = self.node.access(session.identity)
             held = [h for h in store.held(session.session_id) if access.allows(CONSUME, h.queue)]
             given_up: list[Step] = [
@@ -284,7 +284,7 @@ class Hub:
         self.node.claims.wake_all(session.environment_id)
         return resumed, lost
 
-    def remembered(self, session: Session, held: Held) -> HeldTask:
+    def remembered(self, session: Session, held: HeldDelivery) -> HeldTask:
         """Return this node's record of a task, rebuilding it if another node dispatched the task. Blocks."""
         old = self.sessions.get(session.session_id)
         known = None if old is None else old.held.get((held.task_id, held.epoch))

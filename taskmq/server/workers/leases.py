@@ -34,7 +34,7 @@ async def renew(
     fields, late = lifecycle.renewed(session, wanted, kept, now)
     if late:
         await node.on_behalf(environment, "steps", store.steps, session.session_id, late)
-        node.changes.tell(step.task_id for step in late)
+        node.changes.notify(step.task_id for step in late)
     return fields
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from taskmq import App, Retry, ended, failed, optional
 from taskmq._workflows.builder import Plan
-from taskmq._workflows.runtime import look_after
+from taskmq._workflows.runtime import recover_workflows
 from taskmq.errors import InvalidArgument, QueueFull, TaskFailed
 from taskmq.handle import Handle
 from taskmq.outcome import Ack
@@ -94,12 +94,12 @@ class _Shop:
                 break
         return done
 
-    def look_after(self) -> None:
+    def recover_workflows(self) -> None:
         """Advance the clock by an hour and run the periodic workflow maintenance."""
         self.kit.advance(3601)
         while self.kit.store.maintain(Maintain()).more:
             pass
-        look_after(self.kit.store)
+        recover_workflows(self.kit.store)
 
 
 def _states(run: Handle[Any]) -> list[str]:
@@ -206,12 +206,12 @@ def final_step_waits_for_the_running_part_but_not_for_other_branches(kit: Kit) -
     unrelated = shop.size.using(delay=86400).step("a")
     run = shop.app.start(merged, unrelated, shop.note.using(after=ended(merged)).step("unlock"))
     shop.work()
-    look_after(kit.store)
+    recover_workflows(kit.store)
     assert shop.work() == []
     kit.advance(10)
     assert shop.work() == ["size"]
     kit.advance(51)
-    look_after(kit.store)
+    recover_workflows(kit.store)
     assert shop.work() == ["note"]
     assert shop.ran[-1] == "unlock"
     assert run.state() is TaskState.WAITING
@@ -225,7 +225,7 @@ def failure_makes_maintenance_check_for_a_final_step(kit: Kit) -> None:
         never = shop.note.step(paid) if shop.closed else shop.note.using(after=failed(paid)).step()
         shop.app.start(shop.size.using(delay=86400).step("a"), shop.note.using(after=ended(never)).step("unlock"))
         assert shop.work() == ["pay"]
-        look_after(kit.store)
+        recover_workflows(kit.store)
         assert shop.work() == ["note"]
         assert shop.ran[-1] == "unlock"
 
@@ -298,7 +298,7 @@ def deadlock_of_ordered_partitions_fails_one_task(kit: Kit) -> None:
         assert all(word in shop.app.why(stuck.id) for word in ("deadlock", "!a", "!b", "!c"))
     assert ["deadlock" in finding.text for finding in shop.app.doctor() if finding.check == "workflows"] == [True]
     kit.advance(61)
-    look_after(kit.store)
+    recover_workflows(kit.store)
     shop.work()
     assert [run.state().value for run in (*runs, behind)] == ["SUCCEEDED", "SUCCEEDED", "FAILED", "SUCCEEDED"]
     assert "deadlock" in _failure(runs[2])
@@ -314,7 +314,7 @@ def waiting_for_a_busy_partition_is_no_deadlock(kit: Kit) -> None:
     kit.store.pause_partition("q", "!c", True)
     runs = [shop.transfer.enqueue(*accounts) for accounts in ("ab", "bc")]
     shop.work()
-    shop.look_after()
+    shop.recover_workflows()
     assert shop.work() == []
     assert runs[1].id in shop.app.why(runs[0].id)
     assert "!c is paused" in shop.app.why(runs[1].id)
@@ -342,7 +342,7 @@ def purge_starts_no_step(kit: Kit) -> None:
     kit.store.pause_queue("p", False)
     kit.advance(5)
     shop.work()
-    shop.look_after()
+    shop.recover_workflows()
     shop.work()
     assert shop.ran == ["other", "other"]
     assert [run.state().value for run in runs] == ["CANCELLED", "FAILED", "FAILED"]
@@ -401,10 +401,10 @@ def steps_that_nobody_waits_for_are_deleted(kit: Kit) -> None:
     workflow = "0192f3c41a2b8abc9def012345"
     for piece in Plan([shop.size.step("a")]).pieces(workflow, delivery.id, gated=True):
         _workflows(kit).start_steps(piece)
-    shop.look_after()
+    shop.recover_workflows()
     assert shop.work() == ["note"]
     assert task.state() is TaskState.SUCCEEDED
-    shop.look_after()
+    shop.recover_workflows()
     assert [*shop.app.tasks(handler="size")] == []
     assert _workflows(kit).stages(workflow) == []
 
@@ -435,7 +435,7 @@ def workflow_whose_cancel_broke_off_is_finished(kit: Kit) -> None:
     shop = _Shop(kit)
     run = shop.app.start(shop.note.using(after=ended(shop.size.step("a"))).step())
     kit.store.cancel([run.id])
-    look_after(kit.store)
+    recover_workflows(kit.store)
     assert _states(run) == ["CANCELLED"] * 2
     assert shop.work() == []
 
@@ -462,7 +462,7 @@ def workflow_is_over_at_its_deadline(kit: Kit) -> None:
     while kit.store.maintain(Maintain()).more:
         pass
     assert run.state() is TaskState.EXPIRED
-    look_after(kit.store)
+    recover_workflows(kit.store)
     assert _states(run) == ["CANCELLED"] * 2
 
 
@@ -495,11 +495,11 @@ def workflow_keeps_its_steps_as_long_as_itself(kit: Kit) -> None:
     shop.work()
     workflow = run.id[:26]
     for _ in range(29):
-        shop.look_after()
+        shop.recover_workflows()
     assert run.result(0) == 1
     assert _states(run) == ["SUCCEEDED"] * 2
-    shop.look_after()
-    shop.look_after()
+    shop.recover_workflows()
+    shop.recover_workflows()
     assert [*shop.app.tasks()] == []
     assert _workflows(kit).stages(workflow) == []
 
@@ -563,7 +563,7 @@ def workflow_whose_start_broke_off_fails_visibly(kit: Kit) -> None:
     del store.start_steps
     (root,) = shop.app.tasks(handler="taskmq.workflow")
     assert "has not stored all steps" in shop.app.why(root.id)
-    shop.look_after()
+    shop.recover_workflows()
     assert shop.work() == ["taskmq.workflow"]
     assert "app.start was interrupted" in _failure(shop.app.handle(root.id))
     run = start_all()

@@ -151,7 +151,7 @@ class ReadyListBuffer:
         self.ready: deque[ReceivedMessage] = deque()
 
     @property
-    def hears(self) -> bool:
+    def can_receive(self) -> bool:
         """Whether the consumer would receive a new message immediately."""
         return self.tag is not None and self.out < self.credit
 
@@ -161,9 +161,9 @@ class ReadyListBuffer:
         return self.tag is not None and not self.empty
 
     @property
-    def lies_here(self) -> bool:
+    def is_fully_buffered(self) -> bool:
         """Whether all of the ready list's messages are known to be buffered here."""
-        return self.empty and self.hears
+        return self.empty and self.can_receive
 
 
 class QueueSelector:
@@ -184,7 +184,7 @@ class QueueSelector:
     def _share(self, queue: str) -> float:
         return self._served.get(queue, 0.0) / self.weights.get(queue, 1)
 
-    def took(self, queue: str, competitors: Collection[str]) -> None:
+    def count_turn(self, queue: str, competitors: Collection[str]) -> None:
         """Count a turn for ``queue``. ``competitors`` are the queues that competed for the turn."""
         floor = max(map(self._share, competitors), default=0.0) - CATCH_UP
         self._served[queue] = max(self._served.get(queue, 0.0), floor * self.weights.get(queue, 1)) + 1
@@ -253,7 +253,7 @@ class Claims:
         def then(contents: RegistryContents | None, error: BaseException | None) -> None:
             link = self.link
             if contents is not None and link.channel is not None:
-                link.channel.basic_consume(notifications, self._heard, auto_ack=True)
+                link.channel.basic_consume(notifications, self._on_notification, auto_ack=True)
                 self._contents = RegistryContents(-1)
                 self.take_in(contents)
                 self._registry_loaded.set()
@@ -275,7 +275,7 @@ class Claims:
             self._fast_claims = 0
             self.changed.notify_all()
 
-    def _heard(self, _channel: Channel, method: Any, _properties: object, body: bytes) -> None:
+    def _on_notification(self, _channel: Channel, method: Any, _properties: object, body: bytes) -> None:
         self.link.acks.forget(method.delivery_tag)
         self.take_in(decode(body))
 
@@ -491,7 +491,7 @@ class Claims:
                 return
             line = self._turns.next(candidates)
             if len(candidates) > 1:
-                self._turns.took(line.line.queue, {one.line.queue for one in candidates})
+                self._turns.count_turn(line.line.queue, {one.line.queue for one in candidates})
             for _ in range(1 if len(candidates) > 1 else min(limit, len(line.ready))):
                 yield line.ready.popleft()
                 limit -= 1
@@ -509,13 +509,13 @@ class Claims:
                 yield consumers.when_open
         if prefetch:
             self._consume(lines, 3 * limit)
-        for consumers in self._channels(line for line in lines if line.hears):
+        for consumers in self._channels(line for line in lines if line.can_receive):
             yield consumers.acks.flush
         while lines and len(found) < limit:
             candidates = [line for line in lines if line.line.priority == lines[0].line.priority]
             line = self._turns.next(candidates)
             held = self._take_ready(line)
-            if held is None and not line.lies_here:
+            if held is None and not line.is_fully_buffered:
                 yield from self._look(line)
                 held = self._take_ready(line)
             if held is None:
@@ -523,7 +523,7 @@ class Claims:
                 empty.append(line)
                 continue
             found.append(held)
-            self._turns.took(line.line.queue, {one.line.queue for one in candidates})
+            self._turns.count_turn(line.line.queue, {one.line.queue for one in candidates})
         missing = limit - len(found)
         self._idle = missing > 0
         if not missing and not prefetch:
@@ -539,7 +539,7 @@ class Claims:
         self._answers(line.name)
         if line.tag is not None:
             yield consumers.acks.flush
-        line.empty = answer is None and line.hears
+        line.empty = answer is None and line.can_receive
         if answer is not None:
             with self.lock:
                 line.ready.append(self._got(line, answer, consumers.acks))
@@ -582,7 +582,7 @@ class Claims:
         with self.lock:
             return line.ready.popleft() if line.ready else None
 
-    def something(self, queues: Sequence[str]) -> bool:
+    def has_buffered(self, queues: Sequence[str]) -> bool:
         """Return whether any task of these queues is buffered. The caller must hold the lock."""
         return any(line.ready and line.line.queue in queues for line in self._lines)
 

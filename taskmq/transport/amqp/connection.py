@@ -40,7 +40,7 @@ from taskmq.transport.amqp.channels import ConsumerChannel, ConsumerChannels
 from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.amqp.rpc import FULL, BrokerCall, Steps
 from taskmq.transport.amqp.settings import Settings
-from taskmq.transport.reconnect import ServerAway
+from taskmq.transport.reconnect import ServerUnreachable
 
 T = TypeVar("T")
 
@@ -258,7 +258,7 @@ class BrokerConnection:
 
         self.channel.basic_qos(prefetch_count=1, callback=alive)
 
-    def make_sure(self) -> None:
+    def verify_alive(self) -> None:
         """Verify the connection with a round trip if the broker has not answered a probe recently.
 
         After the process was suspended, the connection can appear open although the broker has already redelivered its
@@ -347,7 +347,9 @@ class BrokerConnection:
             if self._closing:
                 raise TransportError("this store is closed")
             if not self.is_up:
-                raise ServerAway(f"RabbitMQ at {self._where()} cannot be reached ({self._reason()}); nothing was sent")
+                raise ServerUnreachable(
+                    f"RabbitMQ at {self._where()} cannot be reached ({self._reason()}); nothing was sent"
+                )
 
     def _login_rejected(self) -> bool:
         """Return whether the broker itself rejected the login.
@@ -463,7 +465,7 @@ class BrokerConnection:
         if self.connection is not None:
             self._drop(self.connection)
 
-    def dismiss(self, connection: SelectConnection, channel: Channel | None) -> None:
+    def disconnect(self, connection: SelectConnection, channel: Channel | None) -> None:
         """Drop the socket once the broker has processed the pending commands, which may include acknowledgements."""
         if channel is None or not channel.is_open:
             self._drop(connection)
@@ -479,7 +481,7 @@ class BrokerConnection:
 
     def _begin_call(self, call: BrokerCall[Any]) -> None:
         if self.connection is None or self.channel is None:
-            call.fail(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
+            call.fail(ServerUnreachable(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
             return
         self._calls = {one for one in self._calls if not one.done.is_set()} | {call}
         call.begin(self.connection, self.channel)
@@ -487,7 +489,7 @@ class BrokerConnection:
     def _publish(self, ticket: _PendingBatch, messages: Sequence[OutgoingMessage]) -> None:
         channel = self.channel
         if channel is None:
-            ticket.end(ServerAway(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
+            ticket.end(ServerUnreachable(f"RabbitMQ disconnected: {self._reason()}; nothing was sent"))
             return
         publish, tickets, tag = channel.basic_publish, self._tickets, self._tag
         ticket.first_tag = tag + 1

@@ -52,7 +52,7 @@ class AmqpInspect:
     _ages: BacklogAges
     _clock: Clock | None
 
-    def _told(self) -> AbstractContextManager[None]:
+    def _translated_errors(self) -> AbstractContextManager[None]:
         return unsupported.translated(self._settings.user)
 
     def now(self) -> int:
@@ -62,11 +62,11 @@ class AmqpInspect:
 
     def queue_names(self) -> list[str]:
         """Return the names of all queues, sorted."""
-        with self._told():
+        with self._translated_errors():
             return sorted(self._directory.read().queues)
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        with self._told():
+        with self._translated_errors():
             known = self._directory.read().queues
             workers = self._roster.read()
             return [self._stats(name, known[name], workers) for name in sorted(queues or known) if name in known]
@@ -140,7 +140,7 @@ class AmqpInspect:
             return changed
 
         if queues:
-            with self._told():
+            with self._translated_errors():
                 self._directory.change(edit)
         return found
 
@@ -155,7 +155,7 @@ class AmqpInspect:
             entry.set(change(entry.settings(), changes))
             return True
 
-        with self._told():
+        with self._translated_errors():
             return self._directory.change(edit).queues[queue].settings().config
 
     def pause_queue(self, queue: str, paused: bool) -> None:
@@ -163,7 +163,7 @@ class AmqpInspect:
 
     def delete_queue(self, queue: str) -> bool:
         """Delete an empty queue. Stop its producers first, because the check and the deletion are not atomic."""
-        with self._told():
+        with self._translated_errors():
             contents = self._directory.read()
             entry = contents.queues.get(queue)
             if entry is None:
@@ -201,7 +201,7 @@ class AmqpInspect:
         self._sending.ask(work, browse.SCAN_TIMEOUT)
 
     def flush(self) -> None:
-        with self._told():
+        with self._translated_errors():
             contents, names = self._directory.read(), self._names
             steps = [names.later(step) for step in range(contents.steps)]
             queues = [name for queue, entry in contents.queues.items() for name in self._queues_of(queue, entry)]
@@ -226,7 +226,7 @@ class AmqpInspect:
         return [dead[task_id] for task_id in task_ids]
 
     def _dead_letters(self, queue: str | None = None) -> list[StoredTask]:
-        with self._told():
+        with self._translated_errors():
             known = self._directory.read().queues
             names = [name for name, entry in sorted(known.items()) if entry.dead and queue in (None, name)]
             return [task for name in names for task in browse.browse(self._working, self._names.dead(name), self.now())]
@@ -258,7 +258,7 @@ class AmqpInspect:
         self, task_ids: Sequence[str], queue: str | None, again: Callable[[StoredTask], OutgoingMessage] | None
     ) -> list[bool]:
         done: set[str] = set()
-        with self._told():
+        with self._translated_errors():
             for name, entry in sorted(self._directory.read().queues.items()):
                 left = set(task_ids) - done
                 if entry.dead and left:
@@ -336,7 +336,7 @@ class AmqpInspect:
         return []
 
     def workers(self) -> list[WorkerInfo]:
-        with self._told():
+        with self._translated_errors():
             return [row.worker for row in self._roster.read() if row.worker is not None]
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
@@ -356,7 +356,7 @@ class AmqpInspect:
             text = "RabbitMQ accepts no publishes: memory or disk alarm"
             fix = "rabbitmq-diagnostics alarms shows which; free memory or disk space, or raise the limit"
             found.append(Finding(check="alarm", level="error", text=text, fix=fix))
-        with self._told():
+        with self._translated_errors():
             contents = self._directory.read()
             return found + self._check_policies(contents) + self._check_layout()
 
@@ -377,7 +377,7 @@ class AmqpInspect:
 
     def _check_version(self) -> list[Finding]:
         found: list[Finding] = []
-        with self._told():
+        with self._translated_errors():
             self._working.connect()
             if self._working.release < MIN_RECOMMENDED_VERSION:
                 found.append(

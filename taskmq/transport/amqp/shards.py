@@ -211,7 +211,7 @@ class Shard:
         connection, channel = self._connection, self._channel
         self._forget()
         if connection is not None:
-            self._link.dismiss(connection, channel)
+            self._link.disconnect(connection, channel)
         self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
     def acknowledge(self, held: ShardMessage) -> None:

@@ -225,7 +225,7 @@ class StatefulAmqpTransport(AmqpTransport):
         self._state_db.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in dead])
 
     def _count_dead_letters(self) -> dict[str, int]:
-        with self._told():
+        with self._translated_errors():
             queues = [self._names.dead(name) for name, entry in self._directory.read().queues.items() if entry.dead]
             return counts(self._working, queues)
 

@@ -115,7 +115,7 @@ class AmqpTransport(AmqpInspect):
     def open(self) -> None:
         """Check that the broker is reachable and safe to use. Raises ConfigError or TransportError."""
         self._sending.connect()
-        with self._told():
+        with self._translated_errors():
             legacy = self._directory.read_layout() < LAYOUT
             if legacy and self._directory.has_marker(self._names.migrating):
                 raise ConfigError("a migration of this namespace is running or was interrupted: run taskmq migrate up")
@@ -165,7 +165,7 @@ class AmqpTransport(AmqpInspect):
 
         Messages that a full queue rejects are appended to ``rejected``. Without that list they raise an error.
         """
-        with self._told():
+        with self._translated_errors():
             for _ in range(MAX_SEND_ATTEMPTS):
                 lines = {ReadyList(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None}
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
@@ -190,7 +190,7 @@ class AmqpTransport(AmqpInspect):
 
     def reserve(self, params: Reserve) -> Reserved:
         can, now = self._handler_filter(params), self.now()
-        with self._told():
+        with self._translated_errors():
             self._claims.subscribe(params.queues)
             held, more = self._take(params, can)
         runnable, results = [], []
@@ -308,7 +308,7 @@ class AmqpTransport(AmqpInspect):
             return False
         known = held.shard.deaths
         if known is None:
-            with self._told():
+            with self._translated_errors():
                 known = held.shard.deaths = count_crashes(self._working, self._names.deaths(held.task.queue), now)
         return known[held.task.id, held.task.replays] >= MAX_BLAMED
 
@@ -339,7 +339,7 @@ class AmqpTransport(AmqpInspect):
             return
         brief = partial(msgspec.structs.replace, body=b"", attempts=[], retention=None, ended_at=now)
         notices = [(held, brief(held.task), self._names.deaths(held.task.queue)) for held in suspects]
-        with self._told():
+        with self._translated_errors():
             for _, _, name in notices:
                 self._directory.have_unlisted(name)
             left = self._crash_guards.leave_notices(notices)
@@ -357,7 +357,7 @@ class AmqpTransport(AmqpInspect):
 
     def _leave(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
         if guards:
-            with self._told():
+            with self._translated_errors():
                 self._directory.have(dead={task.queue for _, task, _ in guards})
                 self._crash_guards.leave(guards)
 
@@ -383,7 +383,7 @@ class AmqpTransport(AmqpInspect):
 
     def settle(self, params: Settle) -> list[bool]:
         now, answers, results = self.now(), [], []
-        self._working.make_sure()
+        self._working.verify_alive()
         for settlement in params.items:
             held: ReceivedMessage = settlement.delivery.token
             valid = endings.holds(held, settlement.delivery) and self._owns(held)
@@ -428,7 +428,7 @@ class AmqpTransport(AmqpInspect):
             one.back = False
             tasks.append((task, (task.handler, task.version) if one.moves else self._pair(held)))
         if dead_letters:
-            with self._told():
+            with self._translated_errors():
                 self._directory.have(dead={one.task.queue for one in results if one.state is TaskState.FAILED})
         if tasks or dead_letters:
             rejected: list[OutgoingMessage] = []
@@ -444,7 +444,7 @@ class AmqpTransport(AmqpInspect):
         they are full too, the original message is returned and the task runs again.
         """
         unsent = [message for message in rejected if message.exchange]
-        with self._told():
+        with self._translated_errors():
             detours = [self._delay_queues.detour(message) for message in rejected if not message.exchange]
             self._sending.publish(detours, unsent)
         ids = {message.properties.message_id for message in unsent}
@@ -513,7 +513,7 @@ class AmqpTransport(AmqpInspect):
 
     def extend(self, params: Extend) -> list[Renewed]:
         now, answers, last = self.now(), [], []
-        self._working.make_sure()
+        self._working.verify_alive()
         for one in params.items:
             held: ReceivedMessage = one.delivery.token
             valid = endings.holds(held, one.delivery) and self._owns(held)
@@ -540,12 +540,12 @@ class AmqpTransport(AmqpInspect):
 
     def _report_policies(self) -> None:
         """Log every policy that would lose tasks."""
-        with self._told():
+        with self._translated_errors():
             for finding in self._check_policies(self._directory.read()):
                 log.error("%s: %s", finding.text, finding.fix)
 
     def wait(self, params: Wait) -> bool:
-        with self._told():
+        with self._translated_errors():
             self._claims.subscribe(params.queues)
         without = frozenset(params.without)
         end = time.monotonic() + params.timeout
@@ -554,7 +554,7 @@ class AmqpTransport(AmqpInspect):
             wakes = self._wakes
             while self._wakes == wakes:
                 self._shards.ask()
-                if self._claims.something(params.queues):
+                if self._claims.has_buffered(params.queues):
                     return True
                 if self._shards.best(params.queues, lambda pair: pair not in without) is not None:
                     return True
@@ -570,7 +570,7 @@ class AmqpTransport(AmqpInspect):
             self._claims.changed.notify_all()
 
     def lock(self, name: str, owner: str, ttl: int) -> bool:
-        with self._told(), self._locking:
+        with self._translated_errors(), self._locking:
             holder = self._locks.get(name)
             if holder is not None:
                 return holder == owner
@@ -582,7 +582,7 @@ class AmqpTransport(AmqpInspect):
     def unlock(self, name: str, owner: str) -> None:
         if self._locks.get(name) == owner:
             del self._locks[name]
-            with self._told():
+            with self._translated_errors():
                 release_lock(self._working, self._names.lock(name))
 
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
@@ -604,12 +604,12 @@ class AmqpTransport(AmqpInspect):
         """Unregister a worker. After the last worker of this process, release all buffered tasks and shards."""
         self._workers.pop(worker_id, None)
         self._sending.connect()
-        self._roster.strike(worker_id)
+        self._roster.mark_stopped(worker_id)
         if not self._workers:
             self._claims.unsubscribe()
 
     def configure_queues(self, queues: Mapping[str, QueueConfig], overwrite: bool = False) -> dict[str, list[str]]:
-        with self._told():
+        with self._translated_errors():
             return self._configure(queues, overwrite=overwrite)
 
     def close(self) -> None:

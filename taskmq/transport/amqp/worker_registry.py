@@ -71,7 +71,7 @@ class WorkerRegistry:
         now, self._ttl = self._now(), max(ttl, self._ttl)
         self._post(Row(worker.id, now, now + ttl, worker, waiting, claimed), ttl)
 
-    def strike(self, worker_id: str) -> None:
+    def mark_stopped(self, worker_id: str) -> None:
         """Record that a worker has stopped."""
         now, ttl = self._now(), self._ttl
         self._post(Row(worker_id, now, now + ttl), ttl)

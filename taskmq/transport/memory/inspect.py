@@ -210,7 +210,7 @@ class MemoryInspect(MemoryWorkflows):
             self._finish(task, TaskState.CANCELLED, now)
             if task.flow is not None:
                 task.queue.update_eligibility(task.flow)
-            task.queue.look_for_missed()
+            task.queue.release_missed_slots()
         return task.visible_state(now)
 
     def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
@@ -232,8 +232,8 @@ class MemoryInspect(MemoryWorkflows):
         task.queue = target
         self._revive(task, next(self._seq), now)
         self._take_key(task, now)
-        own.look_for_missed()
-        target.look_for_missed()
+        own.release_missed_slots()
+        target.release_missed_slots()
         self._work.notify_all()
         return True
 
@@ -281,7 +281,7 @@ class MemoryInspect(MemoryWorkflows):
                     self._lift_hold(task)
                 self._delete(task)
             for task in ended:
-                task.queue.look_for_missed()
+                task.queue.release_missed_slots()
             self._work.notify_all()
             return len(ended)
 
@@ -453,7 +453,7 @@ class MemoryInspect(MemoryWorkflows):
             flow = record.flow(code)
             flow.paused = paused
             record.update_eligibility(flow)
-            record.look_for_missed()
+            record.release_missed_slots()
             self._work.notify_all()
 
     def release_partition(self, queue: str, code: str) -> bool:
@@ -469,7 +469,7 @@ class MemoryInspect(MemoryWorkflows):
                 self._take_key(task, now)
             else:
                 record.update_eligibility(flow)
-            record.look_for_missed()
+            record.release_missed_slots()
             self._work.notify_all()
             return True
 
@@ -489,7 +489,7 @@ class MemoryInspect(MemoryWorkflows):
             flow.held_by = None
             record.update_eligibility(flow)
             self._count_ends(now)
-            record.look_for_missed()
+            record.release_missed_slots()
             self._work.notify_all()
             return True
 

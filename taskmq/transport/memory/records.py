@@ -269,7 +269,7 @@ class QueueRecord:
         for flow, head in heads:
             if self.head(flow) is not head:
                 self._missed(head)
-        self.look_for_missed()
+        self.release_missed_slots()
 
     def known(self) -> StoredConfig:
         """Return the settings and the names of those that operators have set."""
@@ -377,7 +377,7 @@ class QueueRecord:
         """Return the first task of a partition's ready list, which must not be empty."""
         return self.tasks[next(flow.line.walk())[2]]
 
-    def look_for_missed(self) -> None:
+    def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         for flow in stopped:
@@ -408,10 +408,10 @@ class QueueRecord:
         else:
             if flow.ordered and flow.live and task.key() < (head := self.head(flow)).key():
                 self._missed(head)  # the more urgent task displaces the head, whose slot goes to other tasks
-            self.stand(task, flow)
+            self.make_ready(task, flow)
         self.update_eligibility(flow)
 
-    def stand(self, task: TaskRecord, flow: PartitionRecord) -> None:
+    def make_ready(self, task: TaskRecord, flow: PartitionRecord) -> None:
         """Insert a task in its ready list without updating the partition's eligibility."""
         task.flow = flow
         task.place = task.WAITING
@@ -456,7 +456,7 @@ class QueueRecord:
                 flow = task.flow
                 assert flow is not None
                 self.leave(task)
-                self.stand(task, flow)
+                self.make_ready(task, flow)
                 self.update_eligibility(flow)
                 moved += 1
                 # If this task cannot use the slot, the next one is unparked as well.

@@ -70,7 +70,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             for message in accepted:
                 self._accept(message, now)
             for message in params.messages:
-                self._queue(message.queue).look_for_missed()
+                self._queue(message.queue).release_missed_slots()
             self._work.notify_all()
             return receipts
 
@@ -204,7 +204,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
                     break
             self._count_ends(now)
             for queue in queues:
-                queue.look_for_missed()
+                queue.release_missed_slots()
             if backlogged:
                 return Reserved(deliveries=[], more=True)
             for queue in queues:
@@ -217,7 +217,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             deliveries = self._deliver(picks, params, now)
             for candidate in candidates:
                 self._write_back(candidate, now)
-                candidate.ref.look_for_missed()
+                candidate.ref.release_missed_slots()
             more |= parking.over
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
             return Reserved(deliveries=deliveries, more=more, next_due=next_due)
@@ -349,7 +349,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             more = False
             for queue in self._queues.values():
                 done = (queue.promote(now, limit), self._reap(queue, now, limit), self._expire(queue, now, limit))
-                queue.look_for_missed()
+                queue.release_missed_slots()
                 promoted, reaped, more = promoted + done[0], reaped + done[1], more or max(done) >= limit
             self._count_ends(now)
             while self._ended and self._ended[0][0] <= now and deleted < limit:

@@ -23,7 +23,7 @@ from taskmq.transport.queue_config import Difference, StoredConfig, change, foll
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.runner import Runner
-from taskmq.transport.redis.client.scripts import Call, Script, script
+from taskmq.transport.redis.client.scripts import Script, ScriptCall, script
 from taskmq.transport.redis.keys import WORKERS, Keys, namespaced
 from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.watch import Watching
@@ -52,14 +52,14 @@ class RedisInspect:
 
     # ── calling scripts ──
 
-    def _call(self, which: Script, *args: Any, home: str) -> Call:
+    def _call(self, which: Script, *args: Any, home: str) -> ScriptCall:
         now = 0 if self._clock is None else self._clock.now()
-        return Call(which, [self._prefix, now, *args], self._at(home).declared, home)
+        return ScriptCall(which, [self._prefix, now, *args], self._at(home).declared, home)
 
     def _run(self, which: Script, *args: Any, home: str, again: bool = False) -> Any:
         return self._replies([self._call(which, *args, home=home)], again=again)[0]
 
-    def _replies(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def _replies(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         """Run scripts and return their replies."""
         return self._runner.scripts(calls, again=again)
 

@@ -40,7 +40,7 @@ from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
 from taskmq.transport.redis.keys import WORKERS, Keys
-from taskmq.transport.redis.records import Record, config, eight, letters_of_spec, number, queue_state
+from taskmq.transport.redis.records import Record, config, eight, encode_spec, number, queue_state
 
 FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in members."""
@@ -126,9 +126,7 @@ class RedisListings(RedisInspect):
         names = self._runner.command("HGETALL", self._at_queue(queue).of_queue("specs", queue))
         start = handler.encode() + b"\0"
         return {
-            letters_of_spec(int(spec))
-            for name, spec in zip(names[::2], names[1::2], strict=True)
-            if name.startswith(start)
+            encode_spec(int(spec)) for name, spec in zip(names[::2], names[1::2], strict=True) if name.startswith(start)
         }
 
     def _stored(self, tasks: Sequence[tuple[str, str]], most: int | None = None) -> list[Record | None]:

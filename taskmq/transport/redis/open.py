@@ -15,7 +15,7 @@ from taskmq.transport.redis.transport import RedisTransport
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> RedisTransport:
     """Open the store at a Redis or Valkey URL (see client/settings.py)."""
     settings = Settings(url)
-    settings.refuse_braces("namespace", namespace)
+    settings.reject_braces("namespace", namespace)
     if settings.cluster:
         cluster = Cluster(settings) if settings.lua else ClusterInProcess(settings)
         return RedisClusterTransport(cluster, namespace, clock)

@@ -241,7 +241,7 @@ def eight(n: int) -> str:
     return "".join(_LETTERS[n >> shift & 63] for shift in range(42, -1, -6))
 
 
-def letters_of_spec(n: int) -> bytes:
+def encode_spec(n: int) -> bytes:
     """Encode a spec number as two base-64 digits."""
     return eight(n)[-2:].encode()
 

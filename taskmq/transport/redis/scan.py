@@ -24,7 +24,7 @@ from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Find
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.redis.listing import CLAIM, PRIORITY, SPEC, Entry, Member, RedisListings, members
-from taskmq.transport.redis.records import LETTER_OF, config, letters_of_spec, queue_state
+from taskmq.transport.redis.records import LETTER_OF, config, encode_spec, queue_state
 
 WAITING = frozenset({TaskState.WAITING, TaskState.QUEUED, TaskState.RETRYING, TaskState.SCHEDULED})
 SOON = 3_600_000_000
@@ -107,7 +107,7 @@ class TaskScan:
             specs = [*range(1, state.specs + 1)]
             if handler is not None:
                 matching = self._store._specs_of(name, handler)
-                specs = [spec for spec in specs if letters_of_spec(spec) in matching]
+                specs = [spec for spec in specs if encode_spec(spec) in matching]
             count = dict(zip(counts[::2], counts[1::2], strict=True))
             if specs:
                 yield _Queue(

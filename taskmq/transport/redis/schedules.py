@@ -69,9 +69,9 @@ class RedisSchedules(RedisInspect):
         for i, (home, names) in enumerate(there):
             texts = zip(names, replies[2 * i], replies[2 * i + 1], strict=True)
             found += [(home, _row(*text)) for text in texts if None not in text]
-        return self._where_they_are(found)
+        return self._locate_schedules(found)
 
-    def _where_they_are(self, found: list[Found]) -> list[ScheduleRow]:
+    def _locate_schedules(self, found: list[Found]) -> list[ScheduleRow]:
         """Return the rows of the schedules found. The cluster store also resolves moves here."""
         return [row for _, row in found]
 

@@ -60,8 +60,7 @@ from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.runner import OnServer, Runner
-from taskmq.transport.redis.client.scripts import Call as ScriptCall
-from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_home
 from taskmq.transport.redis.purge import RedisEmptying
@@ -265,11 +264,11 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
 
     def _next_to_tidy(self) -> list[str]:
         start = self._tidied
-        count, names = self._untidy_among(start, QUEUES_PER_ROUND)
+        count, names = self._needing_maintenance(start, QUEUES_PER_ROUND)
         self._tidied = start + QUEUES_PER_ROUND if count == QUEUES_PER_ROUND else 0
         return self._next_to_tidy() if start and not count else names
 
-    def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
+    def _needing_maintenance(self, start: int, count: int) -> tuple[int, list[str]]:
         """Return the number of queues in this range of the index, and those that may need maintenance."""
         found, *names = self._run(UNTIDY, start, start + count - 1, home="", again=True)
         return found, [name.decode() for name in names]

@@ -38,7 +38,7 @@ class RedisWorkflows(RedisInspect):
             raise InvalidArgument("connection= requires a SQL store; Redis cannot join your transaction")
         root = params.messages[0]
         keyed = ("", "", "") if root.key is None else (root.queue, root.key, " ".join(root.digests()))
-        stages = [word for stage in params.stages for word in stage_words(stage)]
+        stages = [word for stage in params.stages for word in stage_args(stage)]
 
         def store() -> list[Receipt]:
             args = [params.workflow, next_review(params.workflow, self.now()), *keyed, len(params.stages), *stages]
@@ -130,7 +130,7 @@ def _stages(members: Sequence[bytes], numbers: Mapping[bytes, bytes]) -> list[St
     return stages
 
 
-def stage_words(stage: Stage) -> tuple[int | str, ...]:
+def stage_args(stage: Stage) -> tuple[int | str, ...]:
     """Encode a stage as script arguments."""
     opens = "".join(f"{_LETTERS[when]}{first}" for when, first in stage.opens)
     return stage.first, stage.last, stage.size, stage.waits, opens, stage.root or ""

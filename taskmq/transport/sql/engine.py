@@ -210,7 +210,7 @@ class Engine(Protocol):
         """Run ``work`` on committed data. ``long`` marks work that may be slow."""
         ...
 
-    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
         """Rank a large set of queues and return the first ``most`` in serving order.
 
         ``sure`` means that the claim accepts every task. If ``most`` queues have work, anything due after ``now`` may

@@ -21,7 +21,7 @@ class Unlocked(Protocol):
         """Prevent deletion of these queues until the transaction ends."""
         ...
 
-    def look_at_queues(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
+    def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         """Return the queues' rows without locking them, and which of these task ids exist."""
         ...
 
@@ -30,7 +30,7 @@ class Unlocked(Protocol):
         ...
 
     def now(self) -> int:
-        """Return the store's time as of ``look_at_queues``."""
+        """Return the store's time as of ``read_queues_unlocked``."""
         ...
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:

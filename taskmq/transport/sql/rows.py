@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from taskmq.policy.order import Key
-from taskmq.policy.queue_ranking import Line
+from taskmq.policy.queue_ranking import QueueRank
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
@@ -60,7 +60,7 @@ class QueueRow(msgspec.Struct):
     dirty: bool = False
 
 
-class Entrance(NamedTuple):
+class InsertTarget(NamedTuple):
     """The queue fields needed to insert a single plain task."""
 
     queue_id: int
@@ -335,7 +335,7 @@ class Found(NamedTuple):
       if only a claim can determine what may start, and NEVER if nothing is pending.
     """
 
-    first: list[Line]
+    first: list[QueueRank]
     leaders: dict[int, float]
     others: list[tuple[str, int, int]]
 

@@ -32,16 +32,16 @@ from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.server_store import (
     Begin,
     Begun,
-    Call,
     End,
     Ended,
     Exchanged,
     Forfeit,
     HandBack,
-    Held,
+    HeldDelivery,
     Keep,
     Kept,
     Keyed,
+    NamespaceSteps,
     Refusal,
     Revival,
     Search,
@@ -88,7 +88,7 @@ class SqlServing(SqlInspect):
                 found.update(self._engine.read(lambda queries, kind=kind: queries.due_places(kind, self._clock.now())))  # type: ignore[misc]
         return found
 
-    def heed(self, quotas: Collection[str]) -> None:
+    def enforce_quotas(self, quotas: Collection[str]) -> None:
         self._heeded = frozenset(quotas)
 
     def allowances(self) -> tuple[Allowance, Allowance]:
@@ -97,10 +97,10 @@ class SqlServing(SqlInspect):
     def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
         return self.steps_of_all([(session, steps)])[0]
 
-    def steps_of_all(self, calls: Sequence[Call]) -> list[list[StepResult]]:
+    def steps_of_all(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
         return self.exchange(calls, ())[0]
 
-    def exchange(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Exchanged:
+    def exchange(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Exchanged:
         if not claims and not any(steps for _, steps in calls):
             return [[] for _ in calls], []
         queues: set[str] = set()
@@ -123,10 +123,10 @@ class SqlServing(SqlInspect):
                 return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), vital=True)
         raise TransportUnavailable("could not renew leases because the tasks kept changing owner; try again")
 
-    def held(self, session: str) -> list[Held]:
+    def held(self, session: str) -> list[HeldDelivery]:
         rows = self._engine.read(lambda queries: queries.held_by(session))
         return [
-            Held(
+            HeldDelivery(
                 task_id=row["id"],
                 epoch=row["epoch"],
                 queue=row["queue"],
@@ -200,7 +200,7 @@ class _Steps:
         """Keyed by owner, id and epoch."""
         self._renewals: list[Renewal] = []
 
-    def start(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Answers:
+    def start(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
         """Like ``run``, but skip the queue locks if all steps are simple starts.
 
         Raises _Moved if a start turns out not to be simple, because task rows must not be locked before their queues.
@@ -209,7 +209,7 @@ class _Steps:
         only_starts = all(isinstance(step, Begin) for _, steps in calls for step in steps)
         if claims or not only_starts or not rows_lock:
             return self.run(calls, claims)
-        self._session.ask_now()
+        self._session.prefetch_time()
         found = self._session.unfinished(sorted({step.task_id for _, steps in calls for step in steps}))
         rows = self._session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)
         held = self._held(rows, {owner for owner, _ in calls})
@@ -221,7 +221,7 @@ class _Steps:
         self._session.renew(self._renewals, self._now)
         return results, []
 
-    def run(self, calls: Sequence[Call], claims: Sequence[Reserve]) -> Answers:
+    def run(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
         """Apply every session's steps and then the claims, and return the results."""
         ids = sorted({step.task_id for _, steps in calls for step in steps})
         found = self._session.unfinished(ids) if ids else {}
@@ -251,7 +251,7 @@ class _Steps:
         return divided(reserve(self._session, whole, queue_states, self._now, shares, quota), shares)
 
     def _do(
-        self, calls: Sequence[Call], seqs: Sequence[int], queue_states: dict[str, QueueState]
+        self, calls: Sequence[NamespaceSteps], seqs: Sequence[int], queue_states: dict[str, QueueState]
     ) -> list[list[StepResult]]:
         if not seqs:
             return [[LOST for _ in steps] for _, steps in calls]
@@ -267,7 +267,7 @@ class _Steps:
         if endings.opened.queues:
             promote_opened(self._session, queue_states.values(), self._now, endings.opened)
         for queue_state in queue_states.values():
-            queue_state.look_for_missed()
+            queue_state.release_missed_slots()
         return results
 
     def _held(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
@@ -299,7 +299,7 @@ class _Steps:
         if self._too_late(task):
             self._hand_back(endings, task)
             return LOST
-        if any(member.key < task.key for member in endings.mates(task)):
+        if any(member.key < task.key for member in endings.run_members(task)):
             return Refusal("not_next")
         task.started, task.started_at = 1, self._now
         task.due_at = _lease_end(task, self._now, step.lease, step.timeout)
@@ -312,7 +312,7 @@ class _Steps:
         outcome = step.outcome
         if isinstance(outcome, Retry) and task.attempts + 1 >= task.max_attempts:
             outcome = Dead(MAX_ATTEMPTS, outcome.error, outcome.traceback)
-        behind = [member for member in endings.mates(task) if member.key > task.key]
+        behind = [member for member in endings.run_members(task) if member.key > task.key]
         endings.receipt = step.digest
         settled = endings.settle(task, outcome, None)
         endings.receipt = None
@@ -353,7 +353,7 @@ def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
 
 
 def _keep(session: Session, owner: str, items: Sequence[Keep], reserve: int, longest: int) -> list[Kept]:
-    session.ask_now()
+    session.prefetch_time()
     found = session.unfinished(sorted({item.task_id for item in items}))
     rows = {row.id: row for row in session.tasks_by_seq(sorted(seq for seq, _ in found.values()), lock=True)}
     now = session.now()
@@ -416,12 +416,12 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
             states[row.id] = ENDED.get(row.state, TaskState.CANCELLED)
         endings.flush()
         for queue_state in queue_states.values():
-            queue_state.look_for_missed()
+            queue_state.release_missed_slots()
     return states
 
 
 def _revive(session: Session, revival: Revival) -> bool:
-    session.ask_now()
+    session.prefetch_time()
     dead = session.dead_letter(revival.task_id)
     now = session.now()
     # the step may still have unfinished dependencies

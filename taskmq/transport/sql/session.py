@@ -28,8 +28,8 @@ from taskmq.transport.sql.rows import (
     DeadLetter,
     DueTask,
     Ending,
-    Entrance,
     Entry,
+    InsertTarget,
     KeyRow,
     NewTask,
     ParkedRow,
@@ -76,7 +76,7 @@ class Session(Protocol):
         """
         ...
 
-    def ask_now(self) -> None:
+    def prefetch_time(self) -> None:
         """Fetch the time with the next round trip, so that ``now`` needs none of its own."""
         ...
 
@@ -87,12 +87,12 @@ class Session(Protocol):
     ) -> list[QueueRow]:
         """Lock these queues in id order. Create missing queues if ``new`` is true, and omit them otherwise.
 
-        ``look`` is the number of ready tasks about to be read, and ``seqs`` are the tasks about to be locked. An engine
-        may prefetch both in the same round trip.
+        ``read_committed`` is the number of ready tasks about to be read, and ``seqs`` are the tasks about to be locked.
+        An engine may prefetch both in the same round trip.
         """
         ...
 
-    def entrance(self, message: Message) -> Entrance | None:
+    def insert_target(self, message: Message) -> InsertTarget | None:
         """Return the fields needed to insert one plain task, if its queue is locked and passes ``_is_plain``.
 
         Return None otherwise, and also if the task id exists, the handler is not registered, or the engine has
@@ -206,7 +206,7 @@ class Session(Protocol):
         """
         ...
 
-    def run_mates(self, lanes: Sequence[int]) -> list[TaskRow]:
+    def running_in_runs(self, lanes: Sequence[int]) -> list[TaskRow]:
         """Return the running tasks of these ready lists that were claimed in runs of two or more, in key order."""
         ...
 
@@ -218,7 +218,7 @@ class Session(Protocol):
         """
         ...
 
-    def first_in_hands(self, queue_id: int, batches: Sequence[int]) -> list[int]:
+    def first_running(self, queue_id: int, batches: Sequence[int]) -> list[int]:
         """Return the seq of the first running task of each of these batches, and of each run in them."""
         ...
 
@@ -358,11 +358,11 @@ class Session(Protocol):
         """Update the mutable fields of stages."""
         ...
 
-    def look_sooner(self, workflow: str, when: int) -> None:
+    def advance_review(self, workflow: str, when: int) -> None:
         """Move the next check of a workflow forward to this time, unless it is earlier already."""
         ...
 
-    def look_at_workflow(self, workflow: str, when: int) -> None:
+    def schedule_review(self, workflow: str, when: int) -> None:
         """Set the time of a workflow's next check."""
         ...
 
@@ -540,7 +540,7 @@ class Session(Protocol):
 class OwnTransactions(Protocol):
     """Runs the store's own transactions alongside the caller's."""
 
-    def look(self, work: Callable[[Session], T]) -> T:
+    def read_committed(self, work: Callable[[Session], T]) -> T:
         """Run read-only ``work`` on the latest committed data."""
         ...
 

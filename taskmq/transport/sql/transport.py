@@ -13,7 +13,7 @@ from taskmq._utils.ids import is_step
 from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQError
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.queue_ranking import Line
+from taskmq.policy.queue_ranking import QueueRank
 from taskmq.policy.quota import SUBMITS
 from taskmq.policy.workflow import Stage, next_review
 from taskmq.queue import QueueConfig
@@ -160,7 +160,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return results or settled, some.reserved(reserved)
 
     def _settle_and_claim(
-        self, items: Sequence[Settlement], claim: Reserve | None, unopened: Line | None = None
+        self, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None = None
     ) -> tuple[list[bool], Reserved]:
         """Use the fast path where possible, and the general path for the rest."""
         if claim is not None and not claim.queues:
@@ -177,14 +177,14 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         return [ended or next(late) for ended in done], got or reserved
 
     def _general_path(
-        self, items: Sequence[Settlement], claim: Reserve | None, unopened: Line | None
+        self, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None
     ) -> tuple[list[bool], Reserved]:
         results, reserved, opened = self._engine.write(lambda session: self._exchange(session, items, claim, unopened))
         self._release_remaining_steps(opened)
         return results, reserved()
 
     def _exchange(
-        self, session: Session, items: Sequence[Settlement], claim: Reserve | None, unopened: Line | None
+        self, session: Session, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None
     ) -> tuple[list[bool], Promise[Reserved], Opened]:
         """Settle and then claim, loading and writing each queue's state once. Missing queues are not created."""
         names = [item.delivery.queue for item in items]
@@ -247,7 +247,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
         self._release_remaining_steps(self._opening(partial(workflows.open_left, workflow=workflow, wake_root=True)))
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
-        self._engine.write(lambda session: session.look_sooner(workflow, session.now() + delay))
+        self._engine.write(lambda session: session.advance_review(workflow, session.now() + delay))
 
     def _opening(self, operation: Callable[..., None]) -> Opened:
         """Run an operation that opens steps in a separate transaction, and return what it has opened."""
@@ -267,7 +267,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlInspect):
 
         def put_off(session: Session) -> None:
             for workflow in stale:
-                session.look_at_workflow(workflow, next_review(workflow, session.now()))
+                session.schedule_review(workflow, next_review(workflow, session.now()))
 
         if stale:
             self._engine.write(put_off)

@@ -63,7 +63,7 @@ class AsyncioPool(Pool):
         """Start the loop's thread and begin taking jobs."""
         self._functions = _SyncThreads(services, self._run_function)
         self._loop = self._thread()
-        self._mail.ring()
+        self._mail.signal()
 
     def stop(self) -> None:
         """Stop the threads of synchronous handlers. The worker stops the loop itself."""
@@ -131,7 +131,7 @@ class AsyncioPool(Pool):
                 return place, job
             self._free.append(place)
         while self._free and not self._queue.closed:
-            job = self._queue.look()
+            job = self._queue.take_nowait()
             if job is not None:
                 return self._free.pop(), job
             if self._mail.park(self._queue):

@@ -42,7 +42,7 @@ class SoloPool(Pool):
 
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the deputy."""
-        services.start("deputy", lambda: self._run_deputy(fetch, ended))
+        services.start("deputy", lambda: self._run_standby(fetch, ended))
 
     def serve(self, fetch: FetchLoop) -> None:
         """Alternate between stepping the fetch loop and running the jobs that it claims."""
@@ -52,7 +52,7 @@ class SoloPool(Pool):
                     fetch.step(self._queue.waiting)
             self._work()
         self._over = True
-        self._event.ring()
+        self._event.signal()
 
     def _work(self) -> None:
         """Run jobs until none is left or the first outcome has waited long enough."""
@@ -60,7 +60,7 @@ class SoloPool(Pool):
             return
         self._busy = True
         if self._asleep:
-            self._event.ring()
+            self._event.signal()
         self._run_some()
         self._busy = False
 
@@ -78,7 +78,7 @@ class SoloPool(Pool):
         """Return the next job to run, or None. A last attempt is first sent to be marked, and returns once cleared."""
         if self._queue.closed:
             return None
-        job = self._queue.look()
+        job = self._queue.take_nowait()
         if job is not None and not job.cleared and job.startable(monotonic()):  # run() hands back a late job
             self._queue.marks.append(job)
             return None
@@ -86,7 +86,7 @@ class SoloPool(Pool):
 
     # ── the deputy's thread ──
 
-    def _run_deputy(self, fetch: FetchLoop, ended: Callable[[], None]) -> None:
+    def _run_standby(self, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         quiet = served = 0
         while not self._over:
             if quiet >= QUIET_POLLS:

@@ -33,7 +33,7 @@ class ThreadsPool(Pool):
         queue, executor = self._queue, self._executor
         while (job := queue.take(own)) is not None:
             if not job.cleared:
-                queue.ask_mark(job, own)
+                queue.request_mark(job, own)
             run(job, queue, executor, place)
 
 

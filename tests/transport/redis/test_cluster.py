@@ -708,13 +708,13 @@ def test_dead_letter_lookup_does_not_scan_all_queues(store: RedisClusterTranspor
         publish(store, queue)
     ids = [_dead(store, "q0") for _ in range(5) if settle(store, claim(store, 1, "q0")) is not None]
     looked: list[int] = []
-    look_for = store._look_for
+    look_for = store._locate_tasks
 
     def count(task_ids: Any, where: Any) -> Any:
         looked.append(len(where))
         return look_for(task_ids, where)
 
-    store._look_for = count  # type: ignore[method-assign]
+    store._locate_tasks = count  # type: ignore[method-assign]
     assert all(store.get(ids))
     assert looked == [5]
 
@@ -745,7 +745,7 @@ class Killed(BaseException):
 def die_with_an_end(store: Any, most: int) -> list[str]:
     """Let the store die after so many exchanges that follow the end of a step; gives those that it begins."""
     begun: list[str] = []
-    bring = store._bring_found
+    bring = store._deliver_read_notes
 
     def until_death(name: str, call: Any) -> Any:
         def instead(*args: Any, **options: Any) -> Any:
@@ -761,7 +761,7 @@ def die_with_an_end(store: Any, most: int) -> list[str]:
             setattr(store, name, until_death(name, getattr(store, name)))
         bring(looks, replies)
 
-    store._bring_found = bring_found
+    store._deliver_read_notes = bring_found
     return begun
 
 

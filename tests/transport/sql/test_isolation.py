@@ -109,16 +109,16 @@ def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
 def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is a duplicate as well, or the transaction is to be run again; there is never a second task."""
     engine: Any = place.store._engine  # type: ignore[attr-defined]
-    look, taken = type(engine).look, list[Any]()
+    read_committed, taken = type(engine).read_committed, list[Any]()
 
     def late(self: Any, work: Any) -> Any:
-        seen = look(self, work)
+        seen = read_committed(self, work)
         if hasattr(seen, "keys") and not taken:
             taken.append(None)
             taken[0] = place.send.using(key="k").enqueue()
         return seen
 
-    monkeypatch.setattr(type(engine), "look", late)
+    monkeypatch.setattr(type(engine), "read_committed", late)
     again = place.transact(lambda connection: place.send.using(key="k", connection=connection).enqueue())
     assert (again.id, again.duplicate) == (taken[0].id, True)
     assert list(work_off(place.store)) == [again.id]

@@ -94,13 +94,13 @@ class Twins:
 
 @pytest.fixture(params=["postgresql", "mariadb"])
 def twins(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Twins]:
-    look = QueueRanker.look
+    rank = QueueRanker.rank
 
     def counted(*args: Any, **more: Any) -> Any:
         made.full_looks += 1
-        return look(*args, **more)
+        return rank(*args, **more)
 
-    monkeypatch.setattr(QueueRanker, "look", counted)
+    monkeypatch.setattr(QueueRanker, "rank", counted)
     monkeypatch.setattr(queue_ranking, "REFRESH_INTERVAL", 3600)
     monkeypatch.setattr(shortlist, "MIN_QUEUES", 0)
     monkeypatch.setattr(shortlist, "RANKINGS_WITHOUT_SCAN", 0)

@@ -232,7 +232,7 @@ def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> 
     child.send(protocol.frame(protocol.Heard("default", "api")))
     assert isinstance(end_of(2).outcome, Ack)
     child.send(protocol.frame(protocol.Leave()))
-    child.bury()
+    child.reap()
 
 
 def test_last_attempts_are_marked_before_they_start(crew: MakeCrew) -> None:
@@ -377,14 +377,14 @@ def test_a_child_that_does_not_freeze_is_not_killed_but_tried_again(
 ) -> None:
     """A timeout kills nothing that may still run on: a child that cannot be frozen is thawed, and frozen later."""
     acts: list[str] = []
-    freeze, thaw, kill = Process.freeze, Process.thaw, Process.kill
+    freeze, resume, kill = Process.freeze, Process.resume, Process.kill
 
     def hardly_freeze(process: Process) -> bool:
         acts.append("freeze")
         return freeze(process) and acts.count("freeze") > 2
 
     monkeypatch.setattr(Process, "freeze", hardly_freeze)
-    monkeypatch.setattr(Process, "thaw", lambda process: (acts.append("thaw"), thaw(process)))
+    monkeypatch.setattr(Process, "resume", lambda process: (acts.append("resume"), resume(process)))
     monkeypatch.setattr(Process, "kill", lambda process: (acts.append("kill"), kill(process)))
     one = crew()
     hung, then = one.tasks.hang.enqueue(), one.tasks.where.enqueue()
@@ -393,7 +393,7 @@ def test_a_child_that_does_not_freeze_is_not_killed_but_tried_again(
         *before, last, end, _group_kill_after_exit = acts
     assert (last, end) == ("freeze", "kill")
     assert len(before) >= 4
-    assert before == ["freeze", "thaw"] * (len(before) // 2)
+    assert before == ["freeze", "resume"] * (len(before) // 2)
     assert (one.app.get(hung.id).error or "").startswith("TimeoutError")
     assert one.app.get(then.id).attempt == 1
 

@@ -188,7 +188,7 @@ async def cancel(call: Call) -> Reply:
         raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": state.value})
     if state is TaskState.RUNNING:
         call.workers.cancel(info.worker, info.id, info.epoch, "user")
-    node.changes.tell([info.id])
+    node.changes.notify([info.id])
     node.claims.wake(call.identity.environment_id, info.queue)
     return await _reply(call, await find(call, CANCEL))
 

@@ -50,7 +50,7 @@ from taskmq.transport.redis.client.connection import Server, Way
 from taskmq.transport.redis.client.diagnostics import checkup_cluster
 from taskmq.transport.redis.client.pipeline import Command, Piece, is_woken, receive, send
 from taskmq.transport.redis.client.replicas import UnconfirmedError, doubt, trace, trace_of, wait_command
-from taskmq.transport.redis.client.scripts import Call
+from taskmq.transport.redis.client.scripts import ScriptCall
 from taskmq.transport.redis.client.settings import Address, Settings
 
 SLOTS = 16384
@@ -73,7 +73,7 @@ class Bundle(NamedTuple):
     packed: bytes | None
 
 
-Request = Call | Bundle
+Request = ScriptCall | Bundle
 
 _OF_MANY_KEYS = frozenset(("MGET", "UNLINK"))
 _OF_NO_KEY = frozenset(("PING", "TIME", "INFO"))
@@ -109,7 +109,7 @@ class Step:
         self,
         slot: int | None,
         command: Command = (),
-        call: Call | None = None,
+        call: ScriptCall | None = None,
         bundle: Bundle | None = None,
         trace: Command | None = None,
     ) -> None:
@@ -175,7 +175,7 @@ class Cluster:
 
     # ── the Runner interface ──
 
-    def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         """Run scripts, each in the slot of its keys, and return their replies. Order is kept within a slot."""
         return list(all_or_error(self.each(calls, again=again)))
 
@@ -186,7 +186,7 @@ class Cluster:
         """
         steps = [
             Step(slot_of(request.keys), call=request, trace=trace_of(self.settings, request))
-            if isinstance(request, Call)
+            if isinstance(request, ScriptCall)
             else Step(request.slot, bundle=request)
             for request in requests
         ]
@@ -332,7 +332,7 @@ class Cluster:
 
     def _send(self, server: Server, group: Sequence[Step]) -> tuple[Any, int]:
         if any(step.call and step.call.script.writes for step in group):
-            server.ask_permission()
+            server.check_permissions()
         pieces: list[Piece] = []
         count = sum([step.send_into(pieces, server) for step in group])
         if self.settings.min_replicas:

@@ -36,13 +36,13 @@ from redis.retry import Retry
 
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 from taskmq.transport.redis.client.direct import direct
 from taskmq.transport.redis.client.errors import error_for
 from taskmq.transport.redis.client.permission import rehearsal
 from taskmq.transport.redis.client.pipeline import Command, Piece, exchange, is_woken
 from taskmq.transport.redis.client.replicas import doubt, trace, wait_command
-from taskmq.transport.redis.client.scripts import LIBRARY, Call, library
+from taskmq.transport.redis.client.scripts import LIBRARY, ScriptCall, library
 from taskmq.transport.redis.client.sentinels import Sentinels
 from taskmq.transport.redis.client.settings import Settings
 
@@ -95,7 +95,7 @@ class Server:
                 raise self.error(reply)
         return replies
 
-    def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         """Run scripts in one round trip and return their replies, loading any that the server does not know."""
         if (
             not self._functions
@@ -108,7 +108,7 @@ class Server:
             writes = writes or call.script.writes
             commands.append(self.script_command(call))
         if writes:
-            self.ask_permission()
+            self.check_permissions()
         replies = self._exchange(commands, again, writes)
         for at, reply in enumerate(replies):
             if isinstance(reply, Exception):
@@ -124,7 +124,7 @@ class Server:
         """
         return self._exchange([command], False, True)[0] if self._functions and self._permitted else None
 
-    def _retry_unknown_script(self, call: Call, reply: Any, again: bool, writes: bool) -> Any:
+    def _retry_unknown_script(self, call: ScriptCall, reply: Any, again: bool, writes: bool) -> Any:
         """Resend a script that the server did not know, and return its reply. Raise any other error."""
         for _ in range(MAX_SCRIPT_LOADS):
             way = self.next_way(reply)
@@ -135,7 +135,7 @@ class Server:
             raise self.error(reply)
         return reply
 
-    def script_command(self, call: Call, way: Way = "library") -> Command:
+    def script_command(self, call: ScriptCall, way: Way = "library") -> Command:
         """Return the command that runs a script."""
         script, args, keys, _ = call
         if way == "whole":
@@ -178,7 +178,7 @@ class Server:
         if len(others) > MAX_OTHER_LIBRARIES:
             self._exchange([("FUNCTION", "DELETE", name) for name in others], True)
 
-    def ask_permission(self) -> None:
+    def check_permissions(self) -> None:
         """Check once that the scripts may run all their write commands. Raise ConfigError if not."""
         if self._permitted:
             return
@@ -339,7 +339,7 @@ class Server:
             mapped = self.error(error, shown)
             if isinstance(mapped, TransportError) and not (self._checked or self.sentinels):
                 settings.reject_wrong_server()
-                if isinstance(mapped, ServerAway):
+                if isinstance(mapped, ServerUnreachable):
                     mapped = TransportUnavailable(str(mapped))  # it may not be a Redis server, so do not wait for it
             raise mapped from error
         connection._sock.settimeout(timeout)
@@ -396,9 +396,9 @@ class Server:
     def _check(self, info: dict[str, str], shown: str) -> None:
         if not info:
             return
-        self._refuse_sentinel(info)
+        self._reject_sentinel(info)
         if self.sentinels and info.get("role") == "slave":
-            raise ServerAway(f"{shown} is a replica; a failover is in progress, or the sentinel is out of date")
+            raise ServerUnreachable(f"{shown} is a replica; a failover is in progress, or the sentinel is out of date")
         version = info.get("redis_version", "")
         numbers = tuple(int(part) for part in version.split(".")[:2] if part.isdigit())
         if numbers and numbers < MIN_VERSION:
@@ -429,9 +429,9 @@ class Server:
             connection.connect()
             info = self._info_of(connection)
         connection.disconnect()
-        self._refuse_sentinel(info)
+        self._reject_sentinel(info)
 
-    def _refuse_sentinel(self, info: dict[str, str]) -> None:
+    def _reject_sentinel(self, info: dict[str, str]) -> None:
         """Raise ConfigError if this is a sentinel. It lists its primaries as ``master0:name=mymaster,status=ok,…``."""
         if "sentinel" not in (info.get("redis_mode"), info.get("server_mode")):
             return

@@ -7,7 +7,7 @@ from redis.exceptions import ConnectionError as ConnectionLost
 from redis.exceptions import TimeoutError as TimedOut
 
 from taskmq.errors import ConfigError, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
 _NO_MASTER = (
@@ -50,12 +50,12 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
         "does not let this user touch taskmq's keys; see its ACL",
     ),
     ("no permissions", RecoverableConfigError, "does not let this user do what taskmq needs; see its ACL"),
-    ("READONLY", ServerAway, _REPLICA),
-    ("read only replica", ServerAway, _REPLICA),
-    ("NOREPLICAS", ServerAway, "has too few replicas (min-replicas-to-write) and therefore rejects writes"),
+    ("READONLY", ServerUnreachable, _REPLICA),
+    ("read only replica", ServerUnreachable, _REPLICA),
+    ("NOREPLICAS", ServerUnreachable, "has too few replicas (min-replicas-to-write) and therefore rejects writes"),
     ("MISCONF", TransportError, "cannot save to its disk and therefore rejects writes"),
-    ("LOADING", ServerAway, "is loading its data; try again soon"),
-    ("loading the dataset", ServerAway, "is loading its data; try again soon"),
+    ("LOADING", ServerUnreachable, "is loading its data; try again soon"),
+    ("loading the dataset", ServerUnreachable, "is loading its data; try again soon"),
     ("BUSY", TransportUnavailable, "is busy with another client's long script; try again soon"),
     ("MOVED", ConfigError, "is a node of a cluster: add ?cluster=1 to the URL"),
     ("in a cluster node", ConfigError, "is a node of a cluster: add ?cluster=1 to the URL"),
@@ -68,7 +68,7 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
     ("TRYAGAIN", TransportUnavailable, "is moving this queue's slot to another node; try again soon"),
     ("CLUSTERDOWN", TransportUnavailable, _NO_MASTER),
     ("a slot not served", TransportUnavailable, _NO_MASTER),  # Redis 8, in a script
-    ("MASTERDOWN", ServerAway, "has lost its primary"),
+    ("MASTERDOWN", ServerUnreachable, "has lost its primary"),
     ("max number of clients", TransportUnavailable, "has reached its client limit (maxclients)"),
     ("DB index is out of range", ConfigError, "has no database of that number"),
     ("unknown command", TransportError, "does not know a command that taskmq needs"),
@@ -102,7 +102,7 @@ def error_for(shown: str, error: Exception) -> Exception:
         if isinstance(error, AuthenticationError):
             mapped = RecoverableConfigError(f"{shown} refuses the user name or password of the URL ({detail})")
         elif isinstance(error, (ConnectionLost, TimedOut, OSError)):
-            mapped = ServerAway(f"{shown} cannot be reached: {detail}")
+            mapped = ServerUnreachable(f"{shown} cannot be reached: {detail}")
         else:
             mapped = TransportError(f"{shown}: {detail}")
     mapped.__cause__ = error

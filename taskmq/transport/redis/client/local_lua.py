@@ -36,7 +36,7 @@ from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.pipeline import Command, exchange
 from taskmq.transport.redis.client.replicas import doubt, trace_of, wait_command
 from taskmq.transport.redis.client.runner import OneServer
-from taskmq.transport.redis.client.scripts import Call, library
+from taskmq.transport.redis.client.scripts import ScriptCall, library
 from taskmq.transport.redis.client.settings import Settings
 
 TRIES = 200
@@ -83,10 +83,10 @@ class Engine:
     def _make_lock(self) -> None:
         self._mutex = threading.Lock()
 
-    def run(self, server: Server, call: Call, again: bool) -> Any:
+    def run(self, server: Server, call: ScriptCall, again: bool) -> Any:
         """Run a script and return its reply. ``again`` allows rerunning it if the reply to EXEC is lost."""
         if server not in self._permitted:
-            self._ask_permission(server)
+            self._check_permissions(server)
         with self._mutex:
             interpreter = self._idle.pop() if self._idle else None
         interpreter = interpreter or Interpreter(self._new_runtime())
@@ -96,7 +96,7 @@ class Engine:
             with self._mutex:
                 self._idle.append(interpreter)
 
-    def _ask_permission(self, server: Server) -> None:
+    def _check_permissions(self, server: Server) -> None:
         """Check that transactions work. If only MULTI were rejected, the following commands would run one by one."""
         with server.connection() as connection:
             for reply in exchange(server.settings.shown, connection, [("MULTI",), ("EXEC",)]):
@@ -104,7 +104,7 @@ class Engine:
                     raise server.error(reply)
         self._permitted.add(server)
 
-    def _run(self, server: Server, interpreter: Interpreter, call: Call, again: bool) -> Any:
+    def _run(self, server: Server, interpreter: Interpreter, call: ScriptCall, again: bool) -> Any:
         name, args = call.script.name, call.args
         start = call.keys[0][: -len("state")] if call.keys else args[0]
         topic = (name, start, _topic(name, args))
@@ -163,7 +163,7 @@ class InProcess(OneServer):
         super().__init__(server)
         self._engine = Engine()
 
-    def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         """Run scripts one after another and return their replies."""
         return [self._engine.run(self.server, call, again) for call in calls]
 
@@ -206,7 +206,7 @@ class Interpreter:
         runtime.globals()[b"redis"] = runtime.table_from({b"call": self._call})
         self._enter = runtime.execute(library().text.encode() + b"return enter_script\n")
 
-    def run(self, call: Call, transaction: Transaction) -> Any:
+    def run(self, call: ScriptCall, transaction: Transaction) -> Any:
         """Run a script and return its reply. Its writes are buffered in ``transaction``."""
         self._current = transaction
         try:

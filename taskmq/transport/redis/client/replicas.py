@@ -16,7 +16,7 @@ from redis.exceptions import OutOfMemoryError
 
 from taskmq.errors import OutcomeUnknown
 from taskmq.transport.redis.client.pipeline import Command
-from taskmq.transport.redis.client.scripts import Call
+from taskmq.transport.redis.client.scripts import ScriptCall
 from taskmq.transport.redis.client.settings import Settings
 
 CONFIRM_TIMEOUT = 1.0
@@ -27,7 +27,7 @@ class UnconfirmedError(OutcomeUnknown):
     """The primary stored the write, but the replica that would replace it may not have it."""
 
 
-def trace_of(settings: Settings, call: Call) -> Command | None:
+def trace_of(settings: Settings, call: ScriptCall) -> Command | None:
     """Return the trace to write after a script, or None if no confirmation is needed."""
     if not settings.min_replicas or not call.script.writes:
         return None

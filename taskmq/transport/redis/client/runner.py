@@ -9,7 +9,7 @@ from taskmq.transport.base import Finding
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.diagnostics import checkup, checkup_watched
 from taskmq.transport.redis.client.pipeline import Command
-from taskmq.transport.redis.client.scripts import Call
+from taskmq.transport.redis.client.scripts import ScriptCall
 from taskmq.transport.redis.client.settings import Settings
 
 
@@ -21,7 +21,7 @@ class Runner(Protocol):
         """The settings from the URL."""
         ...
 
-    def scripts(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def scripts(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         """Run scripts in as few round trips as possible and return their replies.
 
         ``again`` allows rerunning them if a reply is lost.

@@ -47,7 +47,7 @@ class Script(NamedTuple):
     writes: bool
 
 
-class Call(NamedTuple):
+class ScriptCall(NamedTuple):
     """A call of a script.
 
     In a cluster, ``keys`` select the slot (include/base.lua), and ``home`` is the owner of that slot.

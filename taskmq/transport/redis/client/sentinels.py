@@ -17,7 +17,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, RedisError
 from redis.retry import Retry
 
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 from taskmq.transport.redis.client.errors import error_for
 from taskmq.transport.redis.client.pipeline import exchange
 from taskmq.transport.redis.client.settings import Address, Settings
@@ -34,8 +34,8 @@ class Sentinels:
     def primary(self) -> Address:
         """Return the primary's address.
 
-        Raises ServerAway if no sentinel responds, TransportUnavailable if none has ever responded, and ConfigError if
-        they reject this client or do not know the name.
+        Raises ServerUnreachable if no sentinel responds, TransportUnavailable if none has ever responded, and
+        ConfigError if they reject this client or do not know the name.
         """
         failures: list[Exception] = []
         others: list[str] | None = None
@@ -60,7 +60,7 @@ class Sentinels:
                 raise failure
         if not self._has_responded:
             self._settings.reject_wrong_server()
-        kind = ServerAway if self._has_responded else TransportUnavailable
+        kind = ServerUnreachable if self._has_responded else TransportUnavailable
         raise kind(f"{shown}: no sentinel answers: {'; '.join(map(str, failures))}")
 
     def doubt(self) -> None:

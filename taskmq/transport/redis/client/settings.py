@@ -140,9 +140,9 @@ class Settings:
             raise ConfigError(f"{self.shown}: a cluster is reached by host and port, not by a socket's path")
         if kwargs.get("db", 0) != 0:
             raise ConfigError(f"{self.shown}: a cluster has only database 0, not {kwargs['db']}")
-        self.refuse_braces("prefix", self.prefix)
+        self.reject_braces("prefix", self.prefix)
 
-    def refuse_braces(self, what: str, name: str) -> None:
+    def reject_braces(self, what: str, name: str) -> None:
         """Raise ConfigError if a name that is part of a cluster's key prefix contains a brace."""
         if self.cluster and ("{" in name or "}" in name):
             raise ConfigError(

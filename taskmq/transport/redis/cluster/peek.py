@@ -66,10 +66,10 @@ class Peeks:
         if look is None:
             if len(self._known) >= MAX_CACHED_PEEKS:
                 self._known.clear()
-            look = self._known[queue, n, lines, late] = self._look_at_lines(queue, n, lines, with_clock=late)
+            look = self._known[queue, n, lines, late] = self._peek_ready_lists(queue, n, lines, with_clock=late)
         return look
 
-    def _look_at_lines(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Peek:
+    def _peek_ready_lists(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Peek:
         keys = self._at(queue)
         in_line = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
         commands: list[Command] = [

@@ -72,7 +72,7 @@ from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.cluster import Cluster, all_or_error
 from taskmq.transport.redis.client.cluster import Request as Asked
-from taskmq.transport.redis.client.scripts import Call, script
+from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.cluster.peek import Peek, Peeks
 from taskmq.transport.redis.cluster.selection import Peeked, choose_from, plans
 from taskmq.transport.redis.cluster.workflows import ClusterWorkflows
@@ -174,7 +174,7 @@ class RedisClusterTransport(ClusterWorkflows):
         remembered = {
             i: queue for i, task_id in enumerate(task_ids) if (queue := recent.get(task_id) or before.get(task_id))
         }
-        found = self._look_for(task_ids, list(remembered.items()))
+        found = self._locate_tasks(task_ids, list(remembered.items()))
         left: set[tuple[int, str]] = set()  # copies that are moving or have moved; used only as a last resort
         for _ in range(2):
             dead = [(i, queue) for i, (queue, state) in found.items() if state == DEAD]
@@ -185,10 +185,10 @@ class RedisClusterTransport(ClusterWorkflows):
                 break
             queues = self.queue_names()
             asked = [(i, queue) for i in unsure for queue in queues if (i, queue) not in left]
-            found.update(self._look_for(task_ids, asked))
+            found.update(self._locate_tasks(task_ids, asked))
         return [found[i][0] if i in found else None for i in range(len(task_ids))]
 
-    def _look_for(self, task_ids: Sequence[str], where: Sequence[tuple[int, str]]) -> dict[int, tuple[str, bytes]]:
+    def _locate_tasks(self, task_ids: Sequence[str], where: Sequence[tuple[int, str]]) -> dict[int, tuple[str, bytes]]:
         """Return queue and state of each task found. A moving task is in two queues, and is dead in the source."""
         states = self._commands([("GETRANGE", self._at(queue).task(task_ids[i]), 0, 0) for i, queue in where])
         found: dict[int, tuple[str, bytes]] = {}
@@ -213,7 +213,7 @@ class RedisClusterTransport(ClusterWorkflows):
 
     # ── scripts ──
 
-    def _replies(self, calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def _replies(self, calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         return list(all_or_error(self._each(calls, again=again)))
 
     def _each(self, requests: Sequence[Asked], *, again: bool = False, hasty: int = 0) -> list[Any]:
@@ -221,14 +221,14 @@ class RedisClusterTransport(ClusterWorkflows):
         makes = {
             request.home
             for request in requests
-            if isinstance(request, Call) and request.script.writes and request.script is not RESERVE
+            if isinstance(request, ScriptCall) and request.script.writes and request.script is not RESERVE
         }
         self._add_to_index(makes - self._indexed)
         answers = self._cluster.each(requests, again=again, hasty=hasty)
         begun: set[str] = set()
         woken: dict[str, int] = {}
         for i, (request, answer) in enumerate(zip(requests, answers, strict=True)):
-            if isinstance(request, Call) and not isinstance(answer, Exception):
+            if isinstance(request, ScriptCall) and not isinstance(answer, Exception):
                 answers[i], count, new = answer
                 if count:
                     woken[request.home] = count
@@ -300,16 +300,16 @@ class RedisClusterTransport(ClusterWorkflows):
     def settle(self, params: Settle) -> list[bool]:
         """Settle deliveries in order."""
         parts = _by_queue([item.delivery for item in params.items])
-        calls, looks = self._settle_calls(params, parts), self._looks_for_notes(params.items)
+        calls, looks = self._settle_calls(params, parts), self._note_commands(params.items)
         replies = self._each([*calls, *looks.values()])
         answers = _spread(parts, map(accepted, all_or_error(replies[: len(calls)])))
-        self._bring_found(looks, replies[len(calls) :])
+        self._deliver_read_notes(looks, replies[len(calls) :])
         return answers
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
         """Settle and then claim. The settlements and the peeks are sent together."""
         parts = _by_queue([item.delivery for item in settle.items])
-        calls, notes = self._settle_calls(settle, parts), self._looks_for_notes(settle.items)
+        calls, notes = self._settle_calls(settle, parts), self._note_commands(settle.items)
         queues, wanted = list(dict.fromkeys(reserve.queues)), reserve
         if reserve.limit > self._claim_limit:
             reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
@@ -317,7 +317,7 @@ class RedisClusterTransport(ClusterWorkflows):
         asked = _requests(looks)
         replies = iter(self._each([*calls, *notes.values(), *asked], hasty=len(asked) if len(queues) > 1 else 0))
         answers = _spread(parts, map(accepted, all_or_error([*islice(replies, len(calls))])))
-        self._bring_found(notes, [*islice(replies, len(notes))])
+        self._deliver_read_notes(notes, [*islice(replies, len(notes))])
         try:
             return answers, self._bounded(wanted, self._claimed(self._claim(reserve, looks, [*replies])))
         except (OutcomeUnknown, TransportUnavailable):
@@ -325,7 +325,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 raise
             return answers, Reserved(deliveries=[], more=True)  # the caller must learn what was settled
 
-    def _settle_calls(self, settle: Settle, parts: Mapping[str, Sequence[int]]) -> list[Call]:
+    def _settle_calls(self, settle: Settle, parts: Mapping[str, Sequence[int]]) -> list[ScriptCall]:
         return [
             self._call(SETTLE, *records.settlements([settle.items[i] for i in part]), home=self._home(queue))
             for queue, part in parts.items()
@@ -339,7 +339,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 return look
         return Peek(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
 
-    def _claim_call(self, params: Reserve, queue: str, n: int, plan: str, batch: str = "") -> Call:
+    def _claim_call(self, params: Reserve, queue: str, n: int, plan: str, batch: str = "") -> ScriptCall:
         args = [*self._claim_args(params, n, plan=plan, batch=batch), queue]
         return self._call(RESERVE, *args, home=self._home(queue))
 
@@ -453,7 +453,7 @@ class RedisClusterTransport(ClusterWorkflows):
         self._run(SCHEDULE, *schedule_args(name, leaving.revision, None), home=home)
         return moved
 
-    def _where_they_are(self, found: list[Found]) -> list[ScheduleRow]:
+    def _locate_schedules(self, found: list[Found]) -> list[ScheduleRow]:
         """Return the schedules found. A moving schedule is reported at its source until it has arrived."""
         rows: list[ScheduleRow] = []
         for home, row in found:
@@ -467,7 +467,7 @@ class RedisClusterTransport(ClusterWorkflows):
 
     # ── waiting ──
 
-    def _untidy_among(self, start: int, count: int) -> tuple[int, list[str]]:
+    def _needing_maintenance(self, start: int, count: int) -> tuple[int, list[str]]:
         """Return all queues in the range, because no script can check several."""
         names = self.queue_names(start, count)
         return len(names), names
@@ -504,7 +504,7 @@ class RedisClusterTransport(ClusterWorkflows):
                     self._move(task_id, home, home) if answer == 50 else answer == 49
                     for task_id, answer in zip(ids, reply, strict=True)
                 ]
-        self._bring_ends_in(task_ids)
+        self._deliver_notes_in(task_ids)
         return answers
 
     def _move(self, task_id: str, home: str, queue: str) -> bool:

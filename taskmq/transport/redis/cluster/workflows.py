@@ -16,7 +16,7 @@ from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq.errors import IdempotencyConflict, InvalidArgument, OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.workflow import next_review, until_its_turn
+from taskmq.policy.workflow import as_waiting, next_review
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
@@ -24,7 +24,7 @@ from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.keys import FLOWS, flow_home
 from taskmq.transport.redis.transport import RedisTransport
-from taskmq.transport.redis.workflows import stage_words
+from taskmq.transport.redis.workflows import stage_args
 
 COUNT, LET = script("count"), script("let")
 
@@ -55,7 +55,7 @@ class ClusterWorkflows(RedisTransport):
         waiting = [message for message in left if _waits(message)]
         ready = [message for message in left if not _waits(message)]
         gated = len({message.queue for message in ready}) > 1
-        for some in [[*waiting, *map(until_its_turn, ready)]] if gated else [waiting, ready]:
+        for some in [[*waiting, *map(as_waiting, ready)]] if gated else [waiting, ready]:
             receipts = self.publish(Publish(messages=some)) if some else []
             found.update({message.id: receipt for message, receipt in zip(some, receipts, strict=True)})
         if gated:
@@ -83,7 +83,7 @@ class ClusterWorkflows(RedisTransport):
         keys, workflow = self._at(flow_home(params.workflow)), params.workflow
         waits, commands = keys.workflow("waits", workflow), []
         for stage in params.stages:
-            first, last, size, ends, opens, root = stage_words(stage)
+            first, last, size, ends, opens, root = stage_args(stage)
             commands += [("HSETNX", waits, f"s{first}", size), ("HSETNX", waits, first, ends)]
             if first == 0:
                 commands.append(("HSETNX", waits, "root", root))
@@ -120,7 +120,7 @@ class ClusterWorkflows(RedisTransport):
 
     # ── notes of finished steps ──
 
-    def _looks_for_notes(self, items: Iterable[Settlement]) -> dict[bytes, Bundle]:
+    def _note_commands(self, items: Iterable[Settlement]) -> dict[bytes, Bundle]:
         """Return the commands that follow a settle of steps, to delete counted notes and read new ones."""
         queues = {item.delivery.queue for item in items if is_step(item.delivery.id) or type(item.outcome) is Await}
         looks = {}
@@ -132,13 +132,13 @@ class ClusterWorkflows(RedisTransport):
             looks[key] = Bundle(slot_of(keys.declared), [*commands, ("HKEYS", key)], None)
         return looks
 
-    def _bring_found(self, looks: Iterable[bytes], replies: Iterable[Any]) -> None:
+    def _deliver_read_notes(self, looks: Iterable[bytes], replies: Iterable[Any]) -> None:
         """Deliver the notes read after a settle. Maintenance handles those that could not be read."""
         found = {key: reply[-1] for key, reply in zip(looks, replies, strict=True) if not isinstance(reply, Exception)}
         self._take(found)
         self._counted.update({key: notes for key, notes in found.items() if notes})
 
-    def _bring_ends(self, queues: Iterable[str]) -> None:
+    def _deliver_notes(self, queues: Iterable[str]) -> None:
         """Deliver these queues' notes to their workflows, and delete them."""
         keys = [self._at(self._home(queue)).of_queue("ends", queue) for queue in queues]
         found = dict(zip(keys, self._commands([("HKEYS", key) for key in keys]), strict=True))
@@ -166,24 +166,24 @@ class ClusterWorkflows(RedisTransport):
         done = super().maintain(params)
         queues = self.queue_names()
         noted = self._commands([("EXISTS", self._at(self._home(queue)).of_queue("ends", queue)) for queue in queues])
-        self._bring_ends([queue for queue, there in zip(queues, noted, strict=True) if there])
+        self._deliver_notes([queue for queue, there in zip(queues, noted, strict=True) if there])
         return done
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         """Cancel waiting tasks and ask running ones to stop."""
         states = super().cancel(task_ids)
-        self._bring_ends_in(task_ids)
+        self._deliver_notes_in(task_ids)
         return states
 
     def delete_queue(self, queue: str) -> bool:
         """Count the queue's last notes before it is deleted, because maintenance would not find them afterwards."""
-        self._bring_ends([queue])
+        self._deliver_notes([queue])
         return super().delete_queue(queue)
 
-    def _bring_ends_in(self, task_ids: Sequence[str]) -> None:
+    def _deliver_notes_in(self, task_ids: Sequence[str]) -> None:
         steps = [task_id for task_id in task_ids if is_step(task_id)]
         if steps:
-            self._bring_ends({home for home in self._homes_of(steps) if home is not None})
+            self._deliver_notes({home for home in self._homes_of(steps) if home is not None})
 
 
 def _waits(message: Message) -> bool:

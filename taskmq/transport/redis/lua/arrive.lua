@@ -27,7 +27,7 @@ set_text(t, 'moves_to', nil)
 set_text(t, 'queue', q.name)
 if ARGV[6] ~= '' then t.log, t.logged = ARGV[6], true end
 revive(q, q, t, next_seq(), now)
-look_for_missed(q)
+release_missed_slots(q)
 finish_operation(q)
 write('SET', H .. 'moved:' .. t.id, I(life))
 write('ZADD', H .. 'moved', I(max(now, tonumber(ARGV[8])) + 60000000), t.id)

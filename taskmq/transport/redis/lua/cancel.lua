@@ -27,7 +27,7 @@ for i = 1, #ids do
         drop(q, t, f)
         finish(q, t, 'C', outcome)
         if in_flow then update_eligibility(q, f) end
-        look_for_missed(q)
+        release_missed_slots(q)
       end
     end
     out[i] = not outcome and t.state or t.state ~= state and 1 or 0

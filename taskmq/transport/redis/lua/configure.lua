@@ -73,7 +73,7 @@ local function reorder(q, aging)
     if f.exists then reorder_flow(q, f) end
   end
   if q.limited then limits.reorder(q) end
-  look_for_missed(q)
+  release_missed_slots(q)
 end
 
 -- @body

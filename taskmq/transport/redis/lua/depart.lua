@@ -24,7 +24,7 @@ elseif not t.texts.moves_to then
   end
   set_text(t, 'moves_to', ARGV[5])
   change(t)
-  look_for_missed(q)
+  release_missed_slots(q)
   finish_operation(q)
 end
 local log = redis.call('GET', H .. 'log:' .. t.id)

@@ -27,7 +27,7 @@ elseif not f.exists or f.running > 0 or not (f.held_by or f.parked or has_line(q
 else
   if not f.held_by then
     local m, s = zfirst(f.line)
-    if f.parked and (not m or stands_before(f.parked_score, f.parked, s, m)) then m = f.parked end
+    if f.parked and (not m or sorts_before(f.parked_score, f.parked, s, m)) then m = f.parked end
     local t = task(id_in(m))
     drop(q, t, f)
     unblock(q, f)

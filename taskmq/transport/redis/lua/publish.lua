@@ -39,7 +39,7 @@ local function stored(ids, n)
 end
 
 -- Return the error reply if a queue has no room for `more` tasks.
-local function refusal_of_full(q, more)
+local function queue_full_reply(q, more)
   local queued, counts = -running(q), redis.call('HGETALL', K('counts', q.name))
   for i = 1, #counts, 2 do
     if byte(counts[i]) == 104 then queued = queued + counts[i + 1] end -- h<spec>
@@ -161,7 +161,7 @@ for i = 1, n do
 end
 if conflicts[2] then return conflicts end
 for i = 1, #order do
-  local refusal = order[i].max_queued and refusal_of_full(order[i], more[order[i]])
+  local refusal = order[i].max_queued and queue_full_reply(order[i], more[order[i]])
   if refusal then return refusal end
 end
 

@@ -25,8 +25,8 @@ for i = 1, #ids do
       update_eligibility(own, f)
     end
     revive(own, target, t, next_seq(), now)
-    look_for_missed(own)
-    look_for_missed(target)
+    release_missed_slots(own)
+    release_missed_slots(target)
   end
 end
 for i = 1, #QN do finish_operation(QN[i]) end

@@ -27,7 +27,7 @@ end
 
 -- Process the due timers of these queues. They share one batch of each kind, so that a backlog in one queue leaves room
 -- for the others. Returns whether there is more to do, and whether so many tasks expired that the claim is skipped.
-local function do_what_is_due(names)
+local function process_timers(names)
   local more, skip_claim, due, left = false, false, {}, BATCH
   for i = 1, #names do
     local q = Q[names[i]]
@@ -47,7 +47,7 @@ local function do_what_is_due(names)
     more = more or more_due or more_ended or reaped >= most
     skip_claim = skip_claim or more_late
   end
-  for i = 1, #names do look_for_missed(Q[names[i]]) end
+  for i = 1, #names do release_missed_slots(Q[names[i]]) end
   if skip_claim then return true, true end
   left = max(3, floor(left / 4)) -- unpark a few even under a large backlog of timers
   for i = 1, #names do left = left - return_parked(Q[names[i]], left) end
@@ -109,7 +109,7 @@ for i = 1, #names do -- a claim does not create queues
   if q.number then q.number, q.dirty = nil, nil end
 end
 
-local more, skip_claim = do_what_is_due(names)
+local more, skip_claim = process_timers(names)
 if skip_claim then
   commit()
   return {'1', ''}
@@ -134,7 +134,7 @@ end
 local tasks = deliver(picks, ARGV[5], ARGV[6], lease)
 for i = 1, #candidates do
   write_back(candidates[i])
-  look_for_missed(candidates[i].q)
+  release_missed_slots(candidates[i].q)
 end
 local next_due = #tasks == 0 and when_next(names, later) or ''
 if ARGV[9] ~= '0' then many.retire(names) end

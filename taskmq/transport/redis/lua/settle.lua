@@ -24,7 +24,7 @@ local function put_off(q, t, f, delay, whole)
   set(t, 'expires_at', t.numbers.deadline_at) -- it was started in time
   if not f.ordered then set(t, 'available_at', due) end
   if f.ordered or (whole and not f.plain) then
-    stand(q, t, f)
+    make_ready(q, t, f)
     if delay > 0 then block(q, f, due, t.seq) end
   elseif delay > 0 then
     if not f.plain then f.aside = f.aside + 1 end
@@ -84,7 +84,7 @@ local function settle(t, kind, ago, ARGV, at)
       relabel(q, t, ARGV[at])
       t.text, t.body = ARGV[at + 1], 1
     end
-    stand(q, t, f)
+    make_ready(q, t, f)
   elseif kind == 'w' then
     t.text, t.body = ARGV[at + 1], 1
     put_off(q, t, f, steps.begin(ARGV[at], t) and steps.UNKNOWN - now or 0, false)

@@ -92,7 +92,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
         return MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._held())
 
-    def _looker(self, connection: MysqlConnection) -> MysqlSession:
+    def _autocommit_session(self, connection: MysqlConnection) -> MysqlSession:
         return MysqlSession(self.driver.cursor(connection), self.namespace, (), self._held())
 
     def _rows(self, connection: MysqlConnection, statement: str, parameters: dict[str, Any]) -> Sequence[Sequence[Any]]:

@@ -7,21 +7,21 @@ from typing import Any
 
 from taskmq.transport.base import Finding
 
-Ask = Callable[[str], Sequence[Sequence[Any]]]
+Query = Callable[[str], Sequence[Sequence[Any]]]
 OLD_TRANSACTION = 300
 """Seconds after which an open transaction is reported."""
 _LOCAL = "convert_tz(utc_timestamp(), '+00:00', 'SYSTEM')"
 """The current time in the system time zone, which trx_started uses regardless of the session's zone."""
 
 
-def checkup(ask: Ask, namespace: str) -> list[Finding]:
+def checkup(query: Query, namespace: str) -> list[Finding]:
     """Return all problems found with the database."""
-    return [*durability(ask), *replica(ask), *old_transactions(ask)]
+    return [*durability(query), *replica(query), *old_transactions(query)]
 
 
-def durability(ask: Ask) -> Iterator[Finding]:
+def durability(query: Query) -> Iterator[Finding]:
     """Report settings under which commits do not wait for the disk."""
-    level = int(ask("SELECT @@innodb_flush_log_at_trx_commit")[0][0])
+    level = int(query("SELECT @@innodb_flush_log_at_trx_commit")[0][0])
     if level != 1:
         yield Finding(
             check="durability",
@@ -31,9 +31,9 @@ def durability(ask: Ask) -> Iterator[Finding]:
         )
 
 
-def replica(ask: Ask) -> Iterator[Finding]:
+def replica(query: Query) -> Iterator[Finding]:
     """Report a read-only server."""
-    if int(ask("SELECT @@read_only")[0][0]):
+    if int(query("SELECT @@read_only")[0][0]):
         yield Finding(
             check="replica",
             level="error",
@@ -42,10 +42,10 @@ def replica(ask: Ask) -> Iterator[Finding]:
         )
 
 
-def old_transactions(ask: Ask) -> Iterator[Finding]:
+def old_transactions(query: Query) -> Iterator[Finding]:
     """Report a long-running transaction, if this user is allowed to see it."""
     try:
-        rows = ask(
+        rows = query(
             "SELECT trx_mysql_thread_id, coalesce(p.user, ''), coalesce(p.host, ''), "
             f"timestampdiff(SECOND, trx_started, {_LOCAL}) FROM information_schema.innodb_trx "
             "LEFT JOIN information_schema.processlist p ON p.id=trx_mysql_thread_id "

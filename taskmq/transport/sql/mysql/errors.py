@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from taskmq.errors import InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 
 CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, lock timeout and changed record. The transaction is rolled back and can be retried."""
@@ -90,9 +90,9 @@ def translate(error: Exception) -> TaskMQError:
     if code in CONFLICTS:
         return TransportUnavailable(f"the transaction conflicted repeatedly ({detail}); nothing was stored")
     if code in _UNREACHABLE:
-        return ServerAway(f"the server cannot be reached: {detail}")
+        return ServerUnreachable(f"the server cannot be reached: {detail}")
     if lost(error):
-        return ServerAway(f"the connection to the server was lost ({detail}); nothing was stored")
+        return ServerUnreachable(f"the connection to the server was lost ({detail}); nothing was stored")
     return TransportError(f"MySQL: {detail}")
 
 
@@ -110,7 +110,7 @@ def refused(error: Exception, where: str) -> TaskMQError:
             f"{where}: no connection with TLS: {detail}; ssl_ca=FILE names the CA of the server's certificate, and "
             "ssl_verify_identity=off accepts a certificate for another host"
         )
-    return ServerAway(f"{where}: no connection: {detail}")
+    return ServerUnreachable(f"{where}: no connection: {detail}")
 
 
 def _server_message(error: BaseException) -> str:

@@ -40,17 +40,17 @@ class MysqlBackend:
         self._error = error
 
     def lock(self) -> None:
-        self.ask(f"SELECT GET_LOCK('{lock_name(self.ask('SELECT DATABASE()'))}', 3600)")
+        self.query(f"SELECT GET_LOCK('{lock_name(self.query('SELECT DATABASE()'))}', 3600)")
         self._cursor.execute(f"SET SESSION lock_wait_timeout={LOCK:.0f}, innodb_lock_wait_timeout={LOCK:.0f}")
 
-    def ask(self, question: str) -> Any:
+    def query(self, question: str) -> Any:
         self._cursor.execute(question)
         row = self._cursor.fetchone()
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
         there = "SELECT 1 FROM information_schema.statistics WHERE table_schema=DATABASE() AND"  # each table has a key
-        return [name for name in names if self.ask(f"{there} '{name}' IN (table_name, index_name) LIMIT 1") is None]
+        return [name for name in names if self.query(f"{there} '{name}' IN (table_name, index_name) LIMIT 1") is None]
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements one by one, retrying each that cannot get its locks quickly."""
@@ -63,7 +63,7 @@ class MysqlBackend:
 
     def fill(self, fill: Fill) -> None:
         """Run a backfill. The server detects deadlocks immediately, and the statement is then retried."""
-        for rows in fill.pages(self.ask):
+        for rows in fill.pages(self.query):
             self._execute_with_retries(f"UPDATE {fill.table} SET {fill.assignments} WHERE {rows}")
 
     def _execute_with_retries(self, statement: str) -> None:

@@ -136,10 +136,10 @@ class MysqlSession(ServerTime, SharedStatements):
         self.send()
         self.committing = False
 
-    def _ask(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
         return self._rows(DIALECT.text(statement), DIALECT.values(parameters))
 
-    def _tell(self, statement: str, /, **parameters: Any) -> None:
+    def _execute(self, statement: str, /, **parameters: Any) -> None:
         self._later(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _count(self, statement: str, /, **parameters: Any) -> int:
@@ -194,14 +194,14 @@ class MysqlSession(ServerTime, SharedStatements):
 
     def pause(self, queue: str, paused: bool) -> None:
         self.lock_queues([queue])
-        self._tell(statements.PAUSE, namespace=self.namespace, name=queue, paused=int(paused))
+        self._execute(statements.PAUSE, namespace=self.namespace, name=queue, paused=int(paused))
 
     # ── without the lock ──
 
     def keep_queues(self, names: Sequence[str]) -> None:
         self._later(statements.GUARD_SHARED, (self.namespace, sorted(set(names))))
 
-    def look_at_queues(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
+    def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names)), "ids": tuple(ids) or (None,)}
         queues, handlers = self._later(statements.LOOK, parameters), self._later(statements.HANDLERS, parameters)
         known = self._rows(statements.KNOWN_IDS, parameters)
@@ -363,16 +363,16 @@ class MysqlSession(ServerTime, SharedStatements):
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
         return self._tasks(statement.format(numbers(seqs)), (self.namespace,)) if seqs else []
 
-    def run_mates(self, lanes: Sequence[int]) -> list[TaskRow]:
+    def running_in_runs(self, lanes: Sequence[int]) -> list[TaskRow]:
         return self._tasks(statements.RUN_MATES.format(numbers(lanes))) if lanes else []
 
     def ended_leases(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         last = self._rows(statements.LAST_END, (queue_id, now, limit - 1))
         return self._tasks(statements.ENDED_LEASES, (queue_id, last[0][0] if last else now))
 
-    def first_in_hands(self, queue_id: int, batches: Sequence[int]) -> list[int]:
+    def first_running(self, queue_id: int, batches: Sequence[int]) -> list[int]:
         first: dict[tuple[int, int | None], tuple[int, int]] = {}
-        for batch, run, position, seq in self._rows(statements.IN_HANDS.format(numbers(batches)), (queue_id,)):
+        for batch, run, position, seq in self._rows(statements.RUNNING_IN_BATCH.format(numbers(batches)), (queue_id,)):
             at = (batch, run)
             first[at] = min(first.get(at, (position, seq)), (position, seq))
         return [seq for _, seq in first.values()]

@@ -8,7 +8,7 @@ from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
 from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
 from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.queue_ranking import SURE, Ask, SubscriptionIds
+from taskmq.transport.sql.statements.queue_ranking import SURE, Query, SubscriptionIds
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, NOT_SUBSCRIBED, QUEUE, Statements
 
 
@@ -44,6 +44,6 @@ class MysqlRanker(ShortlistRanker):
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
 
-    def _front(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
-        rows = self._ask(ask, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=most)
+    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
+        rows = self._query(query, FRONT, **known.bounds, marks=guess.band.marks, top=guess.top, most=most)
         return [*map(Rank._make, rows)]

@@ -163,7 +163,7 @@ ENDED_LEASES = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=%s AND state={RUNNING} AND due_at<=%s ORDER BY t.due_at, seq
 FOR UPDATE SKIP LOCKED
 """
-IN_HANDS = f"""
+RUNNING_IN_BATCH = f"""
 SELECT batch, run_lane, position, seq FROM taskmq_tasks WHERE queue_id=%s AND state={RUNNING} AND batch IN {{}}
 """
 EXPIRED = f"""

@@ -71,7 +71,7 @@ class CallerSession(MysqlSession):
     def keep_queues(self, names: Sequence[str]) -> None:
         """Take shared locks on these queues' guards, using the common guard for queues newer than the snapshot."""
         wanted = {*names, NEW_QUEUES_GUARD}
-        missing = wanted - self.own.look(lambda session: _ours(session).guards(wanted))
+        missing = wanted - self.own.read_committed(lambda session: _ours(session).guards(wanted))
         if missing:
             self.own.write(lambda session: _ours(session).add_guards(missing))
         seen = {row[0] for row in self._one_by_one(statements.GUARD_SEEN, wanted)}
@@ -101,7 +101,7 @@ class CallerSession(MysqlSession):
             ours._later(statements.UNCOMMITTED)
             return sum(row[0] for row in ours._rows(query))
 
-        return self.own.look(count)
+        return self.own.read_committed(count)
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
         """Take the free keys and return how many."""

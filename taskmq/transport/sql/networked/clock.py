@@ -24,21 +24,21 @@ ClockReading = tuple[int, int, int]
 
 
 class ServerClock:
-    """An estimate of the server's time, accurate to half of the fastest round trip. ``ask`` takes one reading."""
+    """An estimate of the server's time, accurate to half of the fastest round trip. ``query`` takes one reading."""
 
-    def __init__(self, ask: Callable[[], ClockReading]) -> None:
-        self._ask = ask
+    def __init__(self, query: Callable[[], ClockReading]) -> None:
+        self._query = query
         self._offset = 0
         self._asked = float("-inf")
 
     def now(self) -> int:
         """Return microseconds since the epoch. If the last reading is old, this queries the server and may raise."""
         if time.monotonic() - self._asked > SYNC_INTERVAL:
-            reading, before, after = self._ask()
+            reading, before, after = self._query()
             for _ in range(TRIES - 1):
                 if after - before <= FAST_ROUND_TRIP:
                     break
-                reading, before, after = min((reading, before, after), self._ask(), key=_length)
+                reading, before, after = min((reading, before, after), self._query(), key=_length)
             self._offset = reading - (before + after) // 2000
             self._asked = time.monotonic()
         return time.monotonic_ns() // 1000 + self._offset
@@ -60,7 +60,7 @@ class ServerTime:
     clock_text: ClassVar[str]
     """The query for the server's time."""
     held: int | None
-    _told: int | None
+    _reported: int | None
     _asked: Answer | None = None
     _pending: list[Any]
 
@@ -72,23 +72,23 @@ class ServerTime:
         raise NotImplementedError
 
     def _hold(self, held: int | None) -> None:
-        self.held = self._told = held
+        self.held = self._reported = held
 
     def _read_clock(self, rows: Sequence[QueueRow]) -> None:
         """Take the time from the queue rows."""
         if self.held is None and rows:
-            self._told = rows[0].read_at
+            self._reported = rows[0].read_at
 
-    def ask_now(self) -> None:
-        if self._told is None and self._asked is None:
+    def prefetch_time(self) -> None:
+        if self._reported is None and self._asked is None:
             self._asked = self._later(self.clock_text)
 
     def now(self) -> int:
         """Return the time of this transaction."""
-        if self._told is None:
-            self.ask_now()
+        if self._reported is None:
+            self.prefetch_time()
             assert self._asked is not None
             if self._asked in self._pending:
                 self.send()
-            self._told = int(self._asked.rows[0][0])
-        return self._told
+            self._reported = int(self._asked.rows[0][0])
+        return self._reported

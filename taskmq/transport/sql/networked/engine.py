@@ -114,7 +114,7 @@ class ServerEngine(ABC, Generic[C]):
         """Return a transaction that begins with its first statement."""
 
     @abstractmethod
-    def _looker(self, connection: C) -> Session:
+    def _autocommit_session(self, connection: C) -> Session:
         """Return a session whose statements run outside a transaction."""
 
     @abstractmethod
@@ -160,7 +160,7 @@ class ServerEngine(ABC, Generic[C]):
     def _new_ranker(self, namespace: str) -> ShortlistRanker:
         """Return a queue ranker for this namespace."""
 
-    def _open_ears(self) -> None:
+    def _start_listening(self) -> None:
         """Start listening for notifications from other processes."""
 
     def _take_channel(self) -> None:
@@ -194,7 +194,7 @@ class ServerEngine(ABC, Generic[C]):
             for pool in self._pools():
                 pool.leave_to_parent()
             self._open_pools()
-            self._open_ears()
+            self._start_listening()
 
     @contextmanager
     def _mapped(self) -> Iterator[None]:
@@ -225,12 +225,12 @@ class ServerEngine(ABC, Generic[C]):
                 raise
 
     def _read_server_clock(self) -> ClockReading:
-        def ask(connection: C) -> ClockReading:  # the time to connect is not part of the round trip
+        def query(connection: C) -> ClockReading:  # the time to connect is not part of the round trip
             before = time.monotonic_ns()
             server_time = int(self._rows(connection, self.clock_text, {})[0][0])
             return server_time, before, time.monotonic_ns()
 
-        return self._look(ask)
+        return self._look(query)
 
     def _held(self) -> int | None:
         """Return the test clock's time for a new transaction, or None if there is no test clock."""
@@ -285,22 +285,22 @@ class ServerEngine(ABC, Generic[C]):
 
     def read(self, work: Callable[[Queries], T], *, long: bool = False) -> T:
 
-        def ask(connection: C) -> T:
+        def query(connection: C) -> T:
             return work(Queries(partial(self._rows, connection), self.dialect, self.namespace))
 
-        return self._look(ask, long)
+        return self._look(query, long)
 
-    def look(self, work: Callable[[Session], T]) -> T:
-        return self._look(lambda connection: work(self._looker(connection)))
+    def read_committed(self, work: Callable[[Session], T]) -> T:
+        return self._look(lambda connection: work(self._autocommit_session(connection)))
 
-    def _look(self, ask: Callable[[C], T], long: bool = False) -> T:
-        """Run ``ask`` on a read connection. If the connection was lost, retry once on a new one."""
+    def _look(self, query: Callable[[C], T], long: bool = False) -> T:
+        """Run ``query`` on a read connection. If the connection was lost, retry once on a new one."""
         self._check()
         for last in (False, True):
             with self._readers.connection() as connection:
                 self._allow(connection, self._answer * (LONG_TIMEOUT_FACTOR if long else 1))
                 try:
-                    return ask(connection)
+                    return query(connection)
                 except self.error as error:
                     gone = self._lost(error)
                     self._undo(connection)
@@ -313,15 +313,15 @@ class ServerEngine(ABC, Generic[C]):
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake this process's waiters."""
-        self._waiters.ring(queues)
+        self._waiters.signal(queues)
 
-    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
 
         def look(connection: C) -> Found:
-            ask = partial(self._rows, connection)
+            query = partial(self._rows, connection)
             if sure:
-                return self._ranker.first(ask, queues, most, now)
-            return self._ranker.look(ask, queues, most, sure=False)
+                return self._ranker.first(query, queues, most, now)
+            return self._ranker.rank(query, queues, most, sure=False)
 
         return self._look(look)
 
@@ -364,11 +364,11 @@ class ServerEngine(ABC, Generic[C]):
         self._closed = True
         self.wake()
         if self._pid == os.getpid():
-            self._close_ears()
+            self._stop_listening()
             for pool in self._pools():
                 pool.close()
 
-    def _close_ears(self) -> None:
+    def _stop_listening(self) -> None:
         """Stop listening for notifications."""
 
 

@@ -21,14 +21,14 @@ from weakref import WeakKeyDictionary
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
-from taskmq.policy.queue_ranking import Line, in_turn
+from taskmq.policy.queue_ranking import QueueRank, in_turn
 from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.queue_ranking import (
     PAGE,
     RANKINGS_WITHOUT_SCAN,
-    Ask,
+    Query,
     QueueRanker,
     Row,
     SubscriptionIds,
@@ -44,7 +44,7 @@ from taskmq.transport.sql.statements.shortlist import (
     NOT_IN_BAND,
     NOT_SUBSCRIBED,
     Statements,
-    count_unsure,
+    count_restricted,
 )
 
 MIN_QUEUES = 200
@@ -96,75 +96,75 @@ class ShortlistRanker(QueueRanker, ABC):
         self._statements = statements
         self._listed = standing(dialect, given_lines(dialect), first_only=False)
         self._heads = only_heads(dialect, given_lines(dialect))
-        self._unsure = count_unsure(dialect)
+        self._unsure = count_restricted(dialect)
         self._guesses: WeakKeyDictionary[SubscriptionIds, Guess] = WeakKeyDictionary()
         self._rests: WeakKeyDictionary[SubscriptionIds, int] = WeakKeyDictionary()
         """The number of rankings to run without a shortlist after one failed on first use."""
 
     @abstractmethod
-    def _front(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
+    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
         """Return the first ``most`` queue rows in shortlist order.
 
         Queues with limits come first. They are followed by the level's unpaused queues: those above the guessed top by
         descending service, and then the others in serving order under that top.
         """
 
-    def first(self, ask: Ask, names: Sequence[str], most: int, now: int) -> Found:
-        """Like ``look``, but if ``most`` queues have work, timers that are not due at ``now`` may be omitted."""
-        known = self._numbers(ask, names)
+    def first(self, query: Query, names: Sequence[str], most: int, now: int) -> Found:
+        """Like ``rank``, but if ``most`` queues have work, timers that are not due at ``now`` may be omitted."""
+        known = self._numbers(query, names)
         guess = self._guesses.get(known)
-        if guess is not None and (some := self._shortlist(ask, known, guess, most, now)) is not None:
+        if guess is not None and (some := self._shortlist(query, known, guess, most, now)) is not None:
             return some
         if guess is not None and not guess.has_held:
             self._rests[known] = RANKINGS_WITHOUT_SCAN
         self._guesses.pop(known, None)
-        some = self.look(ask, names, most, sure=True)
-        known = self._numbers(ask, names)
+        some = self.rank(query, names, most, sure=True)
+        known = self._numbers(query, names)
         if rest := self._rests.get(known):
             self._rests[known] = rest - 1
         elif len(some.first) == most and known.examined_many:
-            if guess := self._first_guess(ask, known, some.first[-1]):
+            if guess := self._first_guess(query, known, some.first[-1]):
                 self._guesses[known] = guess
             else:
                 self._rests[known] = RANKINGS_WITHOUT_SCAN
         return some
 
-    def _first_guess(self, ask: Ask, known: SubscriptionIds, last: Line) -> Guess | None:
+    def _first_guess(self, query: Query, known: SubscriptionIds, last: QueueRank) -> Guess | None:
         """Return a guess for the level of ``last``, or None if a shortlist is impossible or not worthwhile."""
         if len(known.queues) < MIN_QUEUES or _span(known) > MAX_ID_SPREAD * len(known.queues):
             return None
-        ((indexes,),) = self._ask(ask, self._statements.indexed)
-        ((unsure,),) = self._ask(ask, self._unsure, queues=known.given["queues"])
+        ((indexes,),) = self._query(query, self._statements.indexed)
+        ((unsure,),) = self._query(query, self._unsure, queues=known.given["queues"])
         if indexes < len(SHORTLIST_INDEXES) or unsure > known.few:
             return None
         empty = _Band(last.band, frozenset(), NOT_SUBSCRIBED * _span(known), {})
         return Guess(self._regroup(known, empty, frozenset(known.queues)), last.top, spare=unsure + EXTRA_ROWS)
 
-    def _shortlist(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int, now: int) -> Found | None:
+    def _shortlist(self, query: Query, known: SubscriptionIds, guess: Guess, most: int, now: int) -> Found | None:
         """Return the ranking of the relevant queues, or None if all queues must be examined."""
         above = range(MAX_PRIORITY - guess.band.priority)
-        changes = self._ask(ask, self._statements.changes, **known.bounds, now=now, heads=above)
+        changes = self._query(query, self._statements.changes, **known.bounds, now=now, heads=above)
         due = {queue: count for kind, queue, count, _ in changes if kind == "due"}
-        if self._caught_up(ask, known, newest_of(changes)) is not known or sum(due.values()) >= MAX_DUE:
+        if self._caught_up(query, known, newest_of(changes)) is not known or sum(due.values()) >= MAX_DUE:
             return None
-        urgent = self._urgent(ask, known, above, most) if any(row[0] == "urgent" for row in changes) else set()
+        urgent = self._urgent(query, known, above, most) if any(row[0] == "urgent" for row in changes) else set()
         if urgent is None:
             return None
-        guess = replace(guess, band=self._with_arrivals(ask, known, guess.band))
+        guess = replace(guess, band=self._with_arrivals(query, known, guess.band))
         for _ in range(TRIES):
-            some, guess = self._try(ask, known, guess, urgent, known.queues.keys() & due, most)
+            some, guess = self._try(query, known, guess, urgent, known.queues.keys() & due, most)
             if some is not None:
                 self._guesses[known] = replace(guess, has_held=True)
                 return some if len(some.first) == most else None
         return None
 
-    def _urgent(self, ask: Ask, known: SubscriptionIds, above: range, most: int) -> set[int] | None:
+    def _urgent(self, query: Query, known: SubscriptionIds, above: range, most: int) -> set[int] | None:
         """Return the queues with tasks whose sort keys begin with a value in ``above``, or None if too many."""
         seen: set[int] = set()
         pages = [(above, known.bounds)]
         for _ in range(PAGES + len(known.queues) // (2 * PAGE)):
             heads, bounds = pages.pop()
-            rows = sorted(map(tuple, self._ask(ask, self._statements.urgent, **bounds, heads=heads)))
+            rows = sorted(map(tuple, self._query(query, self._statements.urgent, **bounds, heads=heads)))
             seen |= known.queues.keys() & {queue for _, queue, _ in rows}
             if len(seen) > most + PAGE:
                 break
@@ -177,12 +177,12 @@ class ShortlistRanker(QueueRanker, ABC):
                 return seen
         return None
 
-    def _with_arrivals(self, ask: Ask, known: SubscriptionIds, band: _Band) -> _Band:
+    def _with_arrivals(self, query: Query, known: SubscriptionIds, band: _Band) -> _Band:
         """Return the level, updated for queues that were assumed empty and now have tasks in it."""
         if not band.away:
             return band
         statement = self._statements.arrivals if band.priority else self._statements.any_arrivals
-        rows = self._ask(ask, statement, **known.bounds, **band.given, head=MAX_PRIORITY - band.priority)
+        rows = self._query(query, statement, **known.bounds, **band.given, head=MAX_PRIORITY - band.priority)
         return self._regroup(known, band, band.away - {known.handlers[-n] if n < 0 else n for (n,) in rows})
 
     def _regroup(self, known: SubscriptionIds, band: _Band, away: frozenset[int]) -> _Band:
@@ -196,16 +196,16 @@ class ShortlistRanker(QueueRanker, ABC):
         return _Band(band.priority, away, marks.decode(), given)
 
     def _try(
-        self, ask: Ask, known: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], most: int
+        self, query: Query, known: SubscriptionIds, guess: Guess, urgent: set[int], due: set[int], most: int
     ) -> tuple[Found | None, Guess]:
         """Return the ranking at and above the level, or None if the guess was too far off, and a better guess."""
         band, wanted = guess.band, most + guess.spare
-        read = self._front(ask, known, guess, wanted)
+        read = self._front(query, known, guess, wanted)
         front = {queue.name: queue for queue in read}
         listed = urgent.union(due, guess.leader, (queue.number for queue in front.values()))
         given = self._pack(known.handlers, {"queues": listed, "lines": known.lines_of(listed)})
         statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
-        rows = [*map(Row._make, self._ask(ask, statement, **given, sure=1))]
+        rows = [*map(Row._make, self._query(query, statement, **given, sure=1))]
         lines = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, front.get(row.name, row).service, row.name)
             for row in rows
@@ -217,7 +217,9 @@ class ShortlistRanker(QueueRanker, ABC):
             return some, better
         return None, replace(better, spare=GROWTH * better.spare)
 
-    def _corrected(self, known: SubscriptionIds, guess: Guess, read: Sequence[Rank], lines: Sequence[Line]) -> Guess:
+    def _corrected(
+        self, known: SubscriptionIds, guess: Guess, read: Sequence[Rank], lines: Sequence[QueueRank]
+    ) -> Guess:
         """Return an updated guess, given the rows read and the ready lists found."""
         band, busy = guess.band, {line.name for line in lines}
         if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
@@ -229,7 +231,7 @@ class ShortlistRanker(QueueRanker, ABC):
         return Guess(band, guess.top, spare=spare)
 
 
-def _is_conclusive(line: Line, last: Rank, guess: Guess) -> bool:
+def _is_conclusive(line: QueueRank, last: Rank, guess: Guess) -> bool:
     """Return whether a list's rank and top are correct regardless of the queues after the ``last`` row read."""
     if not last.sure:  # more queues with limits may follow
         return False

@@ -52,20 +52,20 @@ class FailoverDetector:
     def __init__(self, is_silent: Callable[[], bool]) -> None:
         self._is_silent = is_silent
         self._asking = Lock()
-        self._silent = self._heard = -inf
+        self._silent = self._last_reply = -inf
 
     def gone(self, since: float) -> bool:
         """Return whether to abandon a connection that has waited ``since`` then. Called every ``PROBE_INTERVAL``."""
-        if since <= self._silent < self._heard:
-            return monotonic() - self._heard >= PROBE_INTERVAL / 2
-        if monotonic() - self._heard >= PROBE_INTERVAL and self._asking.acquire(
+        if since <= self._silent < self._last_reply:
+            return monotonic() - self._last_reply >= PROBE_INTERVAL / 2
+        if monotonic() - self._last_reply >= PROBE_INTERVAL and self._asking.acquire(
             blocking=False
         ):  # one thread probes for all
             try:
                 if self._is_silent():
                     self._silent = monotonic()
                 else:
-                    self._heard = monotonic()
+                    self._last_reply = monotonic()
             finally:
                 self._asking.release()
         return False

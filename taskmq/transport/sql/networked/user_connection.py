@@ -123,9 +123,9 @@ class ThreadedTransactions:
         self._own = own
         self._run = run
 
-    def look(self, work: Callable[[Session], T]) -> T:
+    def read_committed(self, work: Callable[[Session], T]) -> T:
         """Run read-only ``work`` on committed data."""
-        return self._in_thread(self._own.look, work)
+        return self._in_thread(self._own.read_committed, work)
 
     def write(self, work: Callable[[Session], T]) -> T:
         """Run ``work`` in a transaction."""

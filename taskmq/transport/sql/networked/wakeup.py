@@ -27,7 +27,7 @@ class _Sleeper:
         self._event = threading.Lock()
         self._event.acquire()
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         with suppress(RuntimeError):  # already set
             self._event.release()
 
@@ -42,17 +42,17 @@ class Waiters:
         self._sleepers: set[_Sleeper] = set()
         self._wakes = 0
 
-    def ring(self, queues: Iterable[str] | None = None) -> None:
+    def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake the waiters for these queues and those that watch a task. With None, wake all waiters."""
         wanted = None if queues is None else set(queues)
         for sleeper in tuple(self._sleepers):
             if wanted is None or sleeper.queues is None or not wanted.isdisjoint(sleeper.queues):
-                sleeper.ring()
+                sleeper.signal()
 
     def wake(self) -> None:
         """Make every wait return."""
         self._wakes += 1
-        self.ring()
+        self.signal()
 
     def wait(
         self,

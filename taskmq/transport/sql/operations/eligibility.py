@@ -51,7 +51,7 @@ class SqlGate:
         if key[3] not in self._keyed:
             return False
         limit = self._limit(key[2])
-        return self._queue_state.limits.look(limit).free(limit) <= 0
+        return self._queue_state.limits.peek(limit).free(limit) <= 0
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""

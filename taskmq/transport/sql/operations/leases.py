@@ -33,7 +33,7 @@ def extend(session: Session, items: Sequence[RenewalRequest]) -> list[Renewed]:
     This locks the task rows but not their queues, so that a frozen process holding a queue lock cannot make other
     workers' leases expire. Every operation that releases tasks also locks their rows.
     """
-    session.ask_now()
+    session.prefetch_time()
     tasks = held_tasks(session, [item.delivery for item in items], lock=True)
     now = session.now()
     results: list[Renewed] = []
@@ -61,7 +61,7 @@ def reap(session: Session, queue_state: QueueState, now: int, limit: int) -> int
     endings.load(ended)
     endings.load_logs([task.seq for task in ended])
     batches = sorted({task.batch for task in ended if task.batch is not None and task.batch > 0})
-    guessed = set(session.first_in_hands(queue_state.row.queue_id, batches))
+    guessed = set(session.first_running(queue_state.row.queue_id, batches))
     for task in ended:
         if task.state == RUNNING:
             lose(endings, task, guessed, now)
@@ -76,7 +76,7 @@ def lose(endings: Endings, task: TaskRow, guessed: set[int], now: int) -> None:
     ``guessed`` has the tasks assumed to have started: the first unsettled task of each batch in this queue and of each
     run.
     """
-    run = endings.mates(task)
+    run = endings.run_members(task)
     first = next(position for position, member in enumerate(run) if member.due_at <= now)
     for member in reversed(run[first:]):
         if member.due_at > now:
@@ -181,7 +181,7 @@ def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
             queue_state.load_ids([task.lane])
             flow = queue_state.lane(task.lane)
             queue_state.unpark(flow, owed, task)
-            queue_state.stand(flow, task.key)
+            queue_state.make_ready(flow, task.key)
             queue_state.update_eligibility(flow)
             moved += 1
             # If this task cannot use the slot, the next one is unparked as well.

@@ -59,7 +59,7 @@ class LimitState:
                 self._rated[row.limit_key][row.n] = with_terms(row.limit_key, row.terms)
         return {(row.limit_key, row.n): row for row in rows if row.n < 0}
 
-    def look(self, limit: Limit) -> LimitedKey[int]:
+    def peek(self, limit: Limit) -> LimitedKey[int]:
         """Return the state of a limit's key for reading."""
         if limit.key not in (self._keys if limit.rate is None else self._rated):
             self.load([limit])
@@ -68,7 +68,7 @@ class LimitState:
     def change(self, limit: Limit) -> LimitedKey[int]:
         """Return the state of a limit's key and mark it as changed."""
         self._dirty.add(limit.key)
-        return self.look(limit)
+        return self.peek(limit)
 
     def open(self, queue_id: int, most: int) -> int:
         """Credit newly available tokens to at most ``most`` parked lists of this queue. Return the list count."""

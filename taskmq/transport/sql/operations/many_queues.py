@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from taskmq.policy.queue_ranking import Line
+from taskmq.policy.queue_ranking import QueueRank
 from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.statements.fragments import NEVER
@@ -25,7 +25,7 @@ class QueueSelection(NamedTuple):
     """
 
     claim: Reserve
-    unopened: Line | None
+    unopened: QueueRank | None
     next_due: int | None
 
     def reserved(self, got: Reserved) -> Reserved:
@@ -60,10 +60,10 @@ class ExtraQueues:
 def opening(engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int) -> QueueSelection:
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     most = claim.limit + spare
-    found = engine.standing(claim.queues, most + 1, now, sure=claim.takes_all)
+    found = engine.rank_queues(claim.queues, most + 1, now, sure=claim.takes_all)
     late = any(expiry <= now for _, _, expiry in found.others)
-    if any(line.is_in_doubt(found.leaders.get(line.band, 0.0), late) for line in found.first):
-        found = engine.standing(claim.queues, 0, now, sure=False)
+    if any(line.is_uncertain(found.leaders.get(line.band, 0.0), late) for line in found.first):
+        found = engine.rank_queues(claim.queues, 0, now, sure=False)
     names = {name for name, moment, expiry in found.others if min(moment, expiry) <= now}
     if settled:
         names.update(set(settled).intersection(claim.queues))

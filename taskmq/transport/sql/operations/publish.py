@@ -37,7 +37,7 @@ from taskmq.transport.sql.fast_session import Unlocked
 from taskmq.transport.sql.operations.idempotency import check_batch, expired_keys, holders_of, wanted_keys
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
-from taskmq.transport.sql.rows import CountRow, Entrance, NewTask, PlainTask, Position, QueueRow
+from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, PlainTask, Position, QueueRow
 from taskmq.transport.sql.session import Session
 
 
@@ -63,7 +63,7 @@ def _publish_alone(session: Session, message: Message) -> bool:
     """Store one plain task with a single read of its queue. Return False, storing nothing, if more is needed."""
     if message.partition is not None or _needs_lock(message):
         return False
-    row = session.entrance(message)
+    row = session.insert_target(message)
     if row is None:
         return False
     now = session.now()
@@ -138,7 +138,7 @@ def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
     ids = [message.id for message in messages]
     names = {message.queue for message in messages}
     session.keep_queues(sorted(names))
-    rows, known = session.look_at_queues(sorted(names), ids)
+    rows, known = session.read_queues_unlocked(sorted(names), ids)
     now = session.now()
     if known or len(rows) < len(names) or not all(_is_plain(row, now) for row in rows):
         return False
@@ -217,7 +217,7 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
 
 
 def new_task(
-    row: QueueRow | Entrance, message: Message, seq: int | None, place: Position, available_at: int, now: int
+    row: QueueRow | InsertTarget, message: Message, seq: int | None, place: Position, available_at: int, now: int
 ) -> NewTask:
     """Build a task's row. A task that may start now but has no ready list yet is promoted at the next chance."""
     partition = message.partition

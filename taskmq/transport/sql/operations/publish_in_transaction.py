@@ -39,10 +39,10 @@ class CommittedState(NamedTuple):
 
 def publish_in_caller_transaction(caller: CallerTransaction, messages: Sequence[Message]) -> list[Receipt]:
     """Store the messages, all or none."""
-    seen = caller.own.look(lambda session: _read_committed(session, messages))
+    seen = caller.own.read_committed(lambda session: _read_committed(session, messages))
     if _needs_registration(seen, messages):
         caller.own.write(lambda session: _register(session, messages))
-        seen = caller.own.look(lambda session: _read_committed(session, messages))
+        seen = caller.own.read_committed(lambda session: _read_committed(session, messages))
     bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
     if bounded:
         caller.lock_later(sorted(bounded))
@@ -59,7 +59,7 @@ def publish_in_caller_transaction(caller: CallerTransaction, messages: Sequence[
 def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedState:
     assert session.unlocked is not None
     names = {message.queue for message in messages}
-    rows, known = session.unlocked.look_at_queues(sorted(names), [message.id for message in messages])
+    rows, known = session.unlocked.read_queues_unlocked(sorted(names), [message.id for message in messages])
     queues = {row.name: row for row in rows}
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
         session.load_rates([])  # raises before anything is stored if the rates table is missing
@@ -84,7 +84,7 @@ def _register(session: Session, messages: Sequence[Message]) -> None:
     """Register new queues and handlers. Do not lock existing queues, whose lock the caller may hold."""
     assert session.unlocked is not None
     names = {message.queue for message in messages}
-    rows, _ = session.unlocked.look_at_queues(sorted(names), ())
+    rows, _ = session.unlocked.read_queues_unlocked(sorted(names), ())
     rows += session.lock_queues(sorted(names - {row.name for row in rows}))
     for row in rows:
         wanted = {handler_of(message) for message in messages if message.queue == row.name}
@@ -105,7 +105,7 @@ def _take_keys(caller: CallerTransaction, messages: Sequence[Message], seen: Com
         if not free or caller.add_keys(free) == len(free):
             return batch
         # Another transaction has taken a key since the read, or this one did in an earlier call.
-        rows = caller.find_keys(wanted) + caller.own.look(lambda session: session.find_keys(wanted))
+        rows = caller.find_keys(wanted) + caller.own.read_committed(lambda session: session.find_keys(wanted))
         caller.free_keys(expired_keys(rows, now))
         found = holders_of(rows, now)
         taken = {at for at, (task_id, _) in found.items() if task_id in own_ids}

@@ -2,8 +2,8 @@
 
 1. *Lock* the queue's row, in id order (``locked_queues``).
 2. *Promote* due tasks, so that results do not depend on when the queue was last polled (``promote``).
-3. *Decide* with the functions in ``policy`` and change the rows in memory (``enter``, ``stand``, ``park``, ``block``).
-   ``update_eligibility`` determines whether a partition is claimable.
+3. *Decide* with the functions in ``policy`` and change the rows in memory (``enter``, ``make_ready``, ``park``,
+   ``block``). ``update_eligibility`` determines whether a partition is claimable.
 4. *Write* the changes once (``flush``).
 
 All changes to partitions go through this module. A partition's row caches the first key of its ready list, and these
@@ -57,7 +57,7 @@ def locked_queues(
 ) -> Iterator[dict[str, QueueState]]:
     """Lock these queues, promote up to ``limit`` due tasks in each (default: a batch), and write changes on exit.
 
-    ``look``, ``seqs`` and ``new`` are as in ``Session.lock_queues``. If ``settled`` is given, promote only in those
+    ``peek``, ``seqs`` and ``new`` are as in ``Session.lock_queues``. If ``settled`` is given, promote only in those
     queues, because the claim that follows promotes the others one by one.
     """
     limits = LimitState(session)
@@ -190,7 +190,7 @@ class QueueState:
             self.row.dirty = True
         return flow
 
-    def find_stragglers(self) -> bool:
+    def sync_unpartitioned(self) -> bool:
         """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
         if self.session.shared and not self.plain.live and self.plain_waits():
             self.plain.head = _SOME_HEAD
@@ -216,13 +216,13 @@ class QueueState:
             flow.max_running, flow.dirty = max_running, True
         if limit is not None:
             self._see_limit(limit)
-            if not flow.ordered and self.limits.look(limit).free(limit) <= 0:
+            if not flow.ordered and self.limits.peek(limit).free(limit) <= 0:
                 self.park(flow, limit, key)
                 self.update_eligibility(flow)
                 return PARKED
         if self.row.limited and flow.ordered and flow.live and flow.head is not None and key < flow.head:
             self._displaced(flow.head)
-        self.stand(flow, key)
+        self.make_ready(flow, key)
         self.update_eligibility(flow)
         return READY
 
@@ -237,7 +237,7 @@ class QueueState:
             for limit in self.session.limits_of([head[2]]).values():
                 self.limits.change(limit).missed(head[3], limit)
 
-    def stand(self, flow: PartitionRow, key: Key) -> None:
+    def make_ready(self, flow: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
         if flow is self.plain and not self.partitioned:
             self._plain_entered = True
@@ -289,7 +289,7 @@ class QueueState:
             self.plain.head, self.plain.dirty = _SOME_HEAD if self.plain_waits() else None, True
             self.update_eligibility(self.plain)
 
-    def look_for_missed(self) -> None:
+    def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         for flow in stopped:
@@ -311,7 +311,7 @@ class QueueState:
 
     def flush(self) -> None:
         """Write all changes except the limits, which all queues in the transaction share."""
-        self.look_for_missed()
+        self.release_missed_slots()
         self.flush_flows()
         if self._counts:
             self.session.add_counts([CountRow(*at, more) for at, more in sorted(self._counts.items()) if more])

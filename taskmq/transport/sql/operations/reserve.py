@@ -20,7 +20,7 @@ from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
 from taskmq.policy.limits import MAX_PARKED, Parking
 from taskmq.policy.order import Key, priority_of
-from taskmq.policy.queue_ranking import Line
+from taskmq.policy.queue_ranking import QueueRank
 from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.limit_encoding import plain_key
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, PARKED, RATED, reservation_of
@@ -44,7 +44,7 @@ def reserve(
     now: int,
     shares: Shares = (),
     quota: Quota | None = None,
-    unopened: Line | None = None,
+    unopened: QueueRank | None = None,
 ) -> Promise[Reserved]:
     """Promote, reap and expire one batch in each locked queue, then claim the next tasks.
 
@@ -65,7 +65,7 @@ def reserve(
         if late and leases.expire(session, queue_state, now, batch) >= batch:
             return lambda: Reserved(deliveries=[], more=True)
     for queue_state in queue_states:
-        queue_state.look_for_missed()
+        queue_state.release_missed_slots()
     for queue_state in queue_states:
         more |= leases.return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
     parking = Parking()
@@ -82,7 +82,7 @@ def reserve(
     for candidate in candidates:
         _park(session, candidate)
         _write_back(session, candidate, now)
-        candidate.ref.look_for_missed()
+        candidate.ref.release_missed_slots()
     more |= parking.over
     if quota is not None and picks:
         quota.take(len(picks), now)
@@ -230,7 +230,7 @@ def _claim_flow(session: Session, row: PartitionRow, gate: SqlGate) -> claim.Flo
 
 def _plain_flow(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
     """Return the unpartitioned tasks, merging the ready lists of their handlers."""
-    if queue_state.partitioned and not queue_state.plain.live and not queue_state.find_stragglers():
+    if queue_state.partitioned and not queue_state.plain.live and not queue_state.sync_unpartitioned():
         return None
     lanes, page = gate.lanes(), max(1, page)
     heads = {lanes[0]: session.line(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)

@@ -61,7 +61,7 @@ def settle(
     if opened.queues:
         promote_opened(session, queue_states.values(), now, opened)
     for queue_state in queue_states.values():
-        queue_state.look_for_missed()
+        queue_state.release_missed_slots()
     return results
 
 
@@ -118,7 +118,7 @@ class Endings:
         for queue_state in self.queue_states.values() if limits else ():
             queue_state.limits.load(limits)
         lanes_in_runs = sorted({task.run_lane for task in known.values() if task.run_lane is not None})
-        for member in self.session.run_mates(lanes_in_runs):
+        for member in self.session.running_in_runs(lanes_in_runs):
             self._mates.setdefault(member.lane, []).append(known.get(member.seq, member))
 
     def load_logs(self, seqs: Sequence[int]) -> None:
@@ -161,7 +161,7 @@ class Endings:
             hold=bool(queue_state.row.hold),
             forced=forced,
         )
-        for member in reversed(self._running_mates(task)) if end.rest_goes_back else ():
+        for member in reversed(self._running_by_run(task)) if end.rest_goes_back else ():
             if member.key > task.key:
                 self.hand_back(member)
         self.release(task)
@@ -197,7 +197,7 @@ class Endings:
         if end.state is not None:
             self.finish(task, CODE_OF[end.state], reason=end.reason, error=end.error, traceback=end.traceback)
         elif end.to == "line":
-            self.stand(task)
+            self.make_ready(task)
             if end.due is not None:
                 queue_state.block(flow, end.due, task.seq)
         elif end.due is not None:
@@ -240,14 +240,14 @@ class Endings:
         )
 
     def _is_follower(self, task: TaskRow) -> bool:
-        return any(member.key < task.key for member in self._running_mates(task))
+        return any(member.key < task.key for member in self._running_by_run(task))
 
-    def _running_mates(self, task: TaskRow) -> list[TaskRow]:
+    def _running_by_run(self, task: TaskRow) -> list[TaskRow]:
         return [member for member in self._mates.get(task.lane, ()) if member.state == RUNNING]
 
-    def mates(self, task: TaskRow) -> list[TaskRow]:
+    def run_members(self, task: TaskRow) -> list[TaskRow]:
         """Return the running tasks of this task's run in order, including the task itself."""
-        return self._running_mates(task) or [task]
+        return self._running_by_run(task) or [task]
 
     # ── state changes ──
 
@@ -263,10 +263,10 @@ class Endings:
         if (limit := task.limit) is not None:
             queue_state.limits.change(limit).release()
 
-    def stand(self, task: TaskRow) -> None:
+    def make_ready(self, task: TaskRow) -> None:
         """Return a task to its position in the ready list."""
         queue_state = self.queue_states[task.queue_id]
-        queue_state.stand(queue_state.lane(task.lane), task.key)
+        queue_state.make_ready(queue_state.lane(task.lane), task.key)
         queue_state.count(task.handler_id, task.priority, into=COUNT_READY)
         self._update(task, None)
 
@@ -277,7 +277,7 @@ class Endings:
         if forced is not None:
             self.finish(task, CODE_OF[forced])
         else:
-            self.stand(task)
+            self.make_ready(task)
 
     def _update(self, task: TaskRow, due: int | None) -> None:
         if task.expires_at is not None:  # the task waits again and may already have expired

@@ -77,7 +77,7 @@ def count_ends(
         by_workflow.setdefault(workflow_of(task_id), []).append((number_of(task_id), succeeded))
     for workflow, numbers in sorted(by_workflow.items()):
         if numbers[0][0] == 0 or any(number == 0 for number, _ in numbers):
-            session.look_at_workflow(workflow, now)  # maintenance handles the steps that outlive the root
+            session.schedule_review(workflow, now)  # maintenance handles the steps that outlive the root
             numbers = [end for end in numbers if end[0]]
         if numbers:
             _count(session, queue_states, workflow, numbers, now, opened)
@@ -98,7 +98,7 @@ def _count(
     turns = [stage for number, succeeded in ends for stage in ledger.end(number, succeeded)]
     _write(session, workflow, ledger, before)
     if ledger.root.waits and any(ledger.blocks(number, succeeded) for number, succeeded in ends):
-        session.look_at_workflow(workflow, now)
+        session.schedule_review(workflow, now)
     for stage in turns:
         _open_steps(session, workflow, stage.first, stage.last, now, opened)
     if not ledger.root.waits:
@@ -197,7 +197,7 @@ def _open_steps(session: Session, workflow: str, first: int, last: int, now: int
     _open(session, tasks, now, opened)
     if len(tasks) == MAX_OPENED_STEPS and number_of(tasks[-1].id) < last:
         session.leave_to_open(workflow, number_of(tasks[-1].id) + 1, last)
-        session.look_at_workflow(workflow, now)
+        session.schedule_review(workflow, now)
         opened.more.add(workflow)
 
 
@@ -216,7 +216,7 @@ def _open_root(
     if queue_state is not None:
         _free_partition(session, queue_state, task, now, opened)
     elif session.shared:
-        session.look_at_workflow(workflow, now)
+        session.schedule_review(workflow, now)
         opened.more.add(workflow)
     else:
         with locked_queues(session, [task.queue]) as found:

@@ -74,7 +74,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._notifier: Notifier | None = None
         self._listener: Listener | None = None
         super().__init__(settings.where, namespace, settings.pool, settings.pool_timeout, settings.answer, clock)
-        self._open_ears()
+        self._start_listening()
 
     # ── the driver ──
 
@@ -104,7 +104,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _transaction(self, connection: PipelineConnection) -> PgSession:
         return PgSession(connection, self.namespace, self._begin, self._held())
 
-    def _looker(self, connection: PipelineConnection) -> PgSession:
+    def _autocommit_session(self, connection: PipelineConnection) -> PgSession:
         return PgSession(connection, self.namespace, (), self._held())
 
     def _rows(
@@ -144,7 +144,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     # ── notifications ──
 
-    def _open_ears(self) -> None:
+    def _start_listening(self) -> None:
         self._listener = Listener(self._connect) if self.settings.listen else None
         self._take_channel()
 
@@ -152,7 +152,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._channel = channel(self._schema, self.namespace)
         self._notifier = Notifier(self._notify, self._channel, self._listener) if self.settings.listen else None
 
-    def _close_ears(self) -> None:
+    def _stop_listening(self) -> None:
         if self._notifier is not None:
             self._notifier.close()
         if self._listener is not None:
@@ -168,7 +168,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _pause(self) -> float:
         return (
             POLL_INTERVAL_WHEN_LISTENING
-            if self._listener is not None and self._listener.hears(self._channel)
+            if self._listener is not None and self._listener.is_listening(self._channel)
             else POLL_INTERVAL
         )
 
@@ -177,9 +177,9 @@ class PgEngine(ServerEngine[PipelineConnection]):
         names = None if queues is None else list(queues)
         super().signal(names)
         if self._notifier is not None and names == []:
-            self._notifier.tell_ended()
+            self._notifier.notify_finished()
         elif self._notifier is not None:
-            self._notifier.tell(names)
+            self._notifier.notify(names)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()
@@ -199,7 +199,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
             session.keep_queues(queues)
             result = work(session)
             if self._notifier is not None:
-                session.tell(*self._notifier.notice(queues))
+                session.notify(*self._notifier.notice(queues))
             session.send()
         return result
 

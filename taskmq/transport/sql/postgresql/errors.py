@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import psycopg
 
 from taskmq.errors import ConfigError, InvalidArgument, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerAway
+from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
 
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure and deadlock. The transaction was rolled back and can be retried."""
@@ -106,7 +106,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
     if state == "53300":
         return TransportUnavailable("the server has no connection left (max_connections); nothing was stored")
     if lost(error):
-        return ServerAway(f"the connection to the server was lost ({detail}); nothing was stored")
+        return ServerUnreachable(f"the connection to the server was lost ({detail}); nothing was stored")
     return TransportError(f"PostgreSQL: {detail}")
 
 
@@ -135,7 +135,7 @@ def refused(error: psycopg.Error, where: str) -> TaskMQError:
         return ConfigError(f"{where}: {detail}; a pooler is in between: add ?prepared=off to the URL")
     if "invalid connection option" in low or "bad value" in low or ("invalid" in low and "value" in low):
         return ConfigError(f"{where}: {detail}")
-    return ServerAway(f"{where}: no connection: {detail}")
+    return ServerUnreachable(f"{where}: no connection: {detail}")
 
 
 def _server_message(error: psycopg.Error) -> str:

@@ -48,16 +48,16 @@ class Listener:
         self._connect = connect
         self._waiters: dict[str, Waiters] = {}
         """The waiters for each channel."""
-        self._heard: set[str] = set()
+        self._subscribed: set[str] = set()
         """The channels that are currently being listened to."""
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
         self._closed = False
         self._wake_read_fd, self._wake_write_fd = -1, -1
 
-    def hears(self, name: str) -> bool:
+    def is_listening(self, name: str) -> bool:
         """Return whether this channel's notifications are currently being received."""
-        return name in self._heard
+        return name in self._subscribed
 
     def listen(self, name: str, waiters: Waiters) -> None:
         """Start listening to this channel, unless already listening."""
@@ -81,7 +81,7 @@ class Listener:
                 self._subscribe(connection)
                 pause = FIRST_RETRY
                 self._dispatch(connection)
-            self._heard.clear()
+            self._subscribed.clear()
             if not self._closed:
                 poller = select.poll()  # select.select fails for descriptors above 1023
                 poller.register(self._wake_read_fd, select.POLLIN)
@@ -92,11 +92,11 @@ class Listener:
     def _subscribe(self, connection: PipelineConnection) -> None:
         """Run LISTEN for newly added channels."""
         with self._mutex:
-            new = self._waiters.keys() - self._heard
+            new = self._waiters.keys() - self._subscribed
         for name in new:
             connection.exchanger.run([Sent(f"LISTEN {name}", ())])
-            self._heard.add(name)
-            self._waiters[name].ring()  # notifications sent before LISTEN were missed
+            self._subscribed.add(name)
+            self._waiters[name].signal()  # notifications sent before LISTEN were missed
 
     def _dispatch(self, connection: PipelineConnection) -> None:
         """Dispatch notifications until the listener is closed or the connection is lost."""
@@ -122,7 +122,7 @@ class Listener:
                 if names != ENDED:
                     notified[name] = None if queues is None or not names else queues | set(names.split(","))
             for name, queues in notified.items():
-                self._waiters[name].ring(queues)
+                self._waiters[name].signal(queues)
 
     def close(self) -> None:
         """Stop the thread and close its connection."""
@@ -149,7 +149,7 @@ class Notifier:
         self._pending_queues: set[str] | None = set()
         self._timer: threading.Timer | None = None
 
-    def tell(self, queues: Sequence[str] | None) -> None:
+    def notify(self, queues: Sequence[str] | None) -> None:
         """Announce work in these queues, or in any queue for None. The notification may be delayed and combined."""
         with self._mutex:
             self._pending_queues = (
@@ -158,7 +158,7 @@ class Notifier:
             payload = self._due()
         self._publish(payload)
 
-    def tell_ended(self) -> None:
+    def notify_finished(self) -> None:
         """Announce that tasks have finished, unless a notification was sent recently. Watchers also poll."""
         with self._mutex:
             if self._last + FINISHED_NOTIFY_INTERVAL > time.monotonic():

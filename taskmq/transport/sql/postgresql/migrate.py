@@ -36,17 +36,17 @@ class PgBackend:
                 f"{self._where} is a pooler: connect directly, because a migration keeps a lock and settings in "
                 "its session"
             )
-        while not self.ask(_ONE_AT_A_TIME):
+        while not self.query(_ONE_AT_A_TIME):
             time.sleep(PAUSE)
 
-    def ask(self, question: str) -> Any:
+    def query(self, question: str) -> Any:
         row = self._connection.execute(question, prepare=False).fetchone()
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
         broken = "SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid"  # left by an interrupted CREATE INDEX
         there = "SELECT to_regclass('{0}') WHERE NOT EXISTS ({1}=to_regclass('{0}'))"
-        return [name for name in names if self.ask(there.format(name, broken)) is None]
+        return [name for name in names if self.query(there.format(name, broken)) is None]
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements in one transaction, which rolls back and retries if it cannot get its locks quickly."""
@@ -67,7 +67,7 @@ class PgBackend:
         Never waiting for a row avoids deadlocks, which take a second to detect.
         """
         self._wait_at_most(LOCK)
-        for rows in fill.pages(self.ask):
+        for rows in fill.pages(self.query):
             self._fill_page(fill, rows)
 
     def _fill_page(self, fill: Fill, rows: str) -> None:
@@ -76,7 +76,7 @@ class PgBackend:
         for _ in range(PASSES):
             with suppress(psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
                 self._connection.execute(update, prepare=False)
-                if self.ask(f"SELECT 1 FROM {fill.table} WHERE {rows} LIMIT 1") is None:
+                if self.query(f"SELECT 1 FROM {fill.table} WHERE {rows} LIMIT 1") is None:
                     return
             time.sleep(PAUSE)
         raise TransportUnavailable(f"rows of {fill.table} were locked for {PASSES * PAUSE:.0f} s: {_LEFT_OPEN}")

@@ -154,10 +154,10 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
             raise
         self.committing = False
 
-    def _ask(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
         return self._rows(DIALECT.text(statement), DIALECT.values(parameters))
 
-    def _tell(self, statement: str, /, **parameters: Any) -> None:
+    def _execute(self, statement: str, /, **parameters: Any) -> None:
         self._ahead.clear()
         self._later(DIALECT.text(statement), DIALECT.values(parameters))
 
@@ -221,7 +221,7 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
     def keep_queues(self, names: Sequence[str]) -> None:
         self._later(statements.GUARD_SHARED, ([f"{self.namespace}:{name}" for name in sorted(set(names))],))
 
-    def look_at_queues(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
+    def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         parameters = {"namespace": self.namespace, "names": sorted(set(names))}
         found, known = self._later(statements.QUEUES, parameters), self._later(statements.KNOWN_IDS, {"ids": list(ids)})
         self.send()
@@ -351,15 +351,15 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
         return self._tasks(statement, (integers(seqs), self.namespace)) if seqs else []
 
-    def run_mates(self, lanes: Sequence[int]) -> list[TaskRow]:
+    def running_in_runs(self, lanes: Sequence[int]) -> list[TaskRow]:
         return self._tasks(statements.RUN_MATES, (integers(lanes),)) if lanes else []
 
     def ended_leases(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         return self._tasks(statements.ENDED_LEASES, {"queue": queue_id, "now": now, "last": limit - 1})
 
-    def first_in_hands(self, queue_id: int, batches: Sequence[int]) -> list[int]:
+    def first_running(self, queue_id: int, batches: Sequence[int]) -> list[int]:
         return (
-            [row[0] for row in self._rows(statements.FIRST_IN_HANDS, (queue_id, integers(batches)))] if batches else []
+            [row[0] for row in self._rows(statements.FIRST_RUNNING, (queue_id, integers(batches)))] if batches else []
         )
 
     def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:

@@ -112,13 +112,13 @@ class Settings:
 
     def prefer(self, host: str, port: int) -> None:
         """Try this host first from now on, because the others may be unresponsive."""
-        self._ask([(host, port), *(place for place in self._places if place != (host, port))])
+        self._probe([(host, port), *(place for place in self._places if place != (host, port))])
 
     def leave(self, host: str, port: int) -> None:
         """Try this host last from now on."""
-        self._ask([*(place for place in self._places if place != (host, port)), (host, port)])
+        self._probe([*(place for place in self._places if place != (host, port)), (host, port)])
 
-    def _ask(self, places: list[tuple[str, int]]) -> None:
+    def _probe(self, places: list[tuple[str, int]]) -> None:
         if len(places) == len(self._places) > 1 and "hostaddr" not in self.parameters:
             self._places = places
             hosts, ports = zip(*places, strict=True)

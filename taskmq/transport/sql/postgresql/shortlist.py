@@ -19,7 +19,7 @@ from taskmq.transport.sql.constants import BLOCK_END, MOMENT, RUNNING, SHORTLIST
 from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.statements.fragments import exists
-from taskmq.transport.sql.statements.queue_ranking import Ask, SubscriptionIds
+from taskmq.transport.sql.statements.queue_ranking import Query, SubscriptionIds
 from taskmq.transport.sql.statements.shortlist import BETWEEN, NOT_SUBSCRIBED, QUEUE, Statements
 
 
@@ -93,23 +93,23 @@ class PgRanker(ShortlistRanker):
         super().__init__(DIALECT, namespace, STATEMENTS)
         self._mirrors: WeakKeyDictionary[SubscriptionIds, list[_Mirror]] = WeakKeyDictionary()
 
-    def _front(self, ask: Ask, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
+    def _front(self, query: Query, known: SubscriptionIds, guess: Guess, most: int) -> list[Rank]:
         free, mirror = self._mirrors.setdefault(known, []), None
         with suppress(IndexError):
             mirror = free.pop()
-        mirror = self._refreshed(ask, known, guess.band.marks, mirror)
+        mirror = self._refreshed(query, known, guess.band.marks, mirror)
         front = mirror.front(guess, most)
         free.append(mirror)
         return front
 
-    def _refreshed(self, ask: Ask, known: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
+    def _refreshed(self, query: Query, known: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
         if mirror is None:
-            rows = self._ask(ask, ALL_ROWS, **known.bounds, marks=marks)
+            rows = self._query(query, ALL_ROWS, **known.bounds, marks=marks)
         else:
-            rows = self._ask(ask, CHANGED_ROWS, **known.bounds, marks=marks, horizon=mirror.horizon)
+            rows = self._query(query, CHANGED_ROWS, **known.bounds, marks=marks, horizon=mirror.horizon)
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
         if mirror is not None and mirror.server != server:  # after a failover, the latest transactions may be missing
-            return self._refreshed(ask, known, marks, None)
+            return self._refreshed(query, known, marks, None)
         changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
         mirror = mirror or _Mirror(server)
         mirror.update(horizon, changed)

@@ -230,7 +230,7 @@ SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=%(queue)s AND state={RUNNIN
   (SELECT due_at FROM taskmq_tasks WHERE queue_id=%(queue)s AND state={RUNNING} AND due_at<=%(now)s
     ORDER BY due_at LIMIT 1 OFFSET %(last)s), %(now)s) ORDER BY t.due_at, seq FOR UPDATE SKIP LOCKED
 """
-FIRST_IN_HANDS = f"""
+FIRST_RUNNING = f"""
 SELECT DISTINCT ON (batch, run_lane) seq FROM taskmq_tasks
 WHERE queue_id=%s AND state={RUNNING} AND batch = ANY(%s::bigint[]) ORDER BY batch, run_lane, position
 """

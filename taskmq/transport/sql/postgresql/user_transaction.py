@@ -83,7 +83,7 @@ class CallerSession(PgSession):
             return sum(row[0] for query in queries for row in session._rows(query, wanted))
 
         waiting = count(self, " FOR SHARE")
-        if waiting < self.own.look(lambda session: count(cast(PgSession, session))):
+        if waiting < self.own.read_committed(lambda session: count(cast(PgSession, session))):
             raise psycopg.errors.SerializationFailure("tasks were enqueued after this transaction's snapshot")
         return waiting
 
@@ -93,6 +93,6 @@ class CallerSession(PgSession):
         self.send()
         return added.count
 
-    def tell(self, channel: str, payload: str) -> None:
+    def notify(self, channel: str, payload: str) -> None:
         """Send a notification when the transaction commits."""
         self._later("SELECT pg_notify(%s, %s)", (channel, payload))

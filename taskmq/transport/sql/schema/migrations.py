@@ -54,17 +54,17 @@ class Fill:
     key: str = "seq"
     start: int | str = 0
 
-    def pages(self, ask: Callable[[str], Any]) -> Iterator[str]:
-        """Yield a condition for each page of rows to backfill. ``ask`` returns the first value of a query.
+    def pages(self, query: Callable[[str], Any]) -> Iterator[str]:
+        """Yield a condition for each page of rows to backfill. ``query`` returns the first value of a query.
 
         Rows added in the meantime are excluded, so that the backfill terminates.
         """
         after: int | str = self.start
-        end = ask(f"SELECT max({self.key}) FROM {self.table}")
+        end = query(f"SELECT max({self.key}) FROM {self.table}")
         while end is not None:
             rows = f"{self.key}>{_literal(after)} AND {self.key}<={_literal(end)}"
             page = f"SELECT {self.key} AS k FROM {self.table} WHERE {rows} ORDER BY {self.key} LIMIT {PAGE}"
-            last = ask(f"SELECT max(k) FROM ({page}) page")
+            last = query(f"SELECT max(k) FROM ({page}) page")
             if last is None:
                 return
             yield f"{self.key}>{_literal(after)} AND {self.key}<={_literal(last)} AND {self.missing}"
@@ -137,7 +137,7 @@ class MigrationBackend(Protocol):
         """Block other migrations until the connection closes."""
         ...
 
-    def ask(self, question: str) -> Any:
+    def query(self, question: str) -> Any:
         """Return the first value of a query's result, or None if there are no rows."""
         ...
 
@@ -158,7 +158,7 @@ class MigrationBackend(Protocol):
         ...
 
 
-def refuse_others_tasks(backend: MigrationBackend) -> None:
+def reject_foreign_tables(backend: MigrationBackend) -> None:
     """Raise ConfigError if the database has another task queue's tables, whose names could clash with ours."""
     for tables in OTHERS:
         if not backend.lacks(tables):
@@ -187,7 +187,7 @@ class Migrator:
 
     def _look(self, backend: MigrationBackend) -> SchemaStatus:
         plan = self._plan
-        found = None if backend.lacks([plan.book]) else backend.ask(f"SELECT max(version) FROM {plan.book}")
+        found = None if backend.lacks([plan.book]) else backend.query(f"SELECT max(version) FROM {plan.book}")
         if found is None:
             steps = [f"create schema {plan.version}"]
         elif found > plan.version:
@@ -205,7 +205,7 @@ class Migrator:
             backend.lock()
             status = self._look(backend)
             if status.found is None:
-                refuse_others_tasks(backend)
+                reject_foreign_tables(backend)
                 backend.together(self.sql())
             elif status.found > plan.version:
                 raise ConfigError(f"the database has schema {status.found}, made by a newer taskmq: upgrade taskmq")

@@ -22,7 +22,7 @@ from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO
 from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.schema.version import is_older
-from taskmq.transport.sql.sqlite.dialect import DIALECT, asker
+from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
 from taskmq.transport.sql.sqlite.file_identity import FileIdentity
 from taskmq.transport.sql.sqlite.forks import ForkGate
@@ -129,7 +129,7 @@ class SqliteEngine:
             self._files.check()
             began = time.thread_time()
             try:
-                self._session.look_at_clock()
+                self._session.read_clock()
                 return work(self._session)
             finally:
                 self._usual += (time.thread_time() - began - self._usual) / 4
@@ -168,7 +168,7 @@ class SqliteEngine:
 
     def read(self, work: Callable[[Queries], T], *, long: bool = False) -> T:
         with self.reader() as connection, self._gate:
-            return work(Queries(asker(connection), DIALECT, self.namespace))
+            return work(Queries(query_runner(connection), DIALECT, self.namespace))
 
     @contextmanager
     def reader(self) -> Iterator[sqlite3.Connection]:
@@ -202,11 +202,11 @@ class SqliteEngine:
     def wake(self) -> None:
         self._wakeup.wake()
 
-    def standing(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
+    def rank_queues(self, queues: Sequence[str], most: int, now: int, *, sure: bool) -> Found:
         if sure:
             self._ranker.watch(queues, lambda work: self.write(lambda _: work(self._connection)))
         with self.reader() as connection, self._gate:
-            return self._ranker.look(asker(connection), queues, most, sure=sure)
+            return self._ranker.rank(query_runner(connection), queues, most, sure=sure)
 
     def wait(self, queues: Sequence[str], timeout: float, now: Callable[[], int], without: Sequence[int]) -> bool:
         self._check()

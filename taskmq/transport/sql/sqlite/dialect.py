@@ -10,7 +10,7 @@ import msgspec
 
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import next_due
-from taskmq.transport.sql.statements.queue_ranking import Ask
+from taskmq.transport.sql.statements.queue_ranking import Query
 
 
 def as_json_list(values: Iterable[Any]) -> str:
@@ -18,7 +18,7 @@ def as_json_list(values: Iterable[Any]) -> str:
     return msgspec.json.encode(list(values)).decode()
 
 
-def asker(connection: sqlite3.Connection) -> Ask:
+def query_runner(connection: sqlite3.Connection) -> Query:
     """Return a function that runs a query on this connection and returns all rows."""
     return lambda text, values: connection.execute(text, values).fetchall()
 

@@ -26,7 +26,7 @@ class SqliteBackend:
         if columns and "lane" not in columns:
             raise others_tasks(["taskmq_tasks"])
 
-    def ask(self, question: str) -> Any:
+    def query(self, question: str) -> Any:
         row = self._connection.execute(question).fetchone()
         return row[0] if row else None
 

@@ -19,7 +19,7 @@ from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import in_turn
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.sqlite.dialect import DIALECT, as_json_list
-from taskmq.transport.sql.statements.queue_ranking import MAX_SUBSCRIPTIONS, Ask, QueueRanker, Row, found, standing
+from taskmq.transport.sql.statements.queue_ranking import MAX_SUBSCRIPTIONS, Query, QueueRanker, Row, found, standing
 
 _TICK = "(SELECT coalesce(max(tick), 0)+1 FROM taskmq_changes)"
 _STAMP = f"UPDATE taskmq_changes SET tick={_TICK} WHERE queue_id={{}}.queue_id AND watched=1"
@@ -61,9 +61,9 @@ class _Ranking:
         self._bands: dict[int, list[tuple[float, str]]] = {}
         self._others: dict[str, list[Row]] = {}
 
-    def refresh(self, ask: Ask, namespace: str) -> None:
+    def refresh(self, query: Query, namespace: str) -> None:
         """Reread the queues that changed. Concurrent changes get a later tick and are seen next time."""
-        changed = ask(CHANGED, {"namespace": namespace, "tick": self._tick})
+        changed = query(CHANGED, {"namespace": namespace, "tick": self._tick})
         for queue, _, watched, name in changed:
             self._drop(self._names.pop(queue, ""))
             self.unwatched.pop(queue, None)
@@ -75,7 +75,7 @@ class _Ranking:
             self._drop(name)
         if stale := {row[0] for row in changed if row[0] in self._names}.union(self.unwatched):
             names = {self._names[queue] for queue in stale}
-            for row in map(Row._make, ask(STANDING, {"queues": as_json_list(stale), "sure": 1})):
+            for row in map(Row._make, query(STANDING, {"queues": as_json_list(stale), "sure": 1})):
                 if row.name in names:  # otherwise its id has just been reused by another queue
                     self._add(row)
         if changed:
@@ -140,11 +140,11 @@ class WatchingRanker(QueueRanker):
                 if self._ranking(names) is None:
                     self._rankings = [*self._rankings[1 - MAX_SUBSCRIPTIONS :], _Ranking(names, schema)]
 
-    def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
+    def rank(self, query: Query, names: Sequence[str], most: int, *, sure: bool) -> Found:
         with self._mutex:
             if sure and (ranking := self._ranking(names)):
-                if ranking.schema == ask(SCHEMA, {})[0][0]:
-                    ranking.refresh(ask, self._namespace)
+                if ranking.schema == query(SCHEMA, {})[0][0]:
+                    ranking.refresh(query, self._namespace)
                     return ranking.found(most)
                 self._rankings.remove(ranking)
-        return super().look(ask, names, most, sure=sure)
+        return super().rank(query, names, most, sure=sure)

@@ -30,8 +30,8 @@ from taskmq.transport.sql.rows import (
     CountRow,
     DueTask,
     Ending,
-    Entrance,
     Entry,
+    InsertTarget,
     KeyRow,
     NewTask,
     ParkedRow,
@@ -70,7 +70,7 @@ class SqliteSession(SharedStatements):
     def __init__(self, connection: sqlite3.Connection, namespace: str, clock: Clock) -> None:
         self.namespace = namespace
         self._clock = clock
-        self.look_at_clock()
+        self.read_clock()
         if connection.row_factory is None:
             self._run: Callable[..., sqlite3.Cursor] = connection.execute
         else:  # the caller's connection has its own row factory
@@ -83,10 +83,10 @@ class SqliteSession(SharedStatements):
             self._run = run
         self._run_many = connection.executemany
 
-    def _ask(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
         return self._run(DIALECT.text(statement), DIALECT.values(parameters)).fetchall()
 
-    def _tell(self, statement: str, /, **parameters: Any) -> None:
+    def _execute(self, statement: str, /, **parameters: Any) -> None:
         self._run(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _count(self, statement: str, /, **parameters: Any) -> int:
@@ -103,14 +103,14 @@ class SqliteSession(SharedStatements):
 
     # ── the host's clock, which all processes using the file share ──
 
-    def look_at_clock(self) -> None:
+    def read_clock(self) -> None:
         """Read the clock at the start of a transaction, or of one caller's part of it."""
         self._now = self._clock.now()
 
     def now(self) -> int:
         return self._now
 
-    def ask_now(self) -> None:
+    def prefetch_time(self) -> None:
         """Do nothing, because the time is already known."""
 
     # ── queues ──
@@ -127,7 +127,7 @@ class SqliteSession(SharedStatements):
             rows = self._run(statements.LOCK_QUEUES, parameters).fetchall()
         return [QueueRow(*row) for row in sorted(rows)]
 
-    def entrance(self, message: Message) -> Entrance | None:
+    def insert_target(self, message: Message) -> InsertTarget | None:
         parameters = {
             "namespace": self.namespace,
             "queue": message.queue,
@@ -137,7 +137,7 @@ class SqliteSession(SharedStatements):
             "now": self._now,
         }
         found = self._run(statements.ENTRANCE, parameters).fetchone()
-        return None if found is None else Entrance(*found)
+        return None if found is None else InsertTarget(*found)
 
     def lock_later(self, names: Sequence[str]) -> None:
         """Do nothing, because the transaction is the lock."""
@@ -251,14 +251,14 @@ class SqliteSession(SharedStatements):
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
         return self._tasks(statements.BY_SEQ, (as_json_list(seqs), self.namespace)) if seqs else []
 
-    def run_mates(self, lanes: Sequence[int]) -> list[TaskRow]:
+    def running_in_runs(self, lanes: Sequence[int]) -> list[TaskRow]:
         return self._tasks(statements.RUN_MATES, (as_json_list(lanes),)) if lanes else []
 
     def ended_leases(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         return self._tasks(statements.ENDED_LEASES, {"queue": queue_id, "now": now, "last": limit - 1})
 
-    def first_in_hands(self, queue_id: int, batches: Sequence[int]) -> list[int]:
-        return [row[0] for row in self._run(statements.FIRST_IN_HANDS, (queue_id, as_json_list(batches)))]
+    def first_running(self, queue_id: int, batches: Sequence[int]) -> list[int]:
+        return [row[0] for row in self._run(statements.FIRST_RUNNING, (queue_id, as_json_list(batches)))]
 
     def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
         return self._tasks(statements.EXPIRED, (queue_id, now, limit))

@@ -161,7 +161,7 @@ ENDED_LEASES = _as_json(
     f"(SELECT due_at FROM taskmq_tasks WHERE queue_id=:queue AND state={RUNNING} AND due_at<=:now "
     "ORDER BY due_at LIMIT 1 OFFSET :last), :now) ORDER BY due_at, seq",
 )
-FIRST_IN_HANDS = f"""
+FIRST_RUNNING = f"""
 SELECT seq, min(position) FROM taskmq_tasks
 WHERE queue_id=? AND state={RUNNING} AND batch IN (SELECT value FROM json_each(?)) GROUP BY batch, run_lane
 """

@@ -27,7 +27,7 @@ from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, asker
+from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, query_runner
 from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 
@@ -60,12 +60,12 @@ FOUND = -1.0
 class Sleeper(Protocol):
     """The sleep mechanism of one waiter."""
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         """Interrupt the current or next sleep. Safe to call from any thread."""
         ...
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        """Sleep for at most ``timeout`` seconds. Return whether ``ring`` was called and the file was written.
+        """Sleep for at most ``timeout`` seconds. Return whether ``signal`` was called and the file was written.
 
         With ``deaf``, a write does not end the sleep.
         """
@@ -73,13 +73,13 @@ class Sleeper(Protocol):
 
 
 class PollingSleeper:
-    """A sleeper that only ``ring`` can wake. It gets no file events."""
+    """A sleeper that only ``signal`` can wake. It gets no file events."""
 
     def __init__(self) -> None:
         self._event = threading.Lock()
         self._event.acquire()
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         with suppress(RuntimeError):  # already set
             self._event.release()
 
@@ -88,7 +88,7 @@ class PollingSleeper:
 
 
 class InotifySleeper:
-    """A sleeper that ``ring`` or a write to the file wakes. Raises OSError if inotify is unavailable."""
+    """A sleeper that ``signal`` or a write to the file wakes. Raises OSError if inotify is unavailable."""
 
     def __init__(self, path: str) -> None:
         import ctypes  # imported lazily, because only waiters need it
@@ -112,7 +112,7 @@ class InotifySleeper:
             if descriptor >= 0:
                 os.close(descriptor)
 
-    def ring(self) -> None:
+    def signal(self) -> None:
         with suppress(BlockingIOError):  # the eventfd counter is full
             os.eventfd_write(self._event, 1)
 
@@ -156,7 +156,7 @@ class BusyFile:
         return moment < self._until
 
     def sleep(self, sleeper: Sleeper, moment: float, end: float) -> bool:
-        """Sleep until the next poll, and return whether ``ring`` was called."""
+        """Sleep until the next poll, and return whether ``signal`` was called."""
         woken, written = sleeper.sleep(min(self._ignore_for, end - moment), deaf=True)
         if not (woken or written):
             woken, written = sleeper.sleep(min(self._pause, end - moment))
@@ -185,7 +185,7 @@ class Wakeup:
     def signal(self) -> None:
         """Wake the waiters after this process has made a change that may make tasks claimable."""
         for sleeper in tuple(self._sleepers):
-            sleeper.ring()
+            sleeper.signal()
 
     def wake(self) -> None:
         """Make every wait return."""
@@ -209,7 +209,7 @@ class Wakeup:
             statement, left = CLAIMABLE_WITHOUT, {"without": DIALECT.pack(without)}
 
         def look(connection: sqlite3.Connection) -> float:
-            names = ranker.names(asker(connection), queues, sure=not without)
+            names = ranker.names(query_runner(connection), queues, sure=not without)
             if not names:
                 return NEVER
             parameters = {"namespace": namespace, "names": DIALECT.pack(names)}

@@ -19,7 +19,7 @@ from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor,
 from taskmq.transport.sql.constants import DUE, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.statements.dialect import Dialect
 
-Ask = Callable[..., Sequence[Sequence[Any]]]
+Query = Callable[..., Sequence[Sequence[Any]]]
 
 FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in rows."""
@@ -74,11 +74,11 @@ _COUNT = " UNION ALL ".join(
 class Listings:
     """Index scans of one queue."""
 
-    def __init__(self, ask: Ask, dialect: Dialect, queue: str) -> None:
-        self._ask = ask
+    def __init__(self, query: Query, dialect: Dialect, queue: str) -> None:
+        self._query = query
         self._dialect = dialect
         self._name = queue
-        rows = ask(_QUEUE, queue=queue)
+        rows = query(_QUEUE, queue=queue)
         self.known = bool(rows)
         row: Sequence[int] = rows[0] if rows else (0, 0, 0, 0, 0)
         self._queue_id, self._aging_us, self._v, self._tag, self._flows = row
@@ -102,7 +102,7 @@ class Listings:
                 where = f" AND {self._dialect.behind(order, names, backwards)}"
                 after = dict(zip(names, start, strict=True))
             text = f"{statement}{where} ORDER BY {ordered} LIMIT :piece"
-            rows = self._ask(text, queue_id=self._queue_id, piece=chunk, **parameters, **after)
+            rows = self._query(text, queue_id=self._queue_id, piece=chunk, **parameters, **after)
             yield from rows
             if len(rows) < chunk:
                 return
@@ -158,7 +158,7 @@ class Listings:
                 entries[entry[0]] = Entry(*entry)
                 yield s1, s2, entry[0]
 
-        line = merge(*(lane(row[0]) for row in self._ask(_LANES, queue_id=self._queue_id)))
+        line = merge(*(lane(row[0]) for row in self._query(_LANES, queue_id=self._queue_id)))
         behind = (
             None if start.turn is None else (start.turn.first, start.turn.second, start.turn.third, start.turn.code)
         )
@@ -167,7 +167,7 @@ class Listings:
             turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._flows else iter(())
             chunk = FIRST_CHUNK
             while some := list(islice(turns, chunk)):
-                entries.update((row[0], Entry(*row)) for row in self._ask(_OF_SEQS, seqs=[row[5] for row in some]))
+                entries.update((row[0], Entry(*row)) for row in self._query(_OF_SEQS, seqs=[row[5] for row in some]))
                 for h1, k2, k3, code, h2, seq in some:
                     if seq in entries:  # otherwise the task has finished in the meantime
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
@@ -205,7 +205,7 @@ class Listings:
 
     def _flow(self, code: str, stopped: bool = False) -> Sequence[Sequence[Any]]:
         """Return a partition's row, if it exists. Given a list of codes, PostgreSQL would read all partitions."""
-        return self._ask(f"{_FLOW} AND code=:code{_STOPPED if stopped else ''}", queue_id=self._queue_id, code=code)
+        return self._query(f"{_FLOW} AND code=:code{_STOPPED if stopped else ''}", queue_id=self._queue_id, code=code)
 
     def partitions(
         self, codes: Sequence[str], stopped: bool, after: str | None, limit: int | None, by: Order
@@ -238,14 +238,14 @@ class Listings:
             some = lanes[at : at + COUNTS]
             some += [0] * (COUNTS - len(some))  # pad with an unused id so that the statement text is constant
             named = {f"lane{i}": lane for i, lane in enumerate(some)}
-            waiting.update((int(lane), n) for lane, n in self._ask(_COUNT, most=most, **named))
+            waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=most, **named))
         busy = [row[1] for row in rows if row[0].startswith("!") and row[3]]
-        found = self._ask(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
+        found = self._query(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
         holders = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in found}
         heads = [seq for row in rows if (seq := _first(row)) is not None]
-        tasks = {seq: (task_id, since) for seq, task_id, since in (self._ask(_HEADS, seqs=heads) if heads else ())}
+        tasks = {seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=heads) if heads else ())}
         dead = [row[7] for row in rows if row[7] is not None]
-        died = {row[0]: row[1] for row in self._ask(_DIED, ids=dead)} if dead else {}
+        died = {row[0]: row[1] for row in self._query(_DIED, ids=dead)} if dead else {}
         for row in rows:
             code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3, *_ = row
             worker, *head = holders.get(lane) or (None, *tasks.get(_first(row) or 0, (None, None)))

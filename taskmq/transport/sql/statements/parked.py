@@ -59,11 +59,11 @@ class ParkedStatements:
 
     namespace: str
 
-    def _ask(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
         """Run a statement and return all rows."""
         raise NotImplementedError
 
-    def _tell(self, statement: str, /, **parameters: Any) -> None:
+    def _execute(self, statement: str, /, **parameters: Any) -> None:
         """Run a statement that returns no rows."""
         raise NotImplementedError
 
@@ -76,55 +76,55 @@ class ParkedStatements:
     def write_limits(self, running: Mapping[str, int], lines: Sequence[ParkedRow]) -> None:
         for key in running:
             for statement in DELETE_LIMITS:
-                self._tell(statement, namespace=self.namespace, key=key)
+                self._execute(statement, namespace=self.namespace, key=key)
         waiting = {line.limit_key for line in lines}
         for key, count in running.items():
             if count or key in waiting:
-                self._tell(INSERT_LIMIT, namespace=self.namespace, key=key, running=count)
+                self._execute(INSERT_LIMIT, namespace=self.namespace, key=key, running=count)
         for line in lines:
-            self._tell(INSERT_PARKED, namespace=self.namespace, **line._asdict())
+            self._execute(INSERT_PARKED, namespace=self.namespace, **line._asdict())
 
     def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
-        return [(handler_id, key, n) for handler_id, key, n in self._ask(OWING, queue=queue_id)]
+        return [(handler_id, key, n) for handler_id, key, n in self._query(OWING, queue=queue_id)]
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
-        return [RateRow(*row) for row in self._ask(LOAD_RATES, namespace=self.namespace, keys=keys)]
+        return [RateRow(*row) for row in self._query(LOAD_RATES, namespace=self.namespace, keys=keys)]
 
     def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
         for key in keys:
-            self._tell(DELETE_RATES, namespace=self.namespace, key=key)
+            self._execute(DELETE_RATES, namespace=self.namespace, key=key)
         for row in rows:
-            self._tell(INSERT_RATE, namespace=self.namespace, **row._asdict())
+            self._execute(INSERT_RATE, namespace=self.namespace, **row._asdict())
 
     def opening(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        rows = self._ask(OPENING, queue=queue_id, now=now, limit=limit)
+        rows = self._query(OPENING, queue=queue_id, now=now, limit=limit)
         return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
 
     def next_token(self, names: Sequence[str]) -> int | None:
-        moment: int | None = self._ask(OPENS_AT, namespace=self.namespace, names=names)[0][0]
+        moment: int | None = self._query(OPENS_AT, namespace=self.namespace, names=names)[0][0]
         return moment
 
     def forget_rates(self, keys: Sequence[str], now: int) -> None:
         for key in keys:
-            self._tell(FORGET_RATES, namespace=self.namespace, key=key, now=now)
+            self._execute(FORGET_RATES, namespace=self.namespace, key=key, now=now)
 
     def flush_rates(self) -> None:
-        self._tell(FLUSH_RATES, namespace=self.namespace)
+        self._execute(FLUSH_RATES, namespace=self.namespace)
 
     def next_parked(self, handler_id: int, limit: Limit) -> TaskRow:
         key, n = join(limit)
         line = {"handler": handler_id, "key": key, "n": n}
-        lane, seq, tag = self._ask(NEXT_TURN, **line)[0]
-        first, other = self._ask(FIRST_OF_LANE, lane=lane, **line)[0]
+        lane, seq, tag = self._query(NEXT_TURN, **line)[0]
+        first, other = self._query(FIRST_OF_LANE, lane=lane, **line)[0]
         if first != seq:
             self.write_turns([(first, tag), (seq, other)])
         return self.tasks_by_seq([first])[0]
 
     def last_turn(self, lane: int, handler_id: int, limit: Limit) -> int | None:
         key, n = join(limit)
-        last: int | None = self._ask(LAST_TURN, lane=lane, handler=handler_id, key=key, n=n)[0][0]
+        last: int | None = self._query(LAST_TURN, lane=lane, handler=handler_id, key=key, n=n)[0][0]
         return last
 
     def first_parked(self, lane: int) -> Key | None:
-        rows = self._ask(FIRST_PARKED, lane=lane)
+        rows = self._query(FIRST_PARKED, lane=lane)
         return tuple(rows[0]) if rows else None

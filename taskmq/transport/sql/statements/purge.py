@@ -31,31 +31,31 @@ _IN_LINE = tuple(
     f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={state} AND {_OLD}" for state in (READY, PARKED)
 )
 
-Ask = Callable[..., Sequence[Sequence[Any]]]
+Query = Callable[..., Sequence[Sequence[Any]]]
 
 
-def waiting(ask: Ask, queue: str, code: str | None, until: int) -> list[int]:
+def waiting(query: Query, queue: str, code: str | None, until: int) -> list[int]:
     """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
     found: list[int] = []
-    for lanes in _lanes(ask, queue, code):
+    for lanes in _lanes(query, queue, code):
         for statement in _IN_LINE:
-            found += [row[0] for row in ask(statement, lanes=lanes, until=until, most=MAX_TASKS)]
+            found += [row[0] for row in query(statement, lanes=lanes, until=until, most=MAX_TASKS)]
         if len(found) >= MAX_TASKS:
             return found
     values = {} if code is None else {"code": code}
-    later = ask(
+    later = query(
         _LATER.format("" if code is None else "code=:code AND "), queue=queue, until=until, most=MAX_TASKS, **values
     )
     return found + [row[0] for row in later]
 
 
-def _lanes(ask: Ask, queue: str, code: str | None) -> Iterator[list[int]]:
+def _lanes(query: Query, queue: str, code: str | None) -> Iterator[list[int]]:
     """Yield the queue's ready-list ids in batches."""
     if code is not None:
-        yield [row[1] for row in ask(_PARTITION, queue=queue, code=code)]
+        yield [row[1] for row in query(_PARTITION, queue=queue, code=code)]
         return
-    yield [-row[0] for row in ask(_HANDLERS, queue=queue)]
+    yield [-row[0] for row in query(_HANDLERS, queue=queue)]
     after = ""
-    while rows := ask(_PARTITIONS, queue=queue, after=after, lines=PARTITIONS_PER_QUERY):
+    while rows := query(_PARTITIONS, queue=queue, after=after, lines=PARTITIONS_PER_QUERY):
         yield [row[1] for row in rows]
         after = rows[-1][0]

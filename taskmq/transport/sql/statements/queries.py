@@ -170,50 +170,50 @@ WHERE q.namespace=:namespace AND q.name IN @names
 """
 
 
-def tasks_by_id(ask: Callable[[str], Sequence[Sequence[Any]]]) -> list[Row]:
-    """Return the tasks, finished or not, whose ``:ids`` are bound by ``ask``."""
-    return as_rows(row for table in (TASKS, HISTORY) for row in ask(table + BY_ID))
+def tasks_by_id(query: Callable[[str], Sequence[Sequence[Any]]]) -> list[Row]:
+    """Return the tasks, finished or not, whose ``:ids`` are bound by ``query``."""
+    return as_rows(row for table in (TASKS, HISTORY) for row in query(table + BY_ID))
 
 
 class Queries:
-    """Queries on one connection. ``ask`` runs a statement in the engine's syntax and returns all rows."""
+    """Queries on one connection. ``query`` runs a statement in the engine's syntax and returns all rows."""
 
     def __init__(
-        self, ask: Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]], dialect: Dialect, namespace: str
+        self, query: Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]], dialect: Dialect, namespace: str
     ) -> None:
-        self._run = ask
+        self._run = query
         self._dialect = dialect
         self._namespace = namespace
         self._steps = dialect.steps
 
-    def _ask(self, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
+    def _query(self, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
         values = self._dialect.values({"namespace": self._namespace, **parameters})
         return self._run(self._dialect.text(statement), values)
 
     def _dicts(self, statement: str, **parameters: Any) -> list[Row]:
-        return as_rows(self._ask(statement, **parameters))
+        return as_rows(self._query(statement, **parameters))
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
         """Return the settings of those of these queues that have been configured."""
-        return stored_configs(self._ask(QUEUE_CONFIGS, names=names))
+        return stored_configs(self._query(QUEUE_CONFIGS, names=names))
 
     def by_id(self, task_ids: Sequence[str]) -> list[Row]:
         """Return the tasks with these ids, finished or not."""
-        return tasks_by_id(partial(self._ask, ids=task_ids)) if task_ids else []
+        return tasks_by_id(partial(self._query, ids=task_ids)) if task_ids else []
 
     def find(self, params: Find, now: int) -> tuple[list[Row], str | None]:
-        return find(self._ask, self._dialect, params, now)
+        return find(self._query, self._dialect, params, now)
 
     def waiting(self, queues: Sequence[str], after: int, limit: int) -> list[Row]:
-        rows = self._ask(transfer.WAITING, queues=queues, after=after, limit=limit)
+        rows = self._query(transfer.WAITING, queues=queues, after=after, limit=limit)
         return [dict(zip(transfer.NAMES, row, strict=True)) for row in rows]
 
     def newest(self) -> int:
-        newest: int = self._ask(purge.NEWEST)[0][0]
+        newest: int = self._query(purge.NEWEST)[0][0]
         return newest
 
     def in_wait(self, queue: str, partition: str | None, until: int) -> list[int]:
-        return purge.waiting(self._ask, queue, partition, until)
+        return purge.waiting(self._query, queue, partition, until)
 
     def held_by(self, worker: str) -> list[Row]:
         return self._dicts(
@@ -221,18 +221,18 @@ class Queries:
         )
 
     def keyed(self, queue: str, keys: Sequence[str], now: int) -> dict[str, Keyed]:
-        rows = self._ask(self._dialect.keyed or KEYED, queue=queue, keys=keys, now=now) if keys else ()
+        rows = self._query(self._dialect.keyed or KEYED, queue=queue, keys=keys, now=now) if keys else ()
         return {key: Keyed(task_id, digest) for key, task_id, digest in rows}
 
     def handler_ids(self, queues: Sequence[str], pairs: Collection[tuple[str, str]]) -> list[int]:
-        rows = self._ask(HANDLERS, names=queues)
+        rows = self._query(HANDLERS, names=queues)
         return [handler_id for handler_id, name, version in rows if (name, version) in pairs]
 
     def queues_with(self, handler: str, now: int) -> list[str]:
-        return [row[0] for row in self._ask(QUEUES_WITH, handler=handler, now=now)]
+        return [row[0] for row in self._query(QUEUES_WITH, handler=handler, now=now)]
 
     def queue_names(self) -> list[str]:
-        return [row[0] for row in self._ask(QUEUE_NAMES)]
+        return [row[0] for row in self._query(QUEUE_NAMES)]
 
     def stats(self, queues: Sequence[str], now: int) -> list[QueueStats]:
         wanted = " AND q.name IN @names" if queues else ""
@@ -240,30 +240,30 @@ class Queries:
         counts: dict[int, Counts] = {}
         handlers: dict[int, dict[str, int]] = {}
         for table in self._dialect.counts:
-            for queue_id, kind, priority, count in self._ask(_counts(table, wanted), **names):
+            for queue_id, kind, priority, count in self._query(_counts(table, wanted), **names):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
-            for queue_id, name, count in self._ask(_by_handler(table, wanted), **names):
+            for queue_id, name, count in self._query(_by_handler(table, wanted), **names):
                 _add(handlers.setdefault(queue_id, {}), name, count)
-        misplaced = [row[0] for row in self._ask(_misplaced(wanted), now=now, **names)]
+        misplaced = [row[0] for row in self._query(_misplaced(wanted), now=now, **names)]
         for at in range(0, len(misplaced), QUEUES_PER_COUNT):
             some = misplaced[at : at + QUEUES_PER_COUNT]
             some += [0] * (QUEUES_PER_COUNT - len(some))  # pad with an unused id so that the statement text is constant
             asked = {f"queue{place}": queue_id for place, queue_id in enumerate(some)}
-            for queue_id, kind, priority, count in self._ask(COUNT_MISPLACED, now=now, most=MAX_COUNTED, **asked):
+            for queue_id, kind, priority, count in self._query(COUNT_MISPLACED, now=now, most=MAX_COUNTED, **asked):
                 _add(counts.setdefault(queue_id, {}), (kind, priority), count)
         oldest: dict[int, dict[int, int]] = {}
-        waiting = [*self._ask(_next_in_turn(wanted), **names), *self._ask(_overdue_since(wanted), now=now, **names)]
+        waiting = [*self._query(_next_in_turn(wanted), **names), *self._query(_overdue_since(wanted), now=now, **names)]
         for queue_id, priority, since in waiting:
             if priority is not None and since is not None:
                 ages = oldest.setdefault(queue_id, {})
                 ages[priority] = max(now - since, ages.get(priority, 0))
         return [
             queue_stats(row, counts.get(row[0], {}), handlers.get(row[0], {}), oldest.get(row[0], {}))
-            for row in self._ask(_queues(wanted), now=now, **names)
+            for row in self._query(_queues(wanted), now=now, **names)
         ]
 
     def line(self, params: Line, now: int) -> tuple[list[Row], str | None]:
-        refs, after = Listings(self._ask, self._dialect, params.queue).line(params, now)
+        refs, after = Listings(self._query, self._dialect, params.queue).line(params, now)
         if not refs:
             return [], after
         ended = params.state is TaskState.FAILED
@@ -280,85 +280,85 @@ class Queries:
         limit: int | None = None,
         by: Order = "code",
     ) -> list[PartitionInfo]:
-        listings = Listings(self._ask, self._dialect, queue)
+        listings = Listings(self._query, self._dialect, queue)
         return list(listings.partitions(codes, stopped, after, limit, by))
 
     def workers(self, now: int) -> list[str]:
-        return [row[0] for row in self._ask(WORKERS, now=now)]
+        return [row[0] for row in self._query(WORKERS, now=now)]
 
     def samples(self, slots: Sequence[int]) -> dict[int, str]:
-        return {row[0]: row[1] for row in self._ask(SAMPLES, slots=slots)} if slots else {}
+        return {row[0]: row[1] for row in self._query(SAMPLES, slots=slots)} if slots else {}
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         wanted, some = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        rows = self._ask(LIMITS.format(wanted=wanted), **some)
+        rows = self._query(LIMITS.format(wanted=wanted), **some)
         return [LimitInfo(key=key, running=running, parked=int(parked)) for key, running, parked in rows]
 
     def booked(self, keys: Sequence[str], now: int) -> list[RateRow]:
         wanted, some = (" AND limit_key IN @keys", {"keys": keys}) if keys else ("", {})
-        return [RateRow(*row) for row in self._ask(BOOKED.format(wanted=wanted), now=now, **some)]
+        return [RateRow(*row) for row in self._query(BOOKED.format(wanted=wanted), now=now, **some)]
 
     def next_token(self, queues: Sequence[str]) -> int | None:
-        moment: int | None = self._ask(OPENS_AT, names=queues)[0][0]
+        moment: int | None = self._query(OPENS_AT, names=queues)[0][0]
         return moment
 
     def spent(self, now: int, limit: int) -> list[str]:
-        return [row[0] for row in self._ask(SPENT, now=now, limit=limit)]
+        return [row[0] for row in self._query(SPENT, now=now, limit=limit)]
 
     def schedules(self, names: Sequence[str]) -> list[ScheduleRow]:
-        return _schedules(self._ask(schedules.NAMED, names=names) if names else self._ask(schedules.ALL))
+        return _schedules(self._query(schedules.NAMED, names=names) if names else self._query(schedules.ALL))
 
     def schedule_names(self) -> list[str]:
-        return [row[0] for row in self._ask(schedules.NAMES)]
+        return [row[0] for row in self._query(schedules.NAMES)]
 
     def due_schedules(self, now: int, until: int, far: int, limit: int) -> DueSchedules:
         """Return schedules due by ``until`` or after ``far``, and the next due time. An idle poll is one query."""
-        first, last = self._ask(schedules.ENDS)[0]
+        first, last = self._query(schedules.ENDS)[0]
         rows: list[ScheduleRow] = []
         if first is not None and first <= until:
-            rows += _schedules(self._ask(schedules.DUE, until=until, limit=limit))
+            rows += _schedules(self._query(schedules.DUE, until=until, limit=limit))
         if last is not None and last > far:
-            rows += _schedules(self._ask(schedules.FAR, far=far, limit=limit))
-        next_at = first if first is None or first > now else self._ask(schedules.NEXT, now=now)[0][0]
+            rows += _schedules(self._query(schedules.FAR, far=far, limit=limit))
+        next_at = first if first is None or first > now else self._query(schedules.NEXT, now=now)[0][0]
         return DueSchedules(now=now, rows=rows[:limit], next_at=next_at)
 
     def stages(self, workflow: str) -> list[Stage]:
-        return [stage(row) for row in self._ask(STAGES, workflow=workflow)]
+        return [stage(row) for row in self._query(STAGES, workflow=workflow)]
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
-        rows = self._ask(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
+        rows = self._query(STAGES_BETWEEN, workflow=workflow, first=first, last=last)
         return sorted(map(stage, rows), key=lambda found: found.first)
 
     def stale_workflows(self, now: int, limit: int) -> list[str]:
-        return [row[0] for row in self._ask(STALE, now=now, limit=limit)]
+        return [row[0] for row in self._query(STALE, now=now, limit=limit)]
 
     def due_places(self, kind: str, now: int) -> list[str]:
-        return [row[0] for row in self._ask(due.BY_STEPS.get(kind, kind) if self._steps else kind, now=now)]
+        return [row[0] for row in self._query(due.BY_STEPS.get(kind, kind) if self._steps else kind, now=now)]
 
     def allowances(self) -> tuple[Allowance, Allowance]:
-        found = self._ask(APPLICATION)
+        found = self._query(APPLICATION)
         if not found:
             return Allowance(), Allowance()
         application = found[0][0]
         submits, starts = (
-            allowance_of([QuotaRow(*row) for row in self._ask(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
+            allowance_of([QuotaRow(*row) for row in self._query(QUOTAS, names=names)]) for names in (SUBMITS, STARTS)
         )
-        submits.current = count_tasks(self._ask, self._dialect, application, COUNT_QUEUED)
-        starts.current = count_tasks(self._ask, self._dialect, application, (COUNT_RUNNING,))
+        submits.current = count_tasks(self._query, self._dialect, application, COUNT_QUEUED)
+        starts.current = count_tasks(self._query, self._dialect, application, (COUNT_RUNNING,))
         return submits, starts
 
     def due(self, now: int, after: str) -> Due:
         last = ""
         if self._steps:
-            many = len(self._ask(due.SOME_QUEUES, few=due.FEW_QUEUES)) == due.FEW_QUEUES
-            queues = self._ask(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
+            many = len(self._query(due.SOME_QUEUES, few=due.FEW_QUEUES)) == due.FEW_QUEUES
+            queues = self._query(due.QUEUES_BY_STEPS if many else due.QUEUES, now=now)
         else:
-            queues = self._ask(due.QUEUES_OF_ROUND, now=now, after=after, round=due.QUEUES_PER_ROUND)
-            for (name,) in self._ask(due.END_OF_ROUND, after=after, others=due.QUEUES_PER_ROUND - 1):
+            queues = self._query(due.QUEUES_OF_ROUND, now=now, after=after, round=due.QUEUES_PER_ROUND)
+            for (name,) in self._query(due.END_OF_ROUND, after=after, others=due.QUEUES_PER_ROUND - 1):
                 last = name
         records = due.RECORDS + (due.DELTAS if len(self._dialect.counts) > 1 else "")
         names = [name for _, name in sorted(queues, key=itemgetter(0))]
-        return Due(names, bool(self._ask(records, now=now)[0][0]), last)
+        return Due(names, bool(self._query(records, now=now)[0][0]), last)
 
 
 def _schedules(rows: Sequence[Sequence[Any]]) -> list[ScheduleRow]:

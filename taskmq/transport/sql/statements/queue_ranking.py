@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
-from taskmq.policy.queue_ranking import Line, in_turn
+from taskmq.policy.queue_ranking import QueueRank, in_turn
 from taskmq.transport.sql.constants import PARKED, READY
 from taskmq.transport.sql.rows import Found
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -43,7 +43,7 @@ from taskmq.transport.sql.statements.fragments import (
 )
 from taskmq.transport.sql.statements.skip_scan import STEPPED, between, steps
 
-Ask = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
+Query = Callable[[str, dict[str, Any]], Sequence[Sequence[Any]]]
 """Runs a statement in the engine's syntax and returns all rows."""
 
 REFRESH_INTERVAL = 5.0
@@ -197,9 +197,9 @@ UNION ALL {_FIRST if first_only else _ALL}
 """
 
 
-def found(first: Iterable[Line], others: Sequence[Row], most: int) -> Found:
+def found(first: Iterable[QueueRank], others: Sequence[Row], most: int) -> Found:
     """Combine ready lists in serving order with the other rows."""
-    lines: dict[str, Line] = {}
+    lines: dict[str, QueueRank] = {}
     for line in first:
         lines.setdefault(line.name, line)  # a queue competes with the first of its lists
     leaders: dict[int, float] = {}
@@ -231,19 +231,19 @@ class QueueRanker:
         self._known: dict[tuple[str, ...], SubscriptionIds] = {}
         self._standing = standing(dialect, given_lines(dialect), first_only=dialect.steps)
 
-    def names(self, ask: Ask, names: Sequence[str], *, sure: bool) -> Sequence[str]:
+    def names(self, query: Query, names: Sequence[str], *, sure: bool) -> Sequence[str]:
         """Return the queues that determine whether and when there is work, or all of them if there are few."""
         if len(names) < self.many:
             return names
-        some = self.look(ask, names, 1, sure=sure)
+        some = self.rank(query, names, 1, sure=sure)
         return [*{line.name for line in some.first}.union(name for name, _, _ in some.others)]
 
-    def look(self, ask: Ask, names: Sequence[str], most: int, *, sure: bool) -> Found:
+    def rank(self, query: Query, names: Sequence[str], most: int, *, sure: bool) -> Found:
         """Rank these queues and return the first ``most``. ``sure`` means that the claim accepts every task."""
-        known = self._numbers(ask, names)
+        known = self._numbers(query, names)
         while True:
-            newest, some = self._step(ask, known) if self._dialect.steps else self._leaf(ask, known)
-            if (newer := self._caught_up(ask, known, newest)) is known:
+            newest, some = self._step(query, known) if self._dialect.steps else self._leaf(query, known)
+            if (newer := self._caught_up(query, known, newest)) is known:
                 break
             known = newer
         to_examine = max(len(some.get(what, known.queues)) for what in ("queues", "lines"))
@@ -252,29 +252,29 @@ class QueueRanker:
             return Found([], {}, [])
         given = known.given | self._pack(known.handlers, some)
         rows = [
-            *map(Row._make, self._ask(ask, self._standing, **given, most=sure * most * known.lines, sure=int(sure)))
+            *map(Row._make, self._query(query, self._standing, **given, most=sure * most * known.lines, sure=int(sure)))
         ]
-        first = [Line(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
+        first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
         if not self._dialect.steps:
             first = in_turn(line[:3] for line in first)
         return found(first, [row for row in rows if not row.is_line], most)
 
-    def _numbers(self, ask: Ask, names: Sequence[str]) -> SubscriptionIds:
+    def _numbers(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
         key = tuple(names)
         known = self._known.get(key)
-        return self._learn(ask, key) if known is None or known.end < monotonic() else known
+        return self._learn(query, key) if known is None or known.end < monotonic() else known
 
-    def _caught_up(self, ask: Ask, known: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
+    def _caught_up(self, query: Query, known: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
         """Return the ids, updated for this newest handler. The same object is returned if it is still valid."""
         if newest == known.newest:
             return known
-        return self._learn(ask, known.subscribed, known if newest.handler > known.newest.handler else None)
+        return self._learn(query, known.subscribed, known if newest.handler > known.newest.handler else None)
 
-    def _step(self, ask: Ask, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
+    def _step(self, query: Query, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
         most = known.few
         resting = {"lane_above": known.bounds["lane_last"]} if known.rest else {}
-        rows = self._ask(ask, _STEPS, **known.bounds | resting, steps=most)
+        rows = self._query(query, _STEPS, **known.bounds | resting, steps=most)
         seen = [row[:3] for row in rows if row[0] != "newest"]
         truncated = {kind for kind, _, step in seen if step >= most}
         some = {}
@@ -286,11 +286,11 @@ class QueueRanker:
         known.rest = RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, known.rest - 1)
         return newest_of(rows), some
 
-    def _leaf(self, ask: Ask, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
+    def _leaf(self, query: Query, known: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Like ``_step``, by pages, which show only that a queue has tasks. With too many pages, check each queue."""
         bounds, seen = dict(known.bounds), set[int]()
         for _ in range(1 if known.rest else 1 + len(known.queues) // (2 * PAGE)):
-            rows = self._ask(ask, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
+            rows = self._query(query, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
             page = {row[1]: row[2] for row in rows if row[0] != "newest"}
             seen |= known.queues.keys() & page
             if sum(page.values()) < PAGE:
@@ -299,7 +299,7 @@ class QueueRanker:
             bounds["queue_id_above"] = max(page)
         else:
             known.rest = max(0, known.rest - 1) if known.rest else RANKINGS_WITHOUT_SCAN
-            occupied = self._ask(ask, _occupied(self._dialect), queues=known.given["queues"])
+            occupied = self._query(query, _occupied(self._dialect), queues=known.given["queues"])
             seen, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
         return newest_of(rows), {"queues": rare, "lines": known.lines_of(seen)}
 
@@ -312,15 +312,15 @@ class QueueRanker:
             for what, numbers in some.items()
         }
 
-    def _learn(self, ask: Ask, key: tuple[str, ...], known: SubscriptionIds | None = None) -> SubscriptionIds:
+    def _learn(self, query: Query, key: tuple[str, ...], known: SubscriptionIds | None = None) -> SubscriptionIds:
         """Read the ids of these queues, or only the newer ids if some are ``known``."""
-        newest = newest_of(self._ask(ask, NEWEST))
+        newest = newest_of(self._query(query, NEWEST))
         if known is None:
             names, handlers, end = frozenset(key), dict[int, int](), monotonic() + REFRESH_INTERVAL
-            rows = self._ask(ask, OF_NAMES, names=key)
+            rows = self._query(query, OF_NAMES, names=key)
         else:
             names, handlers, end = known.names, known.handlers, known.end
-            rows = [row for row in self._ask(ask, NEWER, newest=known.newest.handler) if row[0] in names]
+            rows = [row for row in self._query(query, NEWER, newest=known.newest.handler) if row[0] in names]
             if not rows:
                 known.newest = newest
                 return known
@@ -344,6 +344,6 @@ class QueueRanker:
         self._known = dict([*others[1 - MAX_SUBSCRIPTIONS :], (key, known)])
         return known
 
-    def _ask(self, ask: Ask, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
+    def _query(self, query: Query, statement: str, /, **parameters: Any) -> Sequence[Sequence[Any]]:
         values = self._dialect.values({"namespace": self._namespace, **parameters})
-        return ask(self._dialect.text(statement), values)
+        return query(self._dialect.text(statement), values)

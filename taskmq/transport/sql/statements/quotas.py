@@ -34,11 +34,11 @@ WHERE q.namespace IN @namespaces AND c.kind IN ({", ".join(map(str, kinds))})
 
 
 def count_tasks(
-    ask: Callable[..., Sequence[Sequence[Any]]], dialect: Dialect, application: str, kinds: Sequence[int]
+    query: Callable[..., Sequence[Sequence[Any]]], dialect: Dialect, application: str, kinds: Sequence[int]
 ) -> int:
     """Return the number of an application's tasks of these kinds."""
-    namespaces = [row[0] for row in ask(NAMESPACES, application=application)]
-    return sum(int(ask(_count(table, kinds), namespaces=namespaces)[0][0]) for table in dialect.counts)
+    namespaces = [row[0] for row in query(NAMESPACES, application=application)]
+    return sum(int(query(_count(table, kinds), namespaces=namespaces)[0][0]) for table in dialect.counts)
 
 
 def allowance_of(rows: Sequence[QuotaRow]) -> Allowance:
@@ -58,18 +58,18 @@ class QuotaStatements:
     namespace: str
     dialect: ClassVar[Dialect]
 
-    def _ask(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
+    def _query(self, statement: str, /, **parameters: Any) -> Sequence[tuple[Any, ...]]:
         raise NotImplementedError
 
-    def _tell(self, statement: str, /, **parameters: Any) -> None:
+    def _execute(self, statement: str, /, **parameters: Any) -> None:
         raise NotImplementedError
 
     def lock_quotas(self, names: Sequence[str]) -> list[QuotaRow]:
-        rows = self._ask(QUOTAS + self.dialect.lock, namespace=self.namespace, names=names)
+        rows = self._query(QUOTAS + self.dialect.lock, namespace=self.namespace, names=names)
         return [QuotaRow(*row) for row in rows]
 
     def count_tasks(self, application: str, kinds: Sequence[int]) -> int:
-        return count_tasks(self._ask, self.dialect, application, kinds)
+        return count_tasks(self._query, self.dialect, application, kinds)
 
     def book_quota(self, row: QuotaRow, booked: int) -> None:
-        self._tell(BOOK, application=row.application_id, name=row.name, booked=booked)
+        self._execute(BOOK, application=row.application_id, name=row.name, booked=booked)

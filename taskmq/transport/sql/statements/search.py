@@ -19,7 +19,7 @@ from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 
-Ask = Callable[..., Sequence[Sequence[Any]]]
+Query = Callable[..., Sequence[Sequence[Any]]]
 
 _SHARED = (
     *("id", "seq", "state", "handler", "priority", "aging_us", "available_at", "code", "epoch", "attempts"),
@@ -74,7 +74,7 @@ _WITHOUT_JOIN = (
 _QUEUE = "(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:q_name)"
 
 
-def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row], str | None]:
+def find(query: Query, dialect: Dialect, params: Find, now: int) -> tuple[list[Row], str | None]:
     """Return one page of tasks and the cursor of the next page."""
     backwards = not (isinstance(params, Search) and params.oldest_first)
     where, values = _conditions(params, dialect.has_tag)
@@ -88,7 +88,7 @@ def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row],
     last = None
     if params.look is not None:
         ends = [
-            ask(f"{_ids(part, id_range)} {order} 1 OFFSET :skipped", skipped=params.look - 1, **values)
+            query(f"{_ids(part, id_range)} {order} 1 OFFSET :skipped", skipped=params.look - 1, **values)
             for part in parts
         ]
         last = (max if backwards else min)((row[0] for end in ends for row in end), default=None)
@@ -99,15 +99,15 @@ def find(ask: Ask, dialect: Dialect, params: Find, now: int) -> tuple[list[Row],
     for part in parts:
         conditions = " AND ".join(filter(None, [*where, part.states, *([] if params.look else id_range)]))
         if params.look is None:
-            rows += as_rows(ask(f"{part.select} WHERE {conditions} {order} :limit", **values))
+            rows += as_rows(query(f"{part.select} WHERE {conditions} {order} :limit", **values))
             continue
         # Select the id range first, without joins. A planner without statistics would otherwise scan a whole queue.
         scanned = _ids(part, id_range).replace("t.id", part.asked, 1)
         for column, same in _WITHOUT_JOIN:
             conditions = conditions.replace(column, same)
-        found = ask(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
+        found = query(f"SELECT t.id FROM ({scanned} {order} :look) t WHERE {conditions} {order} :limit", **values)
         if found:
-            rows += as_rows(ask(part.select + BY_ID, ids=[row[0] for row in found]))
+            rows += as_rows(query(part.select + BY_ID, ids=[row[0] for row in found]))
     rows.sort(key=itemgetter("id"), reverse=backwards)
     return rows[: params.limit], rows[params.limit - 1]["id"] if len(rows) > params.limit else last
 

@@ -1,6 +1,7 @@
 """Portable statements that are not on the hot path: settings, operator actions and maintenance.
 
-An engine provides ``_ask`` and ``_tell`` to run them, a ``Dialect``, and its own SQL where no portable form exists.
+An engine provides ``_query`` and ``_execute`` to run them, a ``Dialect``, and its own SQL where no portable form
+exists.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from taskmq.message import Message
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.sql.constants import DUE, FAILED, PARKED, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.queue_config import QUEUE_CONFIGS, config_columns, stored_configs
-from taskmq.transport.sql.rows import DeadLetter, Entrance, Position, QueueRow, Record, Row
+from taskmq.transport.sql.rows import DeadLetter, InsertTarget, Position, QueueRow, Record, Row
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import tasks_by_id
@@ -135,26 +136,28 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
         """Run a statement and return the number of rows changed."""
         raise NotImplementedError
 
-    def entrance(self, message: Message) -> Entrance | None:
+    def insert_target(self, message: Message) -> InsertTarget | None:
         """Return None. Engines with concurrent writers use ``plain`` instead."""
         return None
 
     # ── settings ──
 
     def queue_configs(self, names: Sequence[str]) -> dict[str, StoredConfig]:
-        return stored_configs(self._ask(QUEUE_CONFIGS, namespace=self.namespace, names=names))
+        return stored_configs(self._query(QUEUE_CONFIGS, namespace=self.namespace, names=names))
 
     def configure(self, queue_id: int, stored: StoredConfig) -> None:
-        self._tell(CONFIGURE.format(same=self.dialect.same), queue=queue_id, **config_columns(stored))
+        self._execute(CONFIGURE.format(same=self.dialect.same), queue=queue_id, **config_columns(stored))
 
     def flow_ids(self, queue_id: int) -> list[int]:
-        return [row[0] for row in self._ask(FLOW_IDS, queue=queue_id)]
+        return [row[0] for row in self._query(FLOW_IDS, queue=queue_id)]
 
     def seqs_of(self, queue_id: int, lanes: Sequence[int]) -> list[int]:
-        seqs = [row[0] for state in (DUE, RUNNING) for row in self._ask(SEQS_OF_QUEUE.format(state), queue=queue_id)]
+        seqs = [row[0] for state in (DUE, RUNNING) for row in self._query(SEQS_OF_QUEUE.format(state), queue=queue_id)]
         for start in range(0, len(lanes), _CHUNK_SIZE):
             some = lanes[start : start + _CHUNK_SIZE]
-            seqs += [row[0] for state in (READY, PARKED) for row in self._ask(SEQS_OF_LANES.format(state), lanes=some)]
+            seqs += [
+                row[0] for state in (READY, PARKED) for row in self._query(SEQS_OF_LANES.format(state), lanes=some)
+            ]
         return sorted(seqs)
 
     def rekey(self, seqs: Sequence[int], aging_us: int) -> None:
@@ -162,39 +165,39 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
             self._count(REKEY, aging=aging_us, seqs=seqs[start : start + _CHUNK_SIZE])
 
     def close(self, queue_id: int) -> None:
-        self._tell(CLOSE, queue=queue_id)
+        self._execute(CLOSE, queue=queue_id)
 
     def pause(self, queue: str, paused: bool) -> None:
-        self._tell(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
+        self._execute(self.pause_text, namespace=self.namespace, name=queue, paused=int(paused))
 
     # ── queries ──
 
     def tasks_by_id(self, task_ids: Sequence[str]) -> list[Row]:
-        return tasks_by_id(partial(self._ask, ids=task_ids, namespace=self.namespace))
+        return tasks_by_id(partial(self._query, ids=task_ids, namespace=self.namespace))
 
     # ── retention ──
 
     def take_old_records(self, now: int, limit: int) -> list[Record]:
-        return self._take(self._ask(OLD_RECORDS + self.dialect.skip, now=now, limit=limit))
+        return self._take(self._query(OLD_RECORDS + self.dialect.skip, now=now, limit=limit))
 
     def take_records(self, task_ids: Sequence[str]) -> list[Record]:
-        return self._take(self._ask(RECORDS + self.dialect.lock, ids=task_ids, namespace=self.namespace))
+        return self._take(self._query(RECORDS + self.dialect.lock, ids=task_ids, namespace=self.namespace))
 
     def _take(self, rows: Sequence[tuple[Any, ...]]) -> list[Record]:
         records = [Record(*row) for row in rows]
         if records:
-            self._tell(DELETE_RECORDS, ids=[record.id for record in records])
+            self._execute(DELETE_RECORDS, ids=[record.id for record in records])
         return records
 
     def delete_old_keys(self, now: int, limit: int) -> int:
         return self._count(self.delete_keys, now=now, limit=limit)
 
     def delete_old_workers(self, now: int) -> None:
-        self._tell(DELETE_WORKERS, now=now)
+        self._execute(DELETE_WORKERS, now=now)
 
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:
         for queue, key, task in rows:
-            self._tell(FREE_KEYS, queue=queue, key=key, task=task)
+            self._execute(FREE_KEYS, queue=queue, key=key, task=task)
 
     # ── named leases, workers ──
 
@@ -202,47 +205,47 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
         return self._count(self.take_lock_text, name=self._scope(name), owner=owner, until=now + ttl, now=now) > 0
 
     def drop_lock(self, name: str, owner: str) -> None:
-        self._tell(DROP_LOCK, name=self._scope(name), owner=owner)
+        self._execute(DROP_LOCK, name=self._scope(name), owner=owner)
 
     def _scope(self, name: str) -> str:
         return f"{self.namespace}:{name}"
 
     def write_worker(self, worker_id: str, info: str, until: int) -> None:
-        self._tell(self.write_worker_text, id=worker_id, namespace=self.namespace, info=info, until=until)
+        self._execute(self.write_worker_text, id=worker_id, namespace=self.namespace, info=info, until=until)
 
     def forget_worker(self, worker_id: str) -> None:
-        self._tell(FORGET_WORKER, id=worker_id, namespace=self.namespace)
+        self._execute(FORGET_WORKER, id=worker_id, namespace=self.namespace)
 
     # ── operators ──
 
     def keep_sample(self, slot: int, data: str) -> None:
-        self._tell(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
+        self._execute(self.keep_sample_text, namespace=self.namespace, slot=slot, data=data)
 
     def flush_samples(self) -> None:
-        self._tell(FLUSH_SAMPLES, namespace=self.namespace)
+        self._execute(FLUSH_SAMPLES, namespace=self.namespace)
 
     def unfinished(self, task_ids: Sequence[str]) -> dict[str, tuple[int, str]]:
-        rows = self._ask(UNFINISHED, ids=task_ids, namespace=self.namespace) if task_ids else []
+        rows = self._query(UNFINISHED, ids=task_ids, namespace=self.namespace) if task_ids else []
         return {task_id: (seq, queue) for task_id, seq, queue in rows}
 
     def request_cancel(self, seq: int) -> None:
-        self._tell(REQUEST_CANCEL, seq=seq)
+        self._execute(REQUEST_CANCEL, seq=seq)
 
     def dead_queues(self, task_ids: Sequence[str]) -> set[str]:
-        return {row[0] for row in self._ask(DEAD_QUEUES, ids=task_ids, namespace=self.namespace)}
+        return {row[0] for row in self._query(DEAD_QUEUES, ids=task_ids, namespace=self.namespace)}
 
     def dead_letter(self, task_id: str) -> DeadLetter | None:
-        rows = self._ask(DEAD_LETTER + self.dialect.lock, id=task_id, namespace=self.namespace)
+        rows = self._query(DEAD_LETTER + self.dialect.lock, id=task_id, namespace=self.namespace)
         return DeadLetter(*rows[0]) if rows else None
 
     def revive(self, task_id: str, seq: int, queue: QueueRow, place: Position, available_at: int) -> None:
         values = {"id": task_id, "seq": seq, "queue": queue.queue_id, "aging": queue.aging_us}
         where = {"lane": place.lane, "state": place.state, "handler": place.handler_id, "available_at": available_at}
-        self._tell(REVIVE, **values, **where)
-        self._tell(DELETE_RECORDS, ids=[task_id])
+        self._execute(REVIVE, **values, **where)
+        self._execute(DELETE_RECORDS, ids=[task_id])
 
     def held_queues(self, task_ids: Sequence[str]) -> dict[str, tuple[str, str]]:
-        rows = self._ask(HELD, namespace=self.namespace, ids=task_ids)
+        rows = self._query(HELD, namespace=self.namespace, ids=task_ids)
         return {task_id: (queue, code) for task_id, queue, code in rows}
 
     def guard_names(self, names: Sequence[str]) -> None:
@@ -250,25 +253,25 @@ class SharedStatements(StageStatements, ScheduleStatements, QuotaStatements):
 
     def delete_queue(self, queue: str) -> bool:
         self.guard_names([queue])
-        rows = self._ask(QUEUE_ID + self.dialect.lock, namespace=self.namespace, name=queue)
+        rows = self._query(QUEUE_ID + self.dialect.lock, namespace=self.namespace, name=queue)
         if not rows:
             return True
         queue_id = rows[0][0]
-        if self._ask(HAS_TASKS, queue=queue_id):
+        if self._query(HAS_TASKS, queue=queue_id):
             return False
         for table in self.dialect.counts:
-            self._tell(f"DELETE FROM {table} {_COUNTS_OF}", queue=queue_id)
+            self._execute(f"DELETE FROM {table} {_COUNTS_OF}", queue=queue_id)
         for statement in (*DELETE_QUEUE, *self.also_of_queue):
-            self._tell(statement, queue=queue_id)
+            self._execute(statement, queue=queue_id)
         return True
 
     def flush(self) -> None:
-        self.guard_names([row[0] for row in self._ask(QUEUE_NAMES, namespace=self.namespace)])
-        self._ask(
+        self.guard_names([row[0] for row in self._query(QUEUE_NAMES, namespace=self.namespace)])
+        self._query(
             f"SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace ORDER BY queue_id{self.dialect.lock}",
             namespace=self.namespace,
         )
         for table in self.dialect.counts:
-            self._tell(f"DELETE FROM {table} WHERE {_OF_HANDLERS}", namespace=self.namespace)
+            self._execute(f"DELETE FROM {table} WHERE {_OF_HANDLERS}", namespace=self.namespace)
         for statement in (*FLUSH, *self.also_of_namespace):
-            self._tell(statement, namespace=self.namespace, scope=f"{self.namespace}:")
+            self._execute(statement, namespace=self.namespace, scope=f"{self.namespace}:")

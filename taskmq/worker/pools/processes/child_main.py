@@ -87,7 +87,7 @@ class ChildMain:
     def __init__(self, line: socket.socket, box: SharedStatus) -> None:
         self._socket = line
         self._box = box
-        self._todo: deque[protocol.Work | protocol.Heard] = deque()
+        self._todo: deque[protocol.Work | protocol.BlockAcknowledged] = deque()
         self._blocked: set[tuple[str, str | None]] = set()
         """Partitions that a handler here has blocked. Their tasks must not start until the worker has acknowledged
         that.
@@ -144,7 +144,7 @@ class ChildMain:
                     return
                 self._event.wait()
                 continue
-            if isinstance(work, protocol.Heard):
+            if isinstance(work, protocol.BlockAcknowledged):
                 self._blocked.discard((work.queue, work.partition))
                 if not todo:
                     self._flush()
@@ -231,10 +231,10 @@ class ChildMain:
             kind = type(message)
             if kind is protocol.Batch:
                 self._todo.extend(message.items)
-                self._event.ring()
-            elif kind is protocol.Heard:  # queue it, so that earlier tasks of the partition stay blocked
+                self._event.signal()
+            elif kind is protocol.BlockAcknowledged:  # queue it, so that earlier tasks of the partition stay blocked
                 self._todo.append(message)
-                self._event.ring()
+                self._event.signal()
             elif kind is protocol.TakeBack:
                 self._take_back()
             elif kind is protocol.Flush:
@@ -245,16 +245,16 @@ class ChildMain:
                     self._executor.cancel(running[1], message.stop)
             elif kind is protocol.Leave:
                 self._leaving = True
-                self._event.ring()
+                self._event.signal()
 
     def _take_back(self) -> None:
-        back: list[protocol.Work | protocol.Heard] = []
+        back: list[protocol.Work | protocol.BlockAcknowledged] = []
         with suppress(IndexError):
             while True:
                 back.append(self._todo.pop())
         back.reverse()
-        self._todo.extend(message for message in back if isinstance(message, protocol.Heard))
-        self._event.ring()
+        self._todo.extend(message for message in back if isinstance(message, protocol.BlockAcknowledged))
+        self._event.signal()
         self._flush()  # send outcomes first, so that the worker never sees a gap
         self._send(protocol.frame(protocol.Returned([work.number for work in back if isinstance(work, protocol.Work)])))
 

@@ -31,7 +31,7 @@ _ROOT = str(Path(__file__).resolve().parents[4])
 
 
 class Process:
-    """A child process. No method blocks, except ``freeze`` and ``bury`` briefly.
+    """A child process. No method blocks, except ``freeze`` and ``reap`` briefly.
 
     ``box`` remains readable after the process has exited, and is released with the last reference to this object.
     """
@@ -117,7 +117,7 @@ class Process:
             pass
         return False
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         """Resume the process with SIGCONT."""
         with suppress(OSError):
             os.kill(self.pid, signal.SIGCONT)
@@ -128,7 +128,7 @@ class Process:
             os.killpg(self.pid, signal.SIGKILL)
         self._popen.kill()  # a handler may have moved it to another group
 
-    def bury(self) -> str:
+    def reap(self) -> str:
         """Wait for the process to exit, killing it if necessary, and describe how it ended. ``box`` stays readable."""
         try:
             code = self._popen.wait(EXIT_TIMEOUT)

@@ -102,7 +102,7 @@ class Dispatch:
         size = 0
         queue = self._queue
         ahead = True
-        while len(items) < most and size < BATCH_BYTES and (job := queue.look()) is not None:
+        while len(items) < most and size < BATCH_BYTES and (job := queue.take_nowait()) is not None:
             if not job.startable(now):
                 queue.done(job, YIELD)
             elif not job.cleared:

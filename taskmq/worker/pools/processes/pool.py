@@ -158,7 +158,7 @@ class ProcessesPool(Pool):
         """Record a progress report if it is new and belongs to the job with this number."""
         if noted is not None and noted.number == number and noted != child.noted:
             child.noted = noted
-            self._progress.tell(job.delivery, noted.progress)
+            self._progress.report(job.delivery, noted.progress)
 
     def withdraw(self) -> None:
         """Ask all children to return their unstarted jobs."""
@@ -179,7 +179,7 @@ class ProcessesPool(Pool):
         """Ask the children to exit, and kill those that do not exit in time."""
         self._end_at = monotonic() + EXIT_TIMEOUT
         self._over = True
-        self._mail.ring()
+        self._mail.signal()
         if self._thread is not None:
             self._thread.join(EXIT_TIMEOUT + 1.0)
         pipe, self._pipe = self._pipe, (-1, -1)
@@ -218,7 +218,7 @@ class ProcessesPool(Pool):
             if child is not None:
                 self._observe(slot, child, now)
             if not self._withdrawing:
-                self._supervisor.tend(slot, now)
+                self._supervisor.supervise(slot, now)
         if self._awaited and now >= self._await_until:
             self._awaited.clear()
             self._give_back()
@@ -314,7 +314,7 @@ class ProcessesPool(Pool):
                     count += 1
                     time += ran
             elif type(message) is protocol.Returned:
-                self._came_back(child, message.numbers)
+                self._on_returned(child, message.numbers)
             elif type(message) is protocol.Ready:
                 self._supervisor.ready(slot, child, message)
             elif type(message) is protocol.Failed:
@@ -342,7 +342,7 @@ class ProcessesPool(Pool):
             self._note(child, message.number, job, ProgressReport(message.number, message.progress))
         self._queue.done(job, message.outcome)
         if blocked_by(message.outcome, job.delivery.partition):
-            child.process.send(protocol.frame(protocol.Heard(job.delivery.queue, job.delivery.partition)))
+            child.process.send(protocol.frame(protocol.BlockAcknowledged(job.delivery.queue, job.delivery.partition)))
         return ran
 
     # ── taking back ──
@@ -351,7 +351,7 @@ class ProcessesPool(Pool):
         child.revoking = child.distrust = True
         child.process.send(protocol.frame(protocol.TakeBack()))
 
-    def _came_back(self, child: ChildState, numbers: list[int]) -> None:
+    def _on_returned(self, child: ChildState, numbers: list[int]) -> None:
         child.revoking = False
         back = {number: child.flying.pop(number).job for number in numbers if number in child.flying}
         child.count -= len(back)
@@ -382,7 +382,7 @@ class ProcessesPool(Pool):
         """Clean up after a child's socket has closed or its process has exited, and read its last outcomes."""
         child.dead = True
         self._supervisor.forget(child)
-        how = child.process.bury()
+        how = child.process.reap()
         self._handle_messages(slot, child, child.process.unsent())
         number, at = child.process.box.started()
         if self._supervisor.lost(slot, child, how) and not child.leaving:

@@ -86,14 +86,14 @@ class Leave(msgspec.Struct, array_like=True, tag=5):
     """A request to exit after running all received deliveries."""
 
 
-class Heard(msgspec.Struct, array_like=True, tag=6):
+class BlockAcknowledged(msgspec.Struct, array_like=True, tag=6):
     """The worker's acknowledgement that a handler blocked this partition. Later deliveries of it may start."""
 
     queue: str
     partition: str | None
 
 
-ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | Heard
+ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | BlockAcknowledged
 
 
 # ── to the worker ──
@@ -210,12 +210,12 @@ def delivery(work: Work) -> Delivery:
 
 __all__ = [
     "Batch",
+    "BlockAcknowledged",
     "Cancel",
     "Ended",
     "Failed",
     "Flush",
     "Frames",
-    "Heard",
     "Hello",
     "Leave",
     "Ready",

@@ -110,7 +110,7 @@ class Supervisor:
         except KeyError:
             self._selector.register(child.process.line, events, data)
 
-    def tend(self, slot: Slot, now: float) -> None:
+    def supervise(self, slot: Slot, now: float) -> None:
         """Fill an empty slot, start a successor for a child that is near its limit, and retire one that has reached
         it.
         """

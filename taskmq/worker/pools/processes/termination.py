@@ -61,7 +61,7 @@ class Enforcement:
         """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
         process = child.process
         if not process.freeze():  # unless frozen, it could start the next task between the check and the kill
-            process.thaw()
+            process.resume()
             child.deadline = monotonic() + FREEZE_RETRY_DELAY
             return []
         child.deadline = None
@@ -70,7 +70,7 @@ class Enforcement:
             child.condemned = True
             process.kill()
         else:
-            process.thaw()
+            process.resume()
         return messages
 
     def _still_runs(self, child: ChildState, messages: list[Any]) -> bool:
@@ -93,7 +93,7 @@ class Enforcement:
             verdict = KillReason(number, ProcessDied(f"the process that ran it {how}"), None)
         if verdict.stop is not Stop.SHUTDOWN:
             log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
-        return self._executor.perished(job.delivery, verdict.error, verdict.stop, job.started)
+        return self._executor.on_child_died(job.delivery, verdict.error, verdict.stop, job.started)
 
 
 __all__ = ["Enforcement"]

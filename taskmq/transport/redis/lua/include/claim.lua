@@ -64,7 +64,7 @@ local function compete(c, v)
   if m == nil or v.room == 0 or (c.gated and hides(c, m)) then return end
   v.heap_score, v.heap_text = heap_key(c, v)
   local heap, i = c.heap, #c.heap + 1
-  while i > c.first and stands_before(v.heap_score, v.heap_text, heap[i - 1].heap_score, heap[i - 1].heap_text) do
+  while i > c.first and sorts_before(v.heap_score, v.heap_text, heap[i - 1].heap_score, heap[i - 1].heap_text) do
     heap[i] = heap[i - 1]
     i = i - 1
   end
@@ -83,7 +83,7 @@ local function line_reader(f, page)
   if not f.parked then return entries end
   return function()
     local m, s = entries()
-    if m and stands_before(s, m, f.parked_score, f.parked) then return m, s end
+    if m and sorts_before(s, m, f.parked_score, f.parked) then return m, s end
   end
 end
 
@@ -124,7 +124,7 @@ end
 local function first_view(c)
   while c.turns do
     local v = c.heap[c.first]
-    if v and c.last_score and not stands_before(c.last_score, c.last_text, v.heap_score, v.heap_text) then break end
+    if v and c.last_score and not sorts_before(c.last_score, c.last_text, v.heap_score, v.heap_text) then break end
     if not read_flows(c, max(c.page, #c.views)) then c.turns = nil end
   end
   return c.heap[c.first]
@@ -269,7 +269,7 @@ function deliver(picks, worker, batch, default_lease)
 end
 
 -- Park a ready task. Only its state changes, so its record need not be parsed.
-local function park_standing(q, f, m, s)
+local function park_ready(q, f, m, s)
   local id = id_in(m)
   local numbers, texts = numbers_and_texts(id)
   if T[id] or numbers.retry_at then
@@ -292,7 +292,7 @@ function write_back(c)
   count_starts(q, c.taken)
   for i = 1, #c.parked do
     local v, at = c.parked[i][1], c.parked[i][2]
-    park_standing(q, v.f, v.members[at], v.scores[at])
+    park_ready(q, v.f, v.members[at], v.scores[at])
   end
   for i = 0, #c.views do
     local v = c.views[i]

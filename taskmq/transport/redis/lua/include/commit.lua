@@ -45,7 +45,7 @@ end
 
 local function commit_queue(q)
   sync(q)
-  if q.ranked or changes.tick then changes.tell(q.name, write) end
+  if q.ranked or changes.tick then changes.record_change(q.name, write) end
   if q.number then
     if home then begun = 1 else write('ZADD', P .. 'queues', I(q.number), q.name) end
   end

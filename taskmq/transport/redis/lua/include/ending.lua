@@ -170,7 +170,7 @@ function hand_back(q, t, f)
   if end_state then
     finish(q, t, end_state)
   else
-    stand(q, t, f)
+    make_ready(q, t, f)
   end
 end
 
@@ -200,7 +200,7 @@ local function count_expiry(q, t, f, guessed)
     if f.ordered and q.hold then f.held_by = t.id end
     finish(q, t, 'F', '"reason":' .. reason .. ',"error":' .. DIED)
   else
-    stand(q, t, f)
+    make_ready(q, t, f)
   end
 end
 
@@ -288,7 +288,7 @@ function reap(q, most)
   if #page == 0 then return 0, more end
   local guessed, ids = first_ones(q, page), {}
   table.sort(page, function(a, b) -- by expiry time, then seq
-    return stands_before(a[2], lease_member.due_member(a[1]), b[2], lease_member.due_member(b[1]))
+    return sorts_before(a[2], lease_member.due_member(a[1]), b[2], lease_member.due_member(b[1]))
   end)
   for i = 1, #page do ids[i] = lease_member.id(page[i][1]) end
   load_with_flows(q, ids)
@@ -332,7 +332,7 @@ end
 
 -- Finish an operation on a queue. Every script calls this last for each queue that it changed.
 function finish_operation(q)
-  look_for_missed(q)
+  release_missed_slots(q)
   if q.due and q.due <= now then look_again(q) end
 end
 

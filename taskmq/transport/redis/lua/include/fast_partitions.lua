@@ -141,9 +141,9 @@ function Candidate.best(c)
   local view
   if plain and plain.head then
     local s = priority_score(plain.head) + plain.tag
-    if not code or stands_before(s, '', score, code) then view, code, score = plain, '', s end
+    if not code or sorts_before(s, '', score, code) then view, code, score = plain, '', s end
   end
-  if c.again and not (code and stands_before(score, code, c.again, c.again_code)) then
+  if c.again and not (code and sorts_before(score, code, c.again, c.again_code)) then
     halted = true -- a parallel partition would get a second turn in this claim
     return false
   end
@@ -168,7 +168,7 @@ function Candidate.take(c)
   v.taken = 1
   if not v.ordered and v.line[2] then
     local s = priority_score(v.line[2]) + v.tag
-    if not c.again or stands_before(s, v.code, c.again, c.again_code) then c.again, c.again_code = s, v.code end
+    if not c.again or sorts_before(s, v.code, c.again, c.again_code) then c.again, c.again_code = s, v.code end
   end
   c.views[#c.views + 1] = v
   return m, v
@@ -186,7 +186,7 @@ function Candidate.follow(c, v)
 end
 
 -- After choosing, update the tag of the unpartitioned tasks and whether any remain.
-function fast_partitions.look_at_plain(c)
+function fast_partitions.read_unpartitioned(c)
   local plain = c.plain_view
   if plain and plain.gave then c.tag, c.plain_live = plain.tag, (plain.head or next_in_line(c, 1)) ~= nil end
 end

@@ -71,7 +71,7 @@
 local ack_as_text
 do
 
-local MOST = 1000 -- tasks
+local MAX_TASKS = 1000 -- tasks
 local keys_of, key_of_spec, is_idle, read_entries = idle.keys_of, idle.key_of_spec, idle.is_idle, idle.read_entries
 local next_in_line, wake_up, add_to_counts = idle.next_in_line, idle.wake_up, idle.add_to_counts
 local digits, value_of = idle.digits, idle.value_of
@@ -97,7 +97,7 @@ local function stored_alone(name, handler, priority, id, text)
   local place = priority .. eight(seq) .. two(value_of(spec))
   local score = aging > 0 and now - band * aging or (9 - band) * PB + seq
 
-  if s.ranked then changes.tell(name, call) end
+  if s.ranked then changes.record_change(name, call) end
   call('MSET', keys.seq, I(seq), key, 'W' .. place .. as_text.new_task() .. text)
   call('ZADD', key_of_spec(keys, name, 'line', value_of(spec)), I(score), place .. id)
   call('HINCRBY', keys.counts, 'h' .. spec, '1')
@@ -109,7 +109,7 @@ end
 -- Store new tasks of one spec, either all unpartitioned or all in partitions. ARGV is as in publish.lua.
 function fast_path.publish(ARGV)
   local words, step = #ARGV, #(ARGV[8] or '') == 3 and 3 or 8 -- arguments of each message
-  if ARGV[3] ~= '1' or ARGV[5] ~= '1' or words > 7 + step * MOST then return nil end
+  if ARGV[3] ~= '1' or ARGV[5] ~= '1' or words > 7 + step * MAX_TASKS then return nil end
   local name = ARGV[4]
   if words == 10 and stored_alone(name, ARGV[7], sub(ARGV[8], 3), ARGV[9], ARGV[10]) then return NONE end
   local keys = keys_of(name)
@@ -168,7 +168,7 @@ function fast_path.publish(ARGV)
   if text then sets[2 * n + 4], sets[2 * n + 5] = keys.state, text end
   waiters = to_wake(name, waiters)
 
-  if s.ranked then changes.tell(name, redis.call) end
+  if s.ranked then changes.record_change(name, redis.call) end
   redis.call(unpack(sets))
   if lines then fast_partitions.write_publish(lines) else redis.call(unpack(line)) end
   redis.call('HINCRBY', keys.counts, 'h' .. spec, digits(n))
@@ -258,7 +258,7 @@ local function givers_of(picks, default_lease)
   for i = 2, #picks, 2 do
     local c = picks[i].c or picks[i]
     if not c.changes then
-      if c.views then fast_partitions.look_at_plain(c) end
+      if c.views then fast_partitions.read_unpartitioned(c) end
       local lease = c.settings.lease or value_of(default_lease)
       c.changes = {
         due = now + lease, lease_until = I(now + lease), leases = {'ZADD', c.keys.leases, nil, nil}, lines = {},
@@ -332,7 +332,7 @@ local function set_queue(sets, c, plan)
 end
 
 local function write_changes(c)
-  if c.state.ranked and not changes.tick then changes.tell(c.name, redis.call) end
+  if c.state.ranked and not changes.tick then changes.record_change(c.name, redis.call) end
   for _, line in pairs(c.changes.lines) do redis.call(unpack(line)) end
   if c.views and c.views[1] then fast_partitions.write_claim(c) end
   redis.call(unpack(c.changes.leases))
@@ -369,7 +369,7 @@ local function claim_line(name, settings, s, service, n, ARGV)
   end
   local served, bucket = match(service or '0,,', pattern.SERVED_AND_REST)
 
-  if s.ranked then changes.tell(name, redis.call) end
+  if s.ranked then changes.record_change(name, redis.call) end
   redis.call('MSET', keys.served, real(served + n) .. bucket, unpack(sets))
   redis.call('ZREM', key_of_spec(keys, name, 'line', spec_in(members[1])), unpack(members))
   redis.call('ZADD', keys.leases, unpack(leases))
@@ -381,10 +381,10 @@ end
 -- and `unopened` are set for a claim from many queues (many_queues.lua).
 function fast_path.reserve(ARGV, opened, unopened)
   if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
-  if #ARGV > 10 + MOST then return nil end
+  if #ARGV > 10 + MAX_TASKS then return nil end
   local plan, names = home and plans.of(ARGV[10]), opened or distinct(ARGV, 11)
   local n = plan and plan.heads or value_of(ARGV[3])
-  if n < 1 or n + (plan and plan.followers or 0) > MOST or not names or not names[1] then return nil end
+  if n < 1 or n + (plan and plan.followers or 0) > MAX_TASKS or not names or not names[1] then return nil end
   local got = read_queues(names)
   if not names[2] and not plan and not opened then
     local settings, s = is_idle(got[1], got[2])
@@ -471,7 +471,7 @@ function fast_path.settle(ARGV)
     if kind ~= 65 and kind ~= 97 then return nil end -- A, a
     ats[n + 1] = at
     for id, ago in gmatch(ARGV[at + 1], pattern.ID_AND_AGO) do
-      if agos[id] or n == MOST then return nil end
+      if agos[id] or n == MAX_TASKS then return nil end
       if is_step(id) then
         ended_steps = ended_steps or {}
         ended_steps[#ended_steps + 1] = id
@@ -535,7 +535,7 @@ function fast_path.settle(ARGV)
   for i = 1, counted and #counted or 0 do redis.call(unpack(counted[i])) end
   for i = 1, queues do
     local e = ends[i]
-    if e.state.ranked and (e.left or e.settings.max_running) then changes.tell(e.name, redis.call) end
+    if e.state.ranked and (e.left or e.settings.max_running) then changes.record_change(e.name, redis.call) end
     redis.call(unpack(e.leases))
     redis.call(unpack(e.done))
     for spec, by in pairs(e.counts) do redis.call('HINCRBY', e.keys.counts, 'h' .. digits(number(spec)), digits(by)) end

@@ -142,7 +142,7 @@ local function eligible(q, f)
   if stopped(f) or (f.ordered and f.running > 0) or flow_room(f) == 0 or not has_line(q, f) then return false end
   if not f.parked then return true end
   local m, s = zfirst(f.line)
-  return stands_before(s, m, f.parked_score, f.parked)
+  return sorts_before(s, m, f.parked_score, f.parked)
 end
 
 -- Return the flow for a code, creating it if necessary. Once a queue has a partition, its unpartitioned tasks take
@@ -243,7 +243,7 @@ local function heads(q, f) return zset(K2('heads', q.name, f.code)) end
 
 function add_parked(q, f, s, m)
   zadd(heads(q, f), m, s)
-  if not f.parked or stands_before(s, m, f.parked_score, f.parked) then f.parked, f.parked_score = m, s end
+  if not f.parked or sorts_before(s, m, f.parked_score, f.parked) then f.parked, f.parked_score = m, s end
 end
 
 function drop_parked(q, f, m)
@@ -258,7 +258,7 @@ function run_add(f, s, m)
   if f.ordered then
     if f.run == NONE then f.run = {} end
     local run, i = f.run, #f.run + 1
-    while i > 1 and stands_before(s, m, run[i - 1][1], run[i - 1][2]) do i = i - 1 end
+    while i > 1 and sorts_before(s, m, run[i - 1][1], run[i - 1][2]) do i = i - 1 end
     table.insert(run, i, {s, m})
   end
 end

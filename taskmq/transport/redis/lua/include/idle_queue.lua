@@ -78,7 +78,7 @@ local function read_entries(keys, name, what, specs, from, n)
       local m = sets[spec][at[spec]]
       if m then
         local s = tonumber(sets[spec][at[spec] + 1])
-        if not first or stands_before(s, m, score, member) then first, member, score = spec, m, s end
+        if not first or sorts_before(s, m, score, member) then first, member, score = spec, m, s end
       end
     end
     if not first then break end

@@ -8,10 +8,11 @@
 --
 -- counts:<q>    HASH r<priority> → ready or parked tasks, h<spec> → unfinished tasks
 
-local in_place, stand, wait_until, wait_for_slot, park, enter, leave, drop, look_for_missed, promote, return_parked
+local in_place, make_ready, wait_until, wait_for_slot, park, enter, leave, drop
+local release_missed_slots, promote, return_parked
 do
 
-local LOOK = 100 -- how many ready tasks of a stopped partition are checked for limits
+local MAX_CHECKED = 100 -- how many ready tasks of a stopped partition are checked for limits
 
 local function line_of(q, t, f)
   if f.plain then return line_of_spec(q, t.spec) end
@@ -40,7 +41,7 @@ local function out_of_place(q, t)
 end
 
 -- Insert a task in its ready list. `update_eligibility` then decides whether its flow may run.
-function stand(q, t, f)
+function make_ready(q, t, f)
   t.state = 'W'
   zadd(line_of(q, t, f), line_member(t), score(q, t))
   mark_live(q)
@@ -107,11 +108,11 @@ function enter(q, t)
   end
   if f.ordered and f.live and q.limited then
     local m, s = zfirst(f.line)
-    if has_limit(q, spec_in(m)) and stands_before(score(q, t), line_member(t), s, m) then
+    if has_limit(q, spec_in(m)) and sorts_before(score(q, t), line_member(t), s, m) then
       limits.missed(q, task(id_in(m))) -- the more urgent task displaces the head
     end
   end
-  stand(q, t, f)
+  make_ready(q, t, f)
   update_eligibility(q, f)
 end
 
@@ -142,7 +143,7 @@ end
 
 -- At the end of a call, give up the limit slots counted for the first ready tasks of the flows that the call stopped or
 -- filled, so that other tasks may use them.
-function look_for_missed(q)
+function release_missed_slots(q)
   local list = q.stopped
   if #list == 0 then return end
   q.stopped = NONE
@@ -150,8 +151,8 @@ function look_for_missed(q)
   for i = 1, #list do
     local f = list[i]
     if not f.live and f.exists then
-      local entries, ids = walk(f.plain and sets_of_specs(q, 'line') or {f.line}, LOOK, LOOK), {}
-      for _ = 1, LOOK do
+      local entries, ids = walk(f.plain and sets_of_specs(q, 'line') or {f.line}, MAX_CHECKED, MAX_CHECKED), {}
+      for _ = 1, MAX_CHECKED do
         local m = entries()
         if not m then break end
         if has_limit(q, spec_in(m)) then ids[#ids + 1] = id_in(m) end
@@ -237,7 +238,7 @@ function return_parked(q, most)
       local t = task(id_in(m))
       local f = flow(q, code(t))
       leave(q, t, f)
-      stand(q, t, f)
+      make_ready(q, t, f)
       update_eligibility(q, f)
       moved = moved + 1
       -- If this task cannot use the slot now, the next one is unparked as well.

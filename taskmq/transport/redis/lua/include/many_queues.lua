@@ -21,7 +21,7 @@ local CATCH_UP = 10 -- policy/claim.py
 local OPEN = 10 -- the pseudo-band of queues that must be opened
 local LIFE = 5000000
 local KEPT = '300' -- TTL in seconds; workers that subscribe by pattern abandon a set whenever a queue appears
-local MOST = 4000 -- with more changes than this, rebuilding is faster
+local MAX_CHANGES = 4000 -- with more changes than this, rebuilding is faster
 
 function many.subscribe(digest, names)
   local words = {'SADD', P .. 'set:' .. digest}
@@ -50,7 +50,7 @@ end
 local function load(digest)
   local r = {digest = digest, names = {}, stale = {}, fresh = {[OPEN] = {}}, leaders = {}, unmarked = {}}
   local made, bands = match(redis.call('GET', P .. 'ranked:' .. digest) or '0,', '^(%d+),(%d*)$')
-  local names = changes.read(digest, MOST)
+  local names = changes.read(digest, MAX_CHANGES)
   r.made, r.bands = tonumber(made), bands
   r.rebuild = not names or now < r.made or now >= r.made + LIFE
   if r.rebuild then
@@ -153,7 +153,9 @@ local function store(r, opened)
       if band < OPEN then bands = bands .. idle.digits(band) end
     end
   end
-  if r.rebuild or bands ~= r.bands then write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT) end
+  if r.rebuild or bands ~= r.bands then
+    write('SET', P .. 'ranked:' .. r.digest, I(r.made) .. ',' .. bands, 'EX', KEPT)
+  end
   if r.rebuild then write('EXPIRE', P .. 'set:' .. r.digest, KEPT) end
   in_pieces(marks, 1)
   in_pieces(changes.mark_read(r.digest, opened, KEPT), 2)
@@ -177,7 +179,7 @@ local function first_of(r, band, n, least)
   local first, scores = {}, {}
   local function offer(name, score)
     local at, own = #first + 1, max(score, least)
-    while at > 1 and stands_before(own, name, max(scores[first[at - 1]], least), first[at - 1]) do at = at - 1 end
+    while at > 1 and sorts_before(own, name, max(scores[first[at - 1]], least), first[at - 1]) do at = at - 1 end
     if at <= n then
       table.insert(first, at, name)
       scores[name], first[n + 1] = score, nil

@@ -176,7 +176,7 @@ resets[#resets + 1] = function() changes.tick = false end
 function changes.last_tick() return redis.call('ZRANGE', P .. 'changed', '-1', '-1', 'WITHSCORES')[2] end
 
 -- Record for rankings that a queue has changed. `by` sends the command, either now or at the end.
-function changes.tell(name, by)
+function changes.record_change(name, by)
   local tick = changes.tick or changes.last_tick()
   if tick then by('ZADD', P .. 'changed', tick, name) end
 end

@@ -91,7 +91,7 @@ function steps.open(id)
   if t.state == 'W' then -- it is in the ready list of an ordered partition that it blocks
     leave(q, t, f)
     set(t, 'retry_at', now)
-    stand(q, t, f)
+    make_ready(q, t, f)
     unblock(q, f)
     update_eligibility(q, f)
     return finish_operation(q)

@@ -92,7 +92,7 @@ local function score(q, t)
   return (9 - t.priority) * PB + number(t.seq)
 end
 local function priority_score(member) return (57 - byte(member)) * PB end -- '9'
-local function stands_before(as, am, bs, bm) return as < bs or (as == bs and before(am, bm)) end
+local function sorts_before(as, am, bs, bm) return as < bs or (as == bs and before(am, bm)) end
 
 -- Return the next seq in base 64. All queues of a single server share the sequence.
 local function next_seq()
