@@ -18,7 +18,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import transport
 from taskmq.transport.redis.client.connection import Server
-from taskmq.transport.redis.client.scripts import Call, Library, library
+from taskmq.transport.redis.client.scripts import Library, ScriptCall, library
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
@@ -150,7 +150,7 @@ def by_path(path: str, server: RedisServer, clock: FakeClock) -> Store:
     runner: Any = cast(RedisTransport, store)._runner
     scripts = runner.scripts
 
-    def renamed(calls: Sequence[Call], *, again: bool = False) -> list[Any]:
+    def renamed(calls: Sequence[ScriptCall], *, again: bool = False) -> list[Any]:
         known = [call.script._replace(function=other.function(call.script.name).encode()) for call in calls]
         return list(scripts([call._replace(script=it) for call, it in zip(calls, known, strict=True)], again=again))
 

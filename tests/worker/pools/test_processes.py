@@ -229,7 +229,7 @@ def test_in_transit_task_of_blocked_partition_does_not_start(crew: MakeCrew) -> 
 
     assert blocked_by(end_of(0).outcome, "api")
     assert (end_of(1).started, heard[-1].outcome) == (0.0, Yield())
-    child.send(protocol.frame(protocol.Heard("default", "api")))
+    child.send(protocol.frame(protocol.BlockAcknowledged("default", "api")))
     assert isinstance(end_of(2).outcome, Ack)
     child.send(protocol.frame(protocol.Leave()))
     child.reap()
