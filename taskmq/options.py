@@ -1,9 +1,9 @@
-"""Validate enqueue options and convert them to message fields. See defaults.md for their ranges."""
+"""Declare and validate the options of handlers and tasks. See defaults.md for their ranges."""
 
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, TypedDict
@@ -21,6 +21,10 @@ MIN_TIMEOUT = 0.001
 MAX_TAGS = 16
 MAX_LABELS = 4096
 """The maximum combined size of headers and tags, in bytes."""
+ATTEMPT_LIMITS = {"timeout": (MIN_TIMEOUT, WEEK)}
+"""The durations that limit one attempt, with their ranges in seconds. Each is an envelope field of the same name."""
+
+Pool = Literal["threads", "solo", "asyncio", "processes"]
 
 
 class PublishOptions(TypedDict, total=False):
@@ -75,6 +79,44 @@ class PublishOptions(TypedDict, total=False):
     after: object
 
 
+class TaskOptions(TypedDict, total=False):
+    """The options of ``@app.task``.
+
+    * ``name``: The handler's name in the store. Defaults to ``module.function``.
+    * ``aliases``: Former names. The handler also runs tasks that were enqueued under them.
+    * ``queue``: The queue for its tasks. Defaults to ``"default"``.
+    * ``priority``: From 0 (the default) to 9 (the most urgent).
+    * ``retry``: When to retry a failed attempt. Defaults to ``Retry()``.
+    * ``timeout``: The time limit for one attempt, at most 7 days.
+    * ``expires``: A task that has not started this long after it was enqueued never runs.
+    * ``retention``: How long to keep the record and result of a finished task, from 0 to 365 days.
+    * ``limit``: A ``Limit`` shared by all tasks with the same limit key, or a function that computes one from the
+      task's arguments, such as ``lambda account, **_: Limit(account, 1)``.
+    * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel), a ``Partition``, or a function that
+      computes either from the arguments.
+    * ``key``: An idempotency key, or a function that computes one from the arguments. It does not apply to workflow
+      steps and schedule ticks, each of which always creates a task.
+    * ``key_ttl``, ``key_until``: When the key is released. See ``PublishOptions``.
+    * ``pool``: The worker pool that the handler needs: ``"threads"``, ``"solo"``, ``"asyncio"`` or ``"processes"``. A
+      worker with a different pool logs a warning when it starts.
+    """
+
+    name: str
+    aliases: Collection[str]
+    queue: str
+    priority: int
+    retry: Retry
+    timeout: Duration
+    expires: Duration
+    retention: Duration
+    limit: Limit | Callable[..., Limit | None]
+    partition: str | Partition | Callable[..., str | Partition | None]
+    key: str | Callable[..., str | None]
+    key_ttl: Duration
+    key_until: Literal["retention", "finished"]
+    pool: Pool
+
+
 @dataclass(frozen=True, slots=True)
 class Fields:
     """Validated options, split into fields of the Message and fields of the Envelope inside it."""
@@ -103,15 +145,24 @@ def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
         if name in _MESSAGE:
             field, check = _MESSAGE[name]
             message[field] = check(value) if value is not None or name in _NEVER_NONE else None
-        elif value is not None:
+        elif value is None:
+            continue
+        elif name in ATTEMPT_LIMITS:
+            envelope[name] = check_attempt_limit(name, value)
+        else:
             _ENVELOPE[name](value, message, envelope)
     check_labels(envelope)
     return Fields(message, envelope)
 
 
+def check_attempt_limit(name: str, value: Any) -> int:
+    """Validate one of the ``ATTEMPT_LIMITS`` and return it in microseconds."""
+    return microseconds(name, value, *ATTEMPT_LIMITS[name])
+
+
 def check_timeout(value: Any) -> int:
     """Validate the time limit for one attempt and return it in microseconds."""
-    return microseconds("timeout", value, MIN_TIMEOUT, WEEK)
+    return check_attempt_limit("timeout", value)
 
 
 def refuse_unknown(
@@ -181,6 +232,8 @@ _MESSAGE: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "retention": ("retention", lambda value: microseconds("retention", value, 0.0, YEAR)),
 }
 _NEVER_NONE = frozenset({"queue", "priority", "key_until"})
+TASK_DEFAULTS = tuple(name for name in TaskOptions.__annotations__ if name in _MESSAGE)
+"""The handler options that become defaults for its tasks."""
 
 
 def _retry(value: Any, message: dict[str, Any], envelope: dict[str, Any]) -> None:
@@ -190,10 +243,6 @@ def _retry(value: Any, message: dict[str, Any], envelope: dict[str, Any]) -> Non
         raise InvalidArgument("retry on and never cannot be stored with a task: set them in @app.task(retry=…)")
     message["max_attempts"] = value.max_attempts
     envelope["retry"] = RetryWire(backoff=value.backoff, base=value.base_s, cap=value.cap_s, jitter=value.jitter)
-
-
-def _timeout(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> None:
-    envelope["timeout"] = check_timeout(value)
 
 
 def _headers(value: Any, _message: dict[str, Any], envelope: dict[str, Any]) -> None:
@@ -216,7 +265,6 @@ def _tags(value: Any, message: dict[str, Any], envelope: dict[str, Any]) -> None
 
 _ENVELOPE: dict[str, Callable[[Any, dict[str, Any], dict[str, Any]], None]] = {
     "retry": _retry,
-    "timeout": _timeout,
     "headers": _headers,
     "tags": _tags,
 }

@@ -6,7 +6,7 @@ it is written and not later during an enqueue.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from taskmq._utils.durations import Duration, microseconds, seconds
@@ -88,6 +88,11 @@ def _rate(value: Any) -> Rate:
     return value
 
 
+def _texts(label: str, text: str, *, unset: str = "") -> dict[str, str]:
+    """Return a setting's texts for the command line and the dashboard. ``unset`` says what None means."""
+    return {"label": label, "help": text, "unset": unset}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueConfig:
     """The settings of one queue.
@@ -112,15 +117,32 @@ class QueueConfig:
 
     """
 
-    weight: int = 1
-    order: Order = "strict"
-    aging_step: Duration = 30.0
-    max_running: int | None = None
-    max_queued: int | None = None
-    rate: Rate | str | None = None
+    weight: int = field(
+        default=1, metadata=_texts("Weight", "Share of claims among queues of equal priority, 1 to 1,000,000.")
+    )
+    order: Order = field(
+        default="strict", metadata=_texts("Order", "strict: by priority. aging: by priority and waiting time.")
+    )
+    aging_step: Duration = field(
+        default=30.0, metadata=_texts("Aging step", "Waiting time that one priority level counts as, e.g. 30s.")
+    )
+    max_running: int | None = field(
+        default=None, metadata=_texts("Max running", "Maximum number of claimed tasks.", unset="no limit")
+    )
+    max_queued: int | None = field(
+        default=None, metadata=_texts("Max queued", "Maximum number of waiting tasks.", unset="no limit")
+    )
+    rate: Rate | str | None = field(
+        default=None, metadata=_texts("Rate limit", "Maximum rate of task starts: 100/s, 5/m, 20/h.", unset="no limit")
+    )
     paused: bool = False
-    on_dead: OnDead = "continue"
-    lease: Duration | None = None
+    on_dead: OnDead = field(
+        default="continue",
+        metadata=_texts("On dead task", "What an ordered partition does after a dead task: continue or hold."),
+    )
+    lease: Duration | None = field(
+        default=None, metadata=_texts("Lease", "Lease duration, e.g. 30s.", unset="the app's setting")
+    )
 
     def __post_init__(self) -> None:
         check_int("queue weight", self.weight, 1, MAX_WEIGHT)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from functools import cached_property
 from pathlib import Path
 from types import CodeType
-from typing import Any, Generic, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, cast, get_args
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, get_args
 
 from msgspec.structs import replace
 
@@ -17,7 +17,6 @@ from taskmq._config.app_config import Config
 from taskmq._handlers.computed_options import DERIVED, Derived
 from taskmq._handlers.signature import Signature
 from taskmq._utils import envelope
-from taskmq._utils.durations import Duration
 from taskmq._utils.envelope import Envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import check_name, short
@@ -25,58 +24,25 @@ from taskmq._workflows.builder import Call, Step, reject_steps
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.handle import Handle
 from taskmq.message import Message
-from taskmq.options import Fields, PublishOptions, check_options, check_timeout, refuse_unknown
+from taskmq.options import (
+    ATTEMPT_LIMITS,
+    TASK_DEFAULTS,
+    Fields,
+    Pool,
+    PublishOptions,
+    TaskOptions,
+    check_attempt_limit,
+    check_options,
+    refuse_unknown,
+)
 from taskmq.policy.retry import Retry
-from taskmq.queue import Limit, Partition
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-Pool = Literal["threads", "solo", "asyncio", "processes"]
-
 DEFAULT_QUEUE = "default"
 
 
-class TaskOptions(TypedDict, total=False):
-    """The options of ``@app.task``.
-
-    * ``name``: The handler's name in the store. Defaults to ``module.function``.
-    * ``aliases``: Former names. The handler also runs tasks that were enqueued under them.
-    * ``queue``: The queue for its tasks. Defaults to ``"default"``.
-    * ``priority``: From 0 (the default) to 9 (the most urgent).
-    * ``retry``: When to retry a failed attempt. Defaults to ``Retry()``.
-    * ``timeout``: The time limit for one attempt, at most 7 days.
-    * ``expires``: A task that has not started this long after it was enqueued never runs.
-    * ``retention``: How long to keep the record and result of a finished task, from 0 to 365 days.
-    * ``limit``: A ``Limit`` shared by all tasks with the same limit key, or a function that computes one from the
-      task's arguments, such as ``lambda account, **_: Limit(account, 1)``.
-    * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel), a ``Partition``, or a function that
-      computes either from the arguments.
-    * ``key``: An idempotency key, or a function that computes one from the arguments. It does not apply to workflow
-      steps and schedule ticks, each of which always creates a task.
-    * ``key_ttl``, ``key_until``: When the key is released. See ``PublishOptions``.
-    * ``pool``: The worker pool that the handler needs: ``"threads"``, ``"solo"``, ``"asyncio"`` or ``"processes"``. A
-      worker with a different pool logs a warning when it starts.
-    """
-
-    name: str
-    aliases: Collection[str]
-    queue: str
-    priority: int
-    retry: Retry
-    timeout: Duration
-    expires: Duration
-    retention: Duration
-    limit: Limit | Callable[..., Limit | None]
-    partition: str | Partition | Callable[..., str | Partition | None]
-    key: str | Callable[..., str | None]
-    key_ttl: Duration
-    key_until: Literal["retention", "finished"]
-    pool: Pool
-
-
-_TASK_DEFAULTS = ("priority", "expires", "retention", "limit", "partition", "key", "key_ttl", "key_until")
-"""The handler options that become defaults for its tasks."""
 _KEY_OPTIONS = ("key", "key_ttl", "key_until")
 
 
@@ -272,6 +238,7 @@ class Task(BoundTask[P, R]):
     * ``aliases``: The handler's former names.
     * ``retry``: The retry policy.
     * ``timeout``: The time limit for one attempt in microseconds, or None.
+    * ``attempt_limits``: All time limits for one attempt that the handler sets, by option name, in microseconds.
     * ``pool``: The worker pool that the handler needs, or None.
     * ``is_coroutine``: Whether calling the handler only creates a coroutine.
     * ``can_be_cancelled``: Whether the innermost function is an ``async def``, which can be stopped at an ``await``.
@@ -291,8 +258,12 @@ class Task(BoundTask[P, R]):
         self.retry = options.get("retry", Retry())
         if not isinstance(self.retry, Retry):
             raise InvalidArgument(f"retry {short(self.retry)} is not a Retry, e.g. Retry(max_attempts=5)")
-        timeout = options.get("timeout")
-        self.timeout = None if timeout is None else check_timeout(timeout)
+        self.attempt_limits = {
+            option: check_attempt_limit(option, value)
+            for option, value in options.items()
+            if option in ATTEMPT_LIMITS and value is not None
+        }
+        self.timeout = self.attempt_limits.get("timeout")
         self.pool = options.get("pool")
         if self.pool is not None and self.pool not in get_args(Pool):
             raise InvalidArgument(f"pool {short(self.pool)} is not one of {', '.join(get_args(Pool))}")
@@ -328,7 +299,7 @@ class Task(BoundTask[P, R]):
 
     def _base_fields(self, options: TaskOptions, derived: Collection[str]) -> Mapping[str, Any]:
         published: dict[str, Any] = {"queue": options.get("queue", DEFAULT_QUEUE)}
-        published |= {name: options[name] for name in _TASK_DEFAULTS if name in options and name not in derived}  # type: ignore[literal-required]
+        published |= {name: options[name] for name in TASK_DEFAULTS if name in options and name not in derived}  # type: ignore[literal-required]
         fields = check_options(published, keyed="key" in derived)
         return {**fields.message, "max_attempts": self.retry.max_attempts}
 
@@ -405,3 +376,21 @@ def script_name(file: str) -> str:
         names.append(folder.name)
         folder = folder.parent
     return ".".join(reversed(names))
+
+
+__all__ = [
+    "DEFAULT_QUEUE",
+    "AsyncTask",
+    "BoundTask",
+    "P",
+    "Pool",
+    "Publisher",
+    "R",
+    "Ref",
+    "Task",
+    "TaskOptions",
+    "default_name",
+    "gives_coroutine",
+    "ref",
+    "script_name",
+]

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from taskmq._utils.backoff import DEFAULT_BACKOFF, DEFAULT_BASE, DEFAULT_CAP
 from taskmq.errors import InvalidArgument
 
 EMPTY_ARGS = msgspec.Raw(b"[]")
@@ -21,9 +22,9 @@ EMPTY_KWARGS = msgspec.Raw(b"{}")
 class RetryWire(msgspec.Struct, frozen=True, omit_defaults=True):
     """The numeric settings of a retry policy that was passed at enqueue time. Durations are seconds."""
 
-    backoff: str = "exponential"
-    base: float = 1.0
-    cap: float = 300.0
+    backoff: str = DEFAULT_BACKOFF
+    base: float = DEFAULT_BASE
+    cap: float = DEFAULT_CAP
     jitter: bool = True
 
 

@@ -64,9 +64,9 @@ def limits(database: str | None, name: str, as_json: bool, **options: Any) -> No
 def _change(db: Database, application_id: str, changes: dict[str, Any]) -> None:
     import msgspec
 
+    from taskmq._protocol.queues import StartRate
     from taskmq.server.database import quotas as quota_rows
     from taskmq.server.database import tenants
-    from taskmq.server.database.queue_settings import StartRate
 
     if not changes:
         return

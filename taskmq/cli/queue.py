@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import click
 
+from taskmq._config.queue_settings import SETTINGS
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_name
 from taskmq.cli.completion import complete_queues
@@ -64,26 +65,31 @@ def resume(target: Target, name: str) -> None:
     echo(f"queue {name} is open")
 
 
+def _setting_options(function: Callable[..., None]) -> Callable[..., None]:
+    """Add an option for each queue setting. ``QueueConfig`` validates the values."""
+    for setting in reversed(SETTINGS):
+        function = click.option(
+            f"--{setting.name.replace('_', '-')}",
+            type={"count": int, "flag": bool}.get(setting.kind, str),
+            metavar="|".join(setting.choices) or ("N" if setting.kind == "count" else setting.kind.upper()),
+            help=f"{setting.help} 0 removes the limit." if setting.is_limit else setting.help,
+        )(function)
+    return function
+
+
 @command.command("configure")
 @target_options
 @_name
-@click.option("--weight", type=int, metavar="N", help="Share of claims among queues of equal priority, 1 to 1,000,000.")
-@click.option("--order", metavar="ORDER", help="Ordering policy: strict or aging.")
-@click.option("--aging-step", metavar="DURATION", help="Waiting time that one priority level counts as, e.g. 30s.")
-@click.option("--max-running", type=int, metavar="N", help="Maximum number of claimed tasks. 0 removes the limit.")
-@click.option("--max-queued", type=int, metavar="N", help="Maximum number of waiting tasks. 0 removes the limit.")
-@click.option("--rate", metavar="RATE", help="Maximum rate of task starts: 100/s, 5/m, 20/h. 0 removes the limit.")
-@click.option("--on-dead", metavar="WHAT", help="What an ordered partition does after a dead task: continue or hold.")
-@click.option("--lease", metavar="DURATION", help="Lease duration, e.g. 30s.")
+@_setting_options
 def configure(target: Target, name: str, **options: Any) -> None:
     """Change a queue's settings.
 
     The changes survive worker restarts, unless a worker is started with --apply-config.
     """
     changes = {option: value for option, value in options.items() if value is not None}
-    for limit in ("max_running", "max_queued", "rate"):
-        if changes.get(limit) in (0, "0"):
-            changes[limit] = None
+    for setting in SETTINGS:
+        if setting.is_limit and changes.get(setting.name) in (0, "0"):
+            changes[setting.name] = None
     if not changes:
         raise click.UsageError("nothing to change: give at least one setting")
     with _opened(target, name) as queue:

@@ -43,6 +43,9 @@ from taskmq.client.models import (
 )
 from taskmq.client.worker import Worker
 
+RemoteWorker = Worker
+"""Another name for ``Worker``, for programs that also import ``taskmq.Worker``."""
+
 __all__ = [
     "AlreadyExists",
     "AlreadySettled",
@@ -70,6 +73,7 @@ __all__ = [
     "QuotaExceeded",
     "Quotas",
     "RateLimited",
+    "RemoteWorker",
     "RetryLater",
     "RevisionConflict",
     "Schedule",

@@ -11,6 +11,7 @@ import msgspec
 
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
 from taskmq._protocol.strict_json import NotStrict, check_depth, dumps, loads
+from taskmq._protocol.tasks import DispatchedOptions
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import storable
 from taskmq.policy.lease import shutdown_is_free
@@ -32,7 +33,7 @@ class RunPosition(msgspec.Struct, frozen=True):
     len: int
 
 
-class Dispatched(msgspec.Struct, kw_only=True):
+class Dispatched(DispatchedOptions, kw_only=True):
     """A task as it was dispatched."""
 
     task_id: str
@@ -48,11 +49,9 @@ class Dispatched(msgspec.Struct, kw_only=True):
     priority: int = 0
     available_at: datetime | None = None
     deadline: datetime | None = None
-    timeout_ms: int | None = None
     partition: str | None = None
     run: RunPosition | None = None
     resource_key: str | None = None
-    traceparent: str | None = None
     schedule_id: str | None = None
     nominal_at: datetime | None = None
     reserve_ms: int = 10_000

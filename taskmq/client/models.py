@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from taskmq._protocol.credentials import Credentials
+from taskmq._protocol.tasks import ShownOptions
 
 
 class TaskFailure(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,7 +32,7 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True):
     error: TaskFailure | None = None
 
 
-class Task(msgspec.Struct, kw_only=True):
+class Task(ShownOptions, kw_only=True):
     """A task. ``duplicate`` is true if an earlier submit with the same idempotency key created it."""
 
     task_id: str
@@ -51,11 +52,11 @@ class Task(msgspec.Struct, kw_only=True):
     payload: Any = None
     expires_at: datetime | None = None
     deadline: datetime | None = None
-    timeout_ms: int | None = None
+    retry: dict[str, Any] | None = None
+    step: str | None = None
     partition: str | None = None
     partition_weight: int = 1
     resource_key: str | None = None
-    resource_max_running: int | None = None
     resource_rate: dict[str, int] | None = None
     retention_ms: int | None = None
     reserved_by: str | None = None
@@ -71,8 +72,7 @@ class Task(msgspec.Struct, kw_only=True):
     schedule_id: str | None = None
     schedule_version: int | None = None
     nominal_at: datetime | None = None
-    traceparent: str | None = None
-    attempts_history: list[Attempt] = []
+    attempts_history: list[Attempt] = msgspec.field(default_factory=list)
     duplicate: bool = False
 
     @property

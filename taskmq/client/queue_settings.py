@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import fields
 from typing import Any
 
+import msgspec
+
+from taskmq._protocol.queues import to_config
 from taskmq.client.models import Queue
 from taskmq.queue import QueueConfig, Rate
-
-_DEFAULT_LEASE = Queue(queue_id="", name="").lease_ms
-"""A server queue's default lease. It maps to None, so that the library's workers use their own setting."""
-_SAME = ("weight", "order", "max_running", "max_queued", "paused", "on_dead")
 
 
 def as_server(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -30,24 +30,14 @@ def as_server(settings: Mapping[str, Any]) -> dict[str, Any]:
 def as_library(queue: Queue) -> QueueConfig:
     """Convert a server's queue to a QueueConfig."""
     rate = queue.start_rate
-    settings = {name: getattr(queue, name) for name in _SAME}
-    return QueueConfig(
-        **settings,
-        aging_step=queue.aging_step_ms / 1000,
-        rate=None if rate is None else _of_server(rate),
-        lease=None if queue.lease_ms == _DEFAULT_LEASE else queue.lease_ms / 1000,
-    )
+    return to_config(msgspec.structs.asdict(queue), None if rate is None else _of_server(rate))
 
 
 def stored_config(settings: Mapping[str, Any]) -> QueueConfig:
     """Convert the settings in a ``/v1/store/stats`` response to a QueueConfig."""
     rate = settings["rate"]
-    return QueueConfig(
-        **{name: settings[name] for name in _SAME},
-        aging_step=settings["aging_step"],
-        rate=None if rate is None else _rate(**rate),
-        lease=settings["lease"],
-    )
+    known = {field.name: settings[field.name] for field in fields(QueueConfig) if field.name in settings}
+    return QueueConfig(**known | {"rate": None if rate is None else _rate(**rate)})
 
 
 def _of_server(rate: Mapping[str, int]) -> Rate:

@@ -7,14 +7,19 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar, get_origin
 from urllib.parse import quote, urlencode
 
 import msgspec
 
+from taskmq import errors
 from taskmq._protocol.codes import MAX_BATCH, MAX_BATCH_BODY
 from taskmq._protocol.credentials import Credentials
+from taskmq._protocol.fields import defaults_of, required, unconstrained
+from taskmq._protocol.queues import QueueSettings
 from taskmq._protocol.strict_json import dumps
+from taskmq._protocol.tasks import DEFAULTS, RETRY_DEFAULTS, Submit
+from taskmq._utils.validation import check_priority
 from taskmq.client.errors import InvalidArgument, of_error
 from taskmq.client.models import (
     Hold,
@@ -82,49 +87,32 @@ def format_datetime(name: str, value: datetime) -> str:
 
 
 _DURATIONS = {
-    "delay": "delay_ms",
-    "expires_in": "expires_ms",
-    "deadline_in": "deadline_ms",
-    "timeout": "timeout_ms",
-    "retention": "retention_ms",
-    "key_ttl": "key_ttl_ms",
-    "aging_step": "aging_step_ms",
-    "lease": "lease_ms",
-    "every": "every_ms",
-    "grace": "grace_ms",
-    "jitter": "jitter_ms",
-}
+    name.removesuffix("_ms"): name
+    for name in (*Submit.__struct_fields__, *QueueSettings.__struct_fields__, "every_ms", "grace_ms", "jitter_ms")
+    if name.endswith("_ms") and name not in ("expires_ms", "deadline_ms")
+} | {"expires_in": "expires_ms", "deadline_in": "deadline_ms"}
+"""The keyword arguments that take seconds or a timedelta, with the fields that take their milliseconds."""
 _RETRY = {"base": "base_ms", "cap": "cap_ms"}
 _TIMES = (
     *("available_at", "expires_at", "deadline", "created_from", "created_to"),
     *("start_at", "end_at", "anchor_at", "at", "after"),
 )
-_DEFAULTS: dict[str, Any] = {
-    "handler_version": "v1",
-    "payload_version": "v1",
-    "payload": None,
-    "priority": 0,
-    "max_attempts": 3,
-    "partition_weight": 1,
-    "delay_ms": 0,
-    "retention_ms": 604_800_000,
-    "key_until": "retention",
-    "retry": {},
-}
-_RETRY_DEFAULTS = {"backoff": "exponential", "base_ms": 1000, "cap_ms": 300_000, "jitter": True}
-_QUEUE_DEFAULTS = {
-    "order": "aging",
-    "aging_step_ms": 30_000,
-    "weight": 1,
-    "paused": False,
-    "on_dead": "continue",
-    "lease_ms": 30_000,
-}
-_TYPES: dict[str, type[Any]] = {
-    **dict.fromkeys(("queue", "queue_id", "handler", "handler_version", "payload_version"), str),
-    **dict.fromkeys(("partition", "resource_key", "traceparent", "key_until"), str),
-    **dict.fromkeys(("max_attempts", "partition_weight", "resource_max_running"), int),
-    **dict.fromkeys(("retry", "resource_rate"), dict),
+_DEFAULTS = DEFAULTS | {"retry": {}}
+_QUEUE_DEFAULTS = defaults_of(QueueSettings)
+
+
+def _python_type(annotation: Any) -> Any:
+    """Return the type of the Python values that a field accepts."""
+    kind = unconstrained(required(annotation))
+    if get_origin(kind) is Literal:
+        return str
+    return dict if isinstance(kind, type) and issubclass(kind, msgspec.Struct) else kind
+
+
+_TYPES = {
+    field.name: kind
+    for field in msgspec.structs.fields(Submit)
+    if field.name not in (*_TIMES, *_DURATIONS.values()) and (kind := _python_type(field.type)) is not Any
 }
 _KEY = re.compile(r"[!-~]([ -~]{0,510}[!-~])?\Z")
 
@@ -160,11 +148,11 @@ def _without(fields: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str
 
 def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the body of a submit request. Raise InvalidArgument for values of the wrong type."""
-    priority = options.get("priority", 0)
-    if not isinstance(priority, int) or type(priority) is bool or not 0 <= priority <= 9:
-        raise invalid(f"priority {priority!r:.60} is not an integer from 0 to 9", "priority")
-    if type(priority) is not int:
-        options = {**options, "priority": int(priority)}
+    if "priority" in options:
+        try:
+            options = {**options, "priority": check_priority(options["priority"])}
+        except errors.InvalidArgument as error:
+            raise invalid(str(error), "priority") from None
     for name, value in {"handler": handler, **options}.items():
         kind = _TYPES.get(name)
         if kind is not None and type(value) is not kind and (value is not None or name == "handler"):
@@ -172,7 +160,7 @@ def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
     check_names(options.get("payload"), "payload")
     fields = {"handler": handler, **fields_of(options)}
     if "retry" in fields:
-        fields["retry"] = _without(fields["retry"], _RETRY_DEFAULTS)
+        fields["retry"] = _without(fields["retry"], RETRY_DEFAULTS)
     return _without(fields, _DEFAULTS)
 
 

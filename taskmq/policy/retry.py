@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
+from taskmq._utils.backoff import DEFAULT_BACKOFF, DEFAULT_BASE, DEFAULT_CAP, exponential
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument
@@ -17,7 +18,6 @@ Backoff = Literal["exponential", "fixed", "linear"]
 
 MAX_ATTEMPTS = 1000
 MAX_DELAY = 86400.0
-_ENOUGH_DOUBLINGS = 60  # 2**60 microseconds is 36,000 years, far above any cap
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,9 +46,9 @@ class Retry:
     """
 
     max_attempts: int = DEFAULT_MAX_ATTEMPTS
-    backoff: Backoff = "exponential"
-    base: Duration = 1.0
-    cap: Duration = 300.0
+    backoff: Backoff = DEFAULT_BACKOFF
+    base: Duration = DEFAULT_BASE
+    cap: Duration = DEFAULT_CAP
     jitter: bool = True
     on: tuple[type[BaseException], ...] = (Exception,)
     never: tuple[type[BaseException], ...] = ()
@@ -79,17 +79,17 @@ class Retry:
 
         Attempts count from 1.
         """
-        longest = min(self.base_s * self._growth(attempt), self.cap_s)
+        longest = self._longest_delay(attempt)
         return round(longest * (rng.random() if self.jitter else 1.0) * 1e6)
 
     def retries(self, error: BaseException) -> bool:
         """Return whether an attempt that raised this error may be retried. ``never`` takes precedence over ``on``."""
         return _is_one_of(error, self.on) and not _is_one_of(error, self.never)
 
-    def _growth(self, attempt: int) -> int:
+    def _longest_delay(self, attempt: int) -> float:
         if self.backoff == "exponential":
-            return 1 << min(attempt - 1, _ENOUGH_DOUBLINGS)
-        return attempt if self.backoff == "linear" else 1
+            return exponential(attempt, self.base_s, self.cap_s)
+        return min(self.base_s * (attempt if self.backoff == "linear" else 1), self.cap_s)
 
 
 def _is_one_of(error: BaseException, classes: tuple[type[BaseException], ...]) -> bool:

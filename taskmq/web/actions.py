@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.runtime import cancel_tasks
@@ -17,7 +18,7 @@ from taskmq.web.context import Page, PageContext, link, number_of, queue_path, r
 from taskmq.web.formatting import number
 from taskmq.web.http import Refused, Response, redirect
 from taskmq.web.pages.failures import FIRST, MAX_PACE, PACE
-from taskmq.web.pages.queue import SETTINGS, as_text, settings_form
+from taskmq.web.pages.queue import as_text, settings_form
 from taskmq.web.selection import BATCH, Selection
 
 log = logging.getLogger("taskmq.web")
@@ -168,14 +169,15 @@ def _settings(look: PageContext, form: Mapping[str, str]) -> Response | Page:
     (config,) = (one.config for one in look.store.stats([queue.name]))
     changes: dict[str, Any] = {}
     conflicts = []
-    for name in SETTINGS:
+    for setting in SETTINGS:
+        name = setting.name
         shown, stored = form.get(f"was_{name}", ""), as_text(getattr(config, name))
         wanted = form.get(name, shown).strip()
         if wanted == shown:
             continue
         if stored not in (shown, wanted):
             conflicts.append(f"{name} was {shown or 'not set'}, and is now {stored or 'not set'}")
-        changes[name] = _value(name, wanted)
+        changes[name] = _value(setting, wanted)
     try:
         if conflicts:
             raise InvalidArgument(f"another user changed the settings: {'; '.join(conflicts)}. Nothing was saved")
@@ -187,10 +189,12 @@ def _settings(look: PageContext, form: Mapping[str, str]) -> Response | Page:
     return redirect(link(look.request, queue_path(queue.name), done="settings", done_queue=queue.name))
 
 
-def _value(name: str, text: str) -> Any:
+def _value(setting: Setting, text: str) -> Any:
     """Parse a form field. Invalid text is returned unchanged, so that the store rejects it."""
     if not text:
-        return getattr(QueueConfig(), name)
+        return getattr(QueueConfig(), setting.name)
+    if setting.kind == "flag":
+        return {"True": True, "False": False}.get(text, text)
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 

@@ -10,9 +10,9 @@ import pytest
 from sqlalchemy import select
 
 from taskmq import App
+from taskmq._protocol.queues import QueueSettings
 from taskmq.client import Queue
 from taskmq.queue import QueueConfig
-from taskmq.server.database.queue_settings import QueueSettings
 from taskmq.server.database.tables import queues
 from taskmq.server.http.requests import ChangeQueue
 from tests.server.kit import Running

@@ -9,13 +9,13 @@ from contextlib import closing, suppress
 
 import pytest
 
+from taskmq._protocol.queues import StartRate
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack
 from taskmq.server.database import connections, migrations, tenants
 from taskmq.server.database import quotas as quota_rows
 from taskmq.server.database.engine import Database
-from taskmq.server.database.queue_settings import StartRate
 from taskmq.server.database.quotas import Quotas
 from taskmq.server.quotas import KnownQuotas
 from taskmq.server.stores import Stores

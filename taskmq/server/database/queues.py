@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 from sqlalchemy import Connection, Row, insert, select, update
 
+from taskmq._protocol.queues import QueueSettings
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.ids import new_id
-from taskmq.server.database.queue_settings import QueueSettings
 from taskmq.server.database.tables import queues
 
 

@@ -11,10 +11,11 @@ from typing import Any
 import msgspec
 from sqlalchemy import Connection, insert, inspect, select, update
 
+from taskmq._protocol.fields import Count
+from taskmq._protocol.queues import StartRate
 from taskmq.errors import ConfigError
 from taskmq.server.database import connections as worker_connections
 from taskmq.server.database.engine import Database
-from taskmq.server.database.queue_settings import Count, StartRate
 from taskmq.server.database.tables import connections, environments, namespaces, quotas
 from taskmq.transport.server_store import ServingStore
 

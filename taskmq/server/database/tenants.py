@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 import msgspec
 from sqlalchemy import Connection, Table, bindparam, delete, insert, inspect, or_, select, update
 
+from taskmq._protocol.queues import QueueSettings
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.ids import new_id
 from taskmq.errors import TransportError
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database.engine import Database
-from taskmq.server.database.queue_settings import QueueSettings
 from taskmq.server.database.tables import applications, audit, environments, namespaces, push_targets, queues, tokens
 from taskmq.server.database.tables import secrets as secrets_table
 from taskmq.server.errors import Conflict

@@ -10,22 +10,9 @@ from typing import Any
 
 import msgspec
 
+from taskmq._protocol.tasks import DEFAULTS, NOT_CONTENT, RETRY_DEFAULTS
 from taskmq._protocol.times import format_time, parse_time
 
-NOT_CONTENT = frozenset({"queue_id", "queue", "idempotency_key", "key_until", "traceparent"})
-"""Fields that identify or trace a task, or set its key's lifetime, and are not part of its content."""
-
-DEFAULTS: Mapping[str, Any] = {
-    "handler_version": "v1",
-    "payload_version": "v1",
-    "payload": None,
-    "priority": 0,
-    "delay_ms": 0,
-    "max_attempts": 3,
-    "partition_weight": 1,
-    "retention_ms": 604_800_000,
-}
-RETRY_DEFAULTS: Mapping[str, Any] = {"backoff": "exponential", "base_ms": 1000, "cap_ms": 300_000, "jitter": True}
 _TIMES = frozenset({"available_at", "expires_at", "deadline"})
 
 _encode_with_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode

@@ -11,91 +11,21 @@ from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_BATCH
+from taskmq._protocol.fields import DAY_MS, PATTERNS, Count, Id, Later, Name, Text255, Text512, Time, required
+from taskmq._protocol.queues import QueueSettings
+from taskmq._protocol.tasks import Submit, TaskFields
 from taskmq.policy.schedule import MAX_CATCH_UP, Misfire, Overlap
-from taskmq.queue import MAX_WEIGHT
-from taskmq.server.database.queue_settings import Count, QueueSettings, StartRate
 from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.permissions import SCOPES
 
-_ID = r"^[0-9a-f]{32}$(?!\n)"
-_PATTERN = r"^[A-Za-z0-9_.:/{}-]{1,%d}$(?!\n)"
-_NAMES = r"^[A-Za-z0-9_.:/{}*-]{1,128}$(?!\n)"
-_TRACE = r"^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$(?!\n)"
 _SCOPE = rf"^({'|'.join(SCOPES)})$(?!\n)"
-_LETTERS = "characters of A-Z a-z 0-9 _ . : / { } -"
-FORMS = {
-    _ID: "an id of 32 hex digits",
-    _PATTERN % 128: f"1 to 128 {_LETTERS}",
-    _PATTERN % 64: f"1 to 64 {_LETTERS}",
-    _NAMES: f"1 to 128 {_LETTERS} and *",
-    _TRACE: "a traceparent as W3C defines it",
-    _SCOPE: f"one of {', '.join(SCOPES)}",
-}
+FORMS = {**PATTERNS, _SCOPE: f"one of {', '.join(SCOPES)}"}
 """A description of each pattern, for error messages."""
-
-Id = Annotated[str, Meta(pattern=_ID)]
-Name = Annotated[str, Meta(pattern=_PATTERN % 128)]
-NamePattern = Annotated[str, Meta(pattern=_NAMES)]
-Version = Annotated[str, Meta(pattern=_PATTERN % 64)]
-Text255 = Annotated[str, Meta(min_length=1, max_length=255)]
-Text512 = Annotated[str, Meta(min_length=1, max_length=512)]
-Time = Annotated[str, Meta(min_length=20, max_length=32, extra_json_schema={"format": "date-time"})]
-FreeJson = Annotated[Any, Meta(extra_json_schema={"description": "any JSON value"})]
-TraceParent = Annotated[str, Meta(pattern=_TRACE)]
 _ITEMS = {"maxItems": MAX_BATCH, "items": {"$ref": "#/components/schemas/BatchItem"}}
-TEN_YEARS_MS = 315_360_000_000
-DAY_MS = 86_400_000
-Later = Annotated[int, Meta(ge=0, le=TEN_YEARS_MS)]
-Positive = Annotated[int, Meta(ge=1, le=TEN_YEARS_MS)]
-Keep = Annotated[int, Meta(ge=0, le=31_536_000_000)]
 
 
 class Nothing(msgspec.Struct, forbid_unknown_fields=True):
     """An empty body, which may be omitted."""
-
-
-class RetryPolicy(msgspec.Struct, forbid_unknown_fields=True):
-    """How long to wait before the next attempt."""
-
-    backoff: Literal["fixed", "linear", "exponential"] = "exponential"
-    base_ms: Annotated[int, Meta(ge=0, le=DAY_MS)] = 1000
-    cap_ms: Annotated[int, Meta(ge=0, le=DAY_MS)] = 300_000
-    jitter: bool = True
-
-
-class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """The fields that submitted tasks, scheduled tasks and workflow steps share."""
-
-    queue_id: Id | UnsetType = UNSET
-    queue: Name | UnsetType = UNSET
-    handler: Name
-    handler_version: Version = "v1"
-    payload_version: Version = "v1"
-    payload: FreeJson = None
-    priority: Annotated[int, Meta(ge=0, le=9)] = 0
-    expires_ms: Positive | UnsetType = UNSET
-    deadline_ms: Positive | UnsetType = UNSET
-    timeout_ms: Annotated[int, Meta(ge=1, le=604_800_000)] | UnsetType = UNSET
-    max_attempts: Annotated[int, Meta(ge=1, le=1000)] = 3
-    retry: RetryPolicy = msgspec.field(default_factory=RetryPolicy)
-    partition: Text255 | UnsetType = UNSET
-    partition_weight: Annotated[int, Meta(ge=1, le=MAX_WEIGHT)] = 1
-    resource_key: Text255 | UnsetType = UNSET
-    resource_max_running: Count | UnsetType = UNSET
-    resource_rate: StartRate | UnsetType = UNSET
-    retention_ms: Keep = 604_800_000
-    traceparent: TraceParent | UnsetType = UNSET
-
-
-class Submit(TaskFields, forbid_unknown_fields=True, kw_only=True):
-    """A task to submit."""
-
-    available_at: Time | UnsetType = UNSET
-    delay_ms: Later | UnsetType = UNSET
-    expires_at: Time | UnsetType = UNSET
-    deadline: Time | UnsetType = UNSET
-    key_ttl_ms: Keep | UnsetType = UNSET
-    key_until: Literal["retention", "finished"] = "retention"
 
 
 class BatchItem(Submit, forbid_unknown_fields=True, kw_only=True):
@@ -147,18 +77,17 @@ class ChangeRate(msgspec.Struct, forbid_unknown_fields=True):
     window: bool | UnsetType | None = UNSET
 
 
-class ChangeQueue(msgspec.Struct, forbid_unknown_fields=True):
-    """A merge patch of a queue's settings. Null restores the default."""
+def _patch_type(field: msgspec.structs.FieldInfo) -> Any:
+    return (ChangeRate if field.name == "start_rate" else required(field.type)) | UnsetType | None
 
-    order: Literal["aging", "strict"] | UnsetType | None = UNSET
-    aging_step_ms: Annotated[int, Meta(ge=1000, le=3_600_000)] | UnsetType | None = UNSET
-    weight: Count | UnsetType | None = UNSET
-    paused: bool | UnsetType | None = UNSET
-    max_running: Count | UnsetType | None = UNSET
-    max_queued: Count | UnsetType | None = UNSET
-    start_rate: ChangeRate | UnsetType | None = UNSET
-    on_dead: Literal["continue", "hold"] | UnsetType | None = UNSET
-    lease_ms: Annotated[int, Meta(ge=5000, le=3_600_000)] | UnsetType | None = UNSET
+
+ChangeQueue = msgspec.defstruct(
+    "ChangeQueue",
+    [(field.name, _patch_type(field), UNSET) for field in msgspec.structs.fields(QueueSettings)],
+    namespace={"__doc__": "A merge patch of a queue's settings. Null restores the default."},
+    module=__name__,
+    forbid_unknown_fields=True,
+)
 
 
 class Purge(msgspec.Struct, forbid_unknown_fields=True):

@@ -8,9 +8,11 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol.codes import CODES
-from taskmq.server.database.queue_settings import QueueRate, StartRate
+from taskmq._protocol.fields import Id, unconstrained
+from taskmq._protocol.queues import QueueSettings, StartRate
+from taskmq._protocol.tasks import RetryPolicy, ShownOptions
 from taskmq.server.database.quotas import Quotas, Usage
-from taskmq.server.http.requests import Id, RetryPolicy, ScheduleDefinition, TokenScope
+from taskmq.server.http.requests import ScheduleDefinition, TokenScope
 from taskmq.state import TaskState
 
 _DIGITS = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{6}Z$"
@@ -66,7 +68,7 @@ class AttemptObject(msgspec.Struct, kw_only=True, omit_defaults=True):
     error: TaskError | None = None
 
 
-class TaskObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+class TaskObject(ShownOptions, kw_only=True, omit_defaults=True):
     """A task."""
 
     task_id: Id
@@ -87,12 +89,10 @@ class TaskObject(msgspec.Struct, kw_only=True, omit_defaults=True):
     payload: Any = None
     expires_at: Time | None = None
     deadline: Time | None = None
-    timeout_ms: int | None = None
     retry: RetryPolicy | None = None
     partition: str | None = None
     partition_weight: int | None = None
     resource_key: str | None = None
-    resource_max_running: int | None = None
     resource_rate: StartRate | None = None
     retention_ms: int | None = None
     reserved_by: str | None = None
@@ -108,8 +108,7 @@ class TaskObject(msgspec.Struct, kw_only=True, omit_defaults=True):
     schedule_id: Id | None = None
     schedule_version: int | None = None
     nominal_at: Time | None = None
-    traceparent: str | None = None
-    attempts_history: list[AttemptObject] = []
+    attempts_history: list[AttemptObject] = []  # noqa: RUF012  # msgspec copies it
 
 
 class TaskPage(msgspec.Struct, omit_defaults=True):
@@ -177,20 +176,14 @@ class Counts(msgspec.Struct):
     retrying: int
 
 
-class QueueObject(msgspec.Struct, kw_only=True, omit_defaults=True):
+_SETTINGS = [(field.name, unconstrained(field.type)) for field in msgspec.structs.fields(QueueSettings)]
+_NamedSettings = msgspec.defstruct("_NamedSettings", [("queue_id", Id), ("name", str), *_SETTINGS])
+"""A queue's id, name and settings, all of them required."""
+
+
+class QueueObject(_NamedSettings, kw_only=True, omit_defaults=True):  # type: ignore[misc,valid-type,call-arg]
     """A queue."""
 
-    queue_id: Id
-    name: str
-    order: Literal["aging", "strict"]
-    aging_step_ms: int
-    weight: int
-    paused: bool
-    max_running: int | None
-    max_queued: int | None
-    start_rate: QueueRate | None
-    on_dead: Literal["continue", "hold"]
-    lease_ms: int
     created_at: Time
     revision: int
     counts: Counts | None = None

@@ -9,6 +9,8 @@ from typing import Any, TypeVar
 from msgspec import UNSET, UnsetType
 
 from taskmq._protocol import strict_json
+from taskmq._protocol.fields import TEN_YEARS_MS
+from taskmq._protocol.tasks import DEFAULTS, ENVELOPE_FIELDS, SHOWN_FIELDS, from_stored
 from taskmq._protocol.times import format_time, parse_time
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
@@ -19,7 +21,6 @@ from taskmq.schedules import ScheduleInfo
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid
 from taskmq.server.http import requests
-from taskmq.server.http.digest import DEFAULTS
 from taskmq.server.http.serializers import read_extras
 from taskmq.server.http.submissions import extra_headers, make_message
 
@@ -70,7 +71,7 @@ def read_time(field: str, value: str | UnsetType, now: int) -> int | None:
 
 def _soon(now: int, text: str) -> int:
     moment = parse_time(text)
-    if moment - now > requests.TEN_YEARS_MS * 1000:
+    if moment - now > TEN_YEARS_MS * 1000:
         raise ValueError("more than ten years from now")
     return moment
 
@@ -170,16 +171,15 @@ def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
         "priority": task.priority,
         "expires_ms": task.expires and task.expires.us // 1000,
         "deadline_ms": task.deadline and task.deadline.us // 1000,
-        "timeout_ms": envelope.timeout and envelope.timeout // 1000,
         "max_attempts": task.max_attempts,
         "retry": extras.get("retry"),
         "partition": task.partition and task.partition.code,
         "partition_weight": task.partition and task.partition.weight,
         "resource_key": task.limit and task.limit.key,
-        "resource_max_running": extras.get("resource_max_running"),
         "resource_rate": extras.get("resource_rate"),
         "retention_ms": task.retention and task.retention // 1000,
-        "traceparent": extras.get("traceparent"),
+        **{name: extras.get(name) for name in SHOWN_FIELDS},
+        **from_stored(envelope, ENVELOPE_FIELDS),
     }
     known = {name: value for name, value in fields.items() if value is not None and value != DEFAULTS.get(name)}
     where = {"queue": queues[task.queue]} if task.queue in queues else {"queue_id": task.queue}

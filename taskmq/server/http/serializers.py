@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from taskmq._protocol.tasks import SHOWN_FIELDS
 from taskmq._protocol.times import format_time
 from taskmq._utils.envelope import Tick
 from taskmq.server.database.queues import QueueRecord
@@ -19,8 +20,16 @@ from taskmq.transport.base import PartitionInfo, QueueStats
 MAX_ATTEMPTS = 32
 """Maximum number of attempts shown in a task's history."""
 MAX_TYPE, MAX_MESSAGE, MAX_TRACEBACK = 128, 2048, 8192
-_ORDERED_EXTRAS = ("step", "expires_at", "deadline", "timeout_ms", "retry")
-_MORE_EXTRAS = ("partition_weight", "resource_max_running", "resource_rate", "retention_ms", "traceparent")
+_SHOWN_EXTRAS = (
+    "step",
+    "expires_at",
+    "deadline",
+    "retry",
+    "partition_weight",
+    "resource_rate",
+    "retention_ms",
+    *SHOWN_FIELDS,
+)
 _FROM_A_TICK = (("expires_at", "expires_ms"), ("deadline", "deadline_ms"))
 _MAX_BLAMED = 10
 
@@ -93,12 +102,11 @@ def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[st
         shown["dispatch_at"] = format_time(info.dispatch_at)
     if full and info.args and info.args[0] is not None:
         shown["payload"] = info.args[0]
-    shown |= {name: extras[name] for name in _ORDERED_EXTRAS if name in extras}
     if info.partition is not None:
         shown["partition"] = info.partition
     if info.limit is not None:
         shown["resource_key"] = info.limit.key
-    shown |= {name: extras[name] for name in _MORE_EXTRAS if name in extras}
+    shown |= {name: extras[name] for name in _SHOWN_EXTRAS if name in extras}
     shown |= _progress_of(info, lookup)
     if info.tick is not None:
         shown |= tick_fields(info.tick, lookup.environment)

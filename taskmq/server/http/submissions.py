@@ -10,6 +10,17 @@ import msgspec
 from msgspec import UNSET
 
 from taskmq._protocol import strict_json
+from taskmq._protocol.fields import TEN_YEARS_MS
+from taskmq._protocol.tasks import (
+    DEFAULTS,
+    ENVELOPE_FIELDS,
+    MESSAGE_FIELDS,
+    SHOWN_FIELDS,
+    RetryPolicy,
+    Submit,
+    TaskFields,
+    to_stored,
+)
 from taskmq._protocol.times import format_time, parse_time
 from taskmq._utils import envelope
 from taskmq._utils.durations import Moment
@@ -21,7 +32,6 @@ from taskmq.queue import Limit, Partition
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.http.digest import digest, digest_for
-from taskmq.server.http.requests import TEN_YEARS_MS, RetryPolicy, Submit, TaskFields
 from taskmq.state import TaskInfo, TaskState
 
 EXTRAS = "http"
@@ -59,12 +69,11 @@ def prepare(
         id=new_id(),
         run_after=None if available_at is None or available_at <= now else Moment(available_at, relative=False),
         key=key,
-        key_ttl=None if body.key_ttl_ms is UNSET else body.key_ttl_ms * 1000,
-        key_until=body.key_until,
         expires=None if expires is None else Moment(expires, relative=False),
         deadline=None if deadline is None else Moment(deadline, relative=False),
         content=digest(fields),
         bare_content=digest_for(fields, None) if "timeout_ms" in fields else None,
+        **to_stored(body, MESSAGE_FIELDS),
     )
     return Prepared(message, fields, headers, _too_late(max(now, available_at or now), expires, deadline, now))
 
@@ -210,11 +219,11 @@ def _text(moment: int | None) -> str | None:
 def extra_headers(body: TaskFields, **times: Any) -> dict[str, str]:
     """Return the envelope header for the API fields that the store lacks, or no header if all have their defaults."""
     extras = {name: value for name, value in times.items() if value is not None and value is not UNSET}
-    if body.payload_version != "v1":
+    if body.payload_version != DEFAULTS["payload_version"]:
         extras["payload_version"] = body.payload_version
-    for name in ("timeout_ms", "resource_max_running", "traceparent"):
-        value = getattr(body, name)
-        if value is not UNSET:
+    for name in SHOWN_FIELDS:
+        value = getattr(body, name, UNSET)
+        if value is not UNSET and value != DEFAULTS.get(name):
             extras[name] = value
     if body.resource_rate is not UNSET:
         extras["resource_rate"] = msgspec.to_builtins(body.resource_rate)
@@ -222,19 +231,18 @@ def extra_headers(body: TaskFields, **times: Any) -> dict[str, str]:
         extras["retry"] = msgspec.structs.asdict(body.retry)
     if body.partition_weight != 1:
         extras["partition_weight"] = body.partition_weight
-    if body.retention_ms != 604_800_000:
+    if body.retention_ms != DEFAULTS["retention_ms"]:
         extras["retention_ms"] = body.retention_ms
     return {EXTRAS: strict_json.pack(extras).decode()} if extras else {}
 
 
 def _envelope(body: TaskFields, payload: bytes, headers: dict[str, str]) -> bytes:
     """Encode the envelope. The payload is the handler's only argument, so that library workers can run the task."""
-    retry, wire = body.retry, None
-    if retry != _DEFAULT_RETRY:
-        wire = envelope.RetryWire(retry.backoff, retry.base_ms / 1000, retry.cap_ms / 1000, retry.jitter)
-    timeout = None if body.timeout_ms is UNSET else body.timeout_ms * 1000
+    retry = None if body.retry == _DEFAULT_RETRY else body.retry.wire()
     args = msgspec.Raw(b"[%b]" % payload)
-    return envelope.encode(envelope.Envelope(args=args, timeout=timeout, retry=wire, headers=headers))
+    return envelope.encode(
+        envelope.Envelope(args=args, retry=retry, headers=headers, **to_stored(body, ENVELOPE_FIELDS))
+    )
 
 
 _DEFAULT_RETRY = RetryPolicy()

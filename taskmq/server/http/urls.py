@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from taskmq._protocol.tasks import Submit
 from taskmq.server.database.quotas import Quotas
 from taskmq.server.http import params as p
 from taskmq.server.http import requests as b
@@ -41,7 +42,7 @@ _LIST_TASKS = p.table(
 ROUTES = (
     Route(
         operation_id="submit.submit",
-        method="POST", path="/v1/tasks", handler=submit.submit, summary="Submit a task", body=b.Submit, needs_key=True,
+        method="POST", path="/v1/tasks", handler=submit.submit, summary="Submit a task", body=Submit, needs_key=True,
         answers={201: a.TaskObject, 200: a.TaskObject}, errors=(404,), conflicts=_KEY,
     ),
     Route(

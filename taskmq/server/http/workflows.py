@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType
 
 from taskmq._handlers.signature import Signature
 from taskmq._protocol import strict_json
+from taskmq._protocol.tasks import ENVELOPE_FIELDS
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
 from taskmq._utils.validation import short
@@ -97,7 +98,7 @@ def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRec
     envelope = codec.decode(message.body)
     fields = Fields(
         {field: getattr(message, field) for field in _OF_MESSAGE},
-        {"timeout": envelope.timeout, "retry": envelope.retry, "headers": envelope.headers},
+        {field: getattr(envelope, field) for field in ("retry", "headers", *ENVELOPE_FIELDS.values())},
     )
     try:
         call = Call.of(task.handler, Signature(task.handler, None), fields, {"after": after}, [payload], {})

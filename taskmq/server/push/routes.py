@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from taskmq._protocol.fields import DAY_MS, Id
 from taskmq._protocol.times import format_time
 from taskmq._utils.urls import origin_of
 from taskmq.errors import TransportError
@@ -17,7 +18,6 @@ from taskmq.server.database import migrations, push_targets
 from taskmq.server.database.push_targets import PushSettings, Target
 from taskmq.server.errors import ApiError, invalid, not_found
 from taskmq.server.http.endpoint import Call, Reply, Route
-from taskmq.server.http.requests import DAY_MS, Id
 from taskmq.server.http.responses import Time
 from taskmq.server.http.routes.queues import MANAGE, find
 from taskmq.server.push.allowlist import Allowlist, PushRejected

@@ -29,7 +29,7 @@ from taskmq._utils.validation import (
 )
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.message import Message
-from taskmq.options import MAX_TAGS, YEAR, check_labels, check_timeout
+from taskmq.options import ATTEMPT_LIMITS, MAX_TAGS, YEAR, check_attempt_limit, check_labels
 from taskmq.outcome import Await, Defer, Leave, Retry
 from taskmq.policy.retry import MAX_ATTEMPTS
 from taskmq.server.errors import ApiError, invalid, too_large
@@ -212,9 +212,10 @@ def _envelope(body: bytes, max_payload: int, field: str) -> codec.Envelope:
         raise invalid("args must be an array and kwargs an object", field)
     if len(envelope.args) + len(envelope.kwargs) > max_payload:
         raise too_large("payload", max_payload, field)
-    if envelope.timeout is not None:
-        _integer(f"{field}.timeout", envelope.timeout, 0, MAX_INTEGER)
-        _at(f"{field}.timeout", check_timeout, envelope.timeout / 1e6)
+    for name in ATTEMPT_LIMITS:
+        if (limit := getattr(envelope, name)) is not None:
+            _integer(f"{field}.{name}", limit, 0, MAX_INTEGER)
+            _at(f"{field}.{name}", check_attempt_limit, name, limit / 1e6)
     _at(f"{field}.retry", policy_of, envelope.retry)
     return envelope
 

@@ -11,6 +11,7 @@ import msgspec
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_MESSAGE
+from taskmq._protocol.tasks import DispatchedOptions
 from taskmq._protocol.times import format_time, parse_time
 from taskmq._utils import envelope as codec
 from taskmq._utils.validation import covers
@@ -33,6 +34,7 @@ CAPACITY_WAIT = 1.0
 """Seconds that a claim waits for the worker to have free capacity; the same as for a parked claim."""
 PATTERN_COMPILE_COST = 100
 """Compiling a pattern takes about as long as matching this many names."""
+_FORWARDED = (*DispatchedOptions.__struct_fields__, "schedule_id", "nominal_at")
 _decode_args = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
@@ -268,7 +270,7 @@ def dispatched(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dic
         tail["run"] = run
     if delivery.limit_key is not None:
         tail["resource_key"] = delivery.limit_key
-    for name in ("timeout_ms", "traceparent", "schedule_id", "nominal_at"):
+    for name in _FORWARDED:
         if name in extras:
             tail[name] = extras[name]
     return b'%b,"payload":%b,%b' % (strict_json.pack(head)[:-1], payload, strict_json.pack(tail)[1:])

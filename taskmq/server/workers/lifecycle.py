@@ -25,8 +25,8 @@ import msgspec
 from msgspec import UNSET
 
 from taskmq._protocol import strict_json
+from taskmq._protocol.tasks import RETRY_DEFAULTS, RetryPolicy
 from taskmq._protocol.times import format_time, parse_time
-from taskmq._utils.envelope import RetryWire
 from taskmq.outcome import Ack, Dead, Defer, Retry
 from taskmq.server.errors import ApiError, too_large
 from taskmq.server.http.digest import settle_digest
@@ -314,11 +314,6 @@ def remember_options(held: HeldTask, info: TaskInfo, now: int) -> None:
         held.timeout = extras["timeout_ms"] * 1000
     retry = extras.get("retry")
     if isinstance(retry, dict):
-        held.retry = RetryWire(
-            retry.get("backoff", "exponential"),
-            retry.get("base_ms", 1000) / 1000,
-            retry.get("cap_ms", 300_000) / 1000,
-            retry.get("jitter", True),
-        )
+        held.retry = RetryPolicy(**{name: retry[name] for name in RETRY_DEFAULTS if name in retry}).wire()
     if info.started and info.started_at is not None:
         held.begun(now - info.started_at, now)

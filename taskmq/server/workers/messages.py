@@ -7,8 +7,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from taskmq._protocol.fields import DAY_MS, FreeJson, Id, Name, NamePattern, Version
 from taskmq.server.errors import invalid
-from taskmq.server.http.requests import DAY_MS, FreeJson, Id, Name, NamePattern, Version, convert
+from taskmq.server.http.requests import convert
 
 MAX_CLAIM = 100
 """The maximum number of tasks in one claim."""

@@ -21,10 +21,10 @@ from msgspec import UNSET, Meta, UnsetType
 from starlette.types import Receive
 
 from taskmq._protocol import strict_json
+from taskmq._protocol.fields import Id, Name, NamePattern
 from taskmq.server.database import sessions as session_rows
 from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply, Route
-from taskmq.server.http.requests import Id, Name, NamePattern
 from taskmq.server.http.responses import ErrorContent
 from taskmq.server.permissions import Identity
 from taskmq.server.workers import messages, replies

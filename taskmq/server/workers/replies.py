@@ -10,7 +10,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from taskmq.server.http.requests import FreeJson, Id
+from taskmq._protocol.fields import FreeJson, Id, required
+from taskmq._protocol.tasks import DispatchedOptions
 from taskmq.server.http.responses import ErrorContent, Time
 from taskmq.server.workers.limits import Limits
 from taskmq.server.workers.messages import Epoch, Item, Ref
@@ -57,7 +58,19 @@ class Run(msgspec.Struct, kw_only=True):
     len: int
 
 
-class Dispatched(msgspec.Struct, kw_only=True):
+def _option_type(field: msgspec.structs.FieldInfo) -> Any:
+    return (Milliseconds if field.name.endswith("_ms") else required(field.type)) | UnsetType
+
+
+_Options = msgspec.defstruct(
+    "_Options",
+    [(field.name, _option_type(field), UNSET) for field in msgspec.structs.fields(DispatchedOptions)],
+    kw_only=True,
+)
+"""The dispatched options, which are omitted instead of being null."""
+
+
+class Dispatched(_Options, kw_only=True):  # type: ignore[misc,valid-type,call-arg]
     """A task offered to the worker. ``attempt`` is the attempt number that it will have once started."""
 
     task_id: Id
@@ -78,8 +91,6 @@ class Dispatched(msgspec.Struct, kw_only=True):
     partition: str | UnsetType = UNSET
     run: Run | UnsetType = UNSET
     resource_key: str | UnsetType = UNSET
-    timeout_ms: Milliseconds | UnsetType = UNSET
-    traceparent: str | UnsetType = UNSET
     schedule_id: Id | UnsetType = UNSET
     schedule_version: int | UnsetType = UNSET
     nominal_at: Time | UnsetType = UNSET

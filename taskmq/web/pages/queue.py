@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping
-from dataclasses import fields
 from typing import Any
 
+from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._diagnostics.explain import standing
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
 from taskmq.transport.base import WAITS, Found, Line, QueueStats
 from taskmq.web.context import Page, PageContext, queue_in
-from taskmq.web.formatting import MINUTE, sentence
+from taskmq.web.formatting import MINUTE, number, sentence, span
 from taskmq.web.history import HOURS, WEEK, Point
 from taskmq.web.http import Refused
 from taskmq.web.pages.overview import charts, priorities
@@ -56,6 +56,7 @@ def queue(look: PageContext, part: str) -> Page:
         {
             "queue": stats,
             "why": sentence(standing(stats, look.snapshot.workers).removeprefix(f"its queue {name} ")),
+            "settings": _summary(stats.config),
             "forecast": _forecast(stats, rate),
             "workers": look.snapshot.serving(name),
             "charts": charts(look.history.samples(ring), look.now, name, ring),
@@ -71,6 +72,23 @@ def queue(look: PageContext, part: str) -> Page:
             "columns": COLUMNS,
         },
     )
+
+
+def _summary(config: QueueConfig) -> list[tuple[str, str]]:
+    """Return the label and value of each setting that is in effect."""
+    return [
+        (setting.label, _formatted(setting, getattr(config, setting.name)))
+        for setting in SETTINGS
+        if setting.name != "aging_step" or config.order == "aging"
+    ]
+
+
+def _formatted(setting: Setting, value: Any) -> str:
+    if value is None:
+        return setting.unset
+    if setting.kind == "duration":
+        return span(value * 1e6)
+    return number(value) if setting.kind == "count" else str(value)
 
 
 def _forecast(stats: QueueStats, rate: Point | None) -> tuple[int, float] | None:
@@ -110,21 +128,6 @@ def _below(counts: list[int], share: float) -> int | None:
     return WAITS[place] if place < len(WAITS) else None
 
 
-SETTINGS = tuple(field.name for field in fields(QueueConfig) if field.name != "paused")
-"""The fields of the settings form. Pausing and resuming have their own button."""
-LABELS = {
-    "weight": ("Weight", "share among queues at the same priority"),
-    "order": ("Order", "strict: by priority; aging: by priority and waiting time"),
-    "aging_step": ("Aging step", "waiting time that equals one priority level in an aging queue: 30s, 5m"),
-    "max_running": ("Max running", "concurrent tasks; empty: no limit"),
-    "max_queued": ("Max queued", "waiting tasks; further tasks are rejected. Empty: no limit"),
-    "rate": ("Rate limit", "100/s, 5/m, 20/h; empty: no limit"),
-    "on_dead": ("On dead task", "hold: stops its ordered partition"),
-    "lease": ("Lease", "30s; empty: the app's setting"),
-}
-CHOICES = {"order": ("strict", "aging"), "on_dead": ("continue", "hold")}
-
-
 def settings(look: PageContext, part: str) -> Page:
     """Show the form for a queue's settings."""
     look.asked()
@@ -136,10 +139,10 @@ def settings_form(
     look: PageContext, queue: QueueStats, config: QueueConfig, typed: Mapping[str, str], error: str | None
 ) -> Page:
     """Show the settings form with the stored values, the user's input and an error."""
-    stored = {name: as_text(getattr(config, name)) for name in SETTINGS}
+    stored = {setting.name: as_text(getattr(config, setting.name)) for setting in SETTINGS}
     values = {name: typed.get(name, text) for name, text in stored.items()}
     words: dict[str, Any] = {"queue": queue, "stored": stored, "values": values}
-    words |= {"labels": LABELS, "choices": CHOICES, "error": error}
+    words |= {"settings": SETTINGS, "error": error}
     return Page("settings.html", f"Settings of {queue.name}", words, status=200 if error is None else 409)
 
 

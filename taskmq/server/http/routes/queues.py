@@ -11,13 +11,13 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
+from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
 from taskmq._workflows import purge as purging
 from taskmq.server.auth import unauthenticated
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import tenants
-from taskmq.server.database.queue_settings import QueueRate, QueueSettings
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, not_found
 from taskmq.server.http.endpoint import Call, Reply

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from taskmq._protocol.tasks import Submit
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Message
 from taskmq.server.authorization import SUBMIT, Scopes
@@ -16,7 +17,6 @@ from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.http.digest import digest_for
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.requests import Submit
 from taskmq.server.http.submissions import Prepared, check_header_key, check_submission, prepare
 from taskmq.state import TaskInfo
 from taskmq.transport import idempotency

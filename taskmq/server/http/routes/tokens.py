@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 from sqlalchemy import Connection
 
+from taskmq._protocol.fields import DAY_MS
 from taskmq._protocol.times import format_time
 from taskmq._utils.clock import SystemClock
 from taskmq.server.auth import unauthenticated
@@ -28,7 +29,7 @@ from taskmq.server.http.schedules import read_time
 from taskmq.server.permissions import ADMIN, Grant, beyond
 
 MANAGE = (Grant("tokens:manage"),)
-MAX_ADMIN_OVERLAP_MS = requests.DAY_MS
+MAX_ADMIN_OVERLAP_MS = DAY_MS
 """A longer overlap would be a way to copy the scopes that only ``taskmq admin`` grants."""
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from taskmq._handlers.hooks import Hooks
+from taskmq._protocol.tasks import TaskFields
 from taskmq._utils.ids import number_of, step_id
 from taskmq._workflows.runtime import root_of
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.server.authorization import READ, SUBMIT
 from taskmq.server.errors import ApiError, not_found
 from taskmq.server.http.endpoint import Call, Reply
-from taskmq.server.http.requests import TaskFields
 from taskmq.server.http.routes.submit import accepted, queue_of
 from taskmq.server.http.routes.tasks import find
 from taskmq.server.http.submissions import check_fields, check_header_key

@@ -1,15 +1,19 @@
-"""A queue's settings in the API's format, and their conversion to the store's."""
+"""A queue's settings in the HTTP API. The server's models and the client's conversions derive from ``QueueSettings``.
+
+A setting has the same name as in ``QueueConfig``, except that a duration ``x`` in seconds is ``x_ms`` in milliseconds,
+and ``rate`` is ``start_rate``.
+"""
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from collections.abc import Mapping
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
 
-from taskmq.queue import QueueConfig, Rate
-
-Count = Annotated[int, Meta(ge=1, le=1_000_000)]
+from taskmq._protocol.fields import Count
+from taskmq.queue import OnDead, Order, QueueConfig, Rate
 
 
 class StartRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -52,14 +56,14 @@ class QueueSettings(msgspec.Struct, frozen=True):
     Unknown fields are ignored, because a newer server may have stored them.
     """
 
-    order: Literal["aging", "strict"] = "aging"
+    order: Order = "aging"
     aging_step_ms: Annotated[int, Meta(ge=1000, le=3_600_000)] = 30_000
     weight: Count = 1
     paused: bool = False
     max_running: Count | None = None
     max_queued: Count | None = None
     start_rate: QueueRate | None = None
-    on_dead: Literal["continue", "hold"] = "continue"
+    on_dead: OnDead = "continue"
     lease_ms: Annotated[int, Meta(ge=5000, le=3_600_000)] = 30_000
 
     def normal(self) -> QueueSettings:
@@ -72,15 +76,25 @@ class QueueSettings(msgspec.Struct, frozen=True):
         return self.aging_step_ms * 1000 if self.order == "aging" else 0
 
     def config(self) -> QueueConfig:
-        """Convert to the store's settings. With the default ``lease_ms``, library workers use their own lease."""
-        return QueueConfig(
-            weight=self.weight,
-            order=self.order,
-            aging_step=self.aging_step_ms / 1000,
-            max_running=self.max_running,
-            max_queued=self.max_queued,
-            rate=None if self.start_rate is None else self.start_rate.rate(),
-            paused=self.paused,
-            on_dead=self.on_dead,
-            lease=None if self.lease_ms == QueueSettings().lease_ms else self.lease_ms / 1000,
-        )
+        """Convert to the library's settings."""
+        return to_config(msgspec.structs.asdict(self), None if self.start_rate is None else self.start_rate.rate())
+
+
+_DEFAULT_LEASE_MS = QueueSettings().lease_ms
+
+
+def to_config(values: Mapping[str, Any], rate: Rate | None) -> QueueConfig:
+    """Convert the fields of ``QueueSettings`` in ``values`` to the library's settings, with ``rate`` already converted.
+
+    The default ``lease_ms`` becomes None, so that the library's workers use their own lease.
+    """
+    settings: dict[str, Any] = {"rate": rate}
+    for name in QueueSettings.__struct_fields__:
+        value = values[name]
+        if name.endswith("_ms"):
+            settings[name.removesuffix("_ms")] = None if value is None else value / 1000
+        elif name != "start_rate":
+            settings[name] = value
+    if values["lease_ms"] == _DEFAULT_LEASE_MS:
+        settings["lease"] = None
+    return QueueConfig(**settings)
