@@ -28,13 +28,13 @@ MODULES = [
     "taskmq.logs",
     "taskmq.message",
     "taskmq.metrics",
-    "taskmq.options",
     "taskmq.outcome",
     "taskmq.queue",
     "taskmq.schedules",
     "taskmq.sentry",
     "taskmq.state",
     "taskmq.task",
+    "taskmq.options",
     "taskmq.testing",
     "taskmq.testing.conformance",
     "taskmq.testing.machine",
@@ -64,6 +64,8 @@ def _python() -> Iterator[str]:
         for name in getattr(module, "__all__", None) or [name for name in vars(module) if _defined_in(module, name)]:
             value = getattr(module, name)
             yield f"python {path}.{name}{_signature(value)}"
+            if getattr(value, "__name__", name) != name:
+                continue  # an alias, whose members are listed under the original name
             if inspect.isclass(value) and value.__module__.startswith("taskmq") and value not in described:
                 described.add(value)
                 for member in _members(value):
