@@ -6,7 +6,7 @@ from taskmq._protocol.metrics_auth import may_scrape
 from taskmq.web.dashboard import Dashboard
 from taskmq.web.http import Refused, Request, Response
 from taskmq.web.rendering import static
-from taskmq.web.signin import SignIn, has_local_host
+from taskmq.web.signin import Key, SignIn, has_local_host
 
 
 class AuthMiddleware:
@@ -23,7 +23,9 @@ class AuthMiddleware:
             client = request.client if has_local_host(request) else None
             if may_scrape(client, request.headers.get, self._token):
                 return self._dashboard.metrics()
-        if static(request.path) is not None or self._sign_in.access(request) is not None:
+        # A browser that is already signed in may open the printed URL again.
+        has_key = isinstance(self._sign_in, Key) and request.path == "/" and "key" in request.query
+        if static(request.path) is not None or (not has_key and self._sign_in.access(request) is not None):
             return self._dashboard.answer(request)
         renderer = self._dashboard.renderer
         try:
