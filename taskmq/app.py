@@ -18,6 +18,7 @@ from taskmq._config.sources import DEFAULT_URL, named
 from taskmq._diagnostics.explain import why
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
+from taskmq._handlers.redefinition import is_redefinition, qualified_name
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import sqlite_file
@@ -343,7 +344,8 @@ class App:
         return value
 
     def _add_declaration(self, declaration: Declaration) -> None:
-        if declaration.name in self._declared:
+        old, task = self._declared.get(declaration.name), declaration.task
+        if old is not None and (old.task is task or not is_redefinition(old.task.function, task.function)):
             raise ConfigError(f"two schedules are named {declaration.name!r}: rename one of them with name=…")
         self._declared[declaration.name] = declaration
 
@@ -645,15 +647,26 @@ class App:
         task: Task[..., Any] = kind(self, function, options)
         names = (task.name, *task.aliases)
         with self._lock:
-            taken = next((name for name in names if name in self._handlers), None)
+            existing = {name: self._handlers[name] for name in names if name in self._handlers}
+            taken = next((name for name, old in existing.items() if not is_redefinition(old.function, function)), None)
             if taken is None:
                 self._handlers.update(dict.fromkeys(names, task))
+                for old in set(existing.values()):
+                    self._unregister(old)
         if taken is not None:
             raise ConfigError(
-                f"two handlers are named {taken!r}, {_qualified_name(self._handlers[taken].function)} and "
-                f"{_qualified_name(function)}: rename one of them with @app.task(name=…)"
+                f"two handlers are named {taken!r}, {qualified_name(self._handlers[taken].function)} and "
+                f"{qualified_name(function)}: rename one of them with @app.task(name=…)"
             )
         return task
+
+    def _unregister(self, old: Task[..., Any]) -> None:
+        """Remove the remaining names and the declared schedules of a handler that was defined again."""
+        self._registered_by_schedule.discard(old)
+        for name in [name for name, task in self._handlers.items() if task is old]:
+            del self._handlers[name]
+        for name in [name for name, declaration in self._declared.items() if declaration.task is old]:
+            del self._declared[name]
 
     # ── async variants ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -705,7 +718,3 @@ def _is_importing() -> bool:
             return True
         frame = frame.f_back
     return False
-
-
-def _qualified_name(function: Callable[..., Any]) -> str:
-    return f"{function.__module__}.{getattr(function, '__qualname__', type(function).__qualname__)}"

@@ -13,6 +13,7 @@ from contextvars import copy_context
 from inspect import isawaitable
 from typing import Any, Literal, get_args
 
+from taskmq._handlers.redefinition import is_redefinition
 from taskmq.errors import InvalidArgument
 
 Event = Literal["worker_start", "worker_stop", "before_enqueue", "before_run", "after_run", "failed", "dead"]
@@ -42,7 +43,12 @@ class Hooks:
         """Register ``hook`` for ``event``, after any earlier hooks. Raise InvalidArgument for an unknown event."""
         if event not in get_args(Event):
             raise InvalidArgument(f"there is no event {event!r}; use one of {', '.join(get_args(Event))}")
-        setattr(self, event, (*getattr(self, event), hook))
+        hooks = list(getattr(self, event))
+        # Closures and methods share their names, so only a top-level function can replace an earlier hook.
+        top_level = "." not in getattr(hook, "__qualname__", ".")
+        index = next((i for i, old in enumerate(hooks) if top_level and is_redefinition(old, hook)), len(hooks))
+        hooks[index : index + 1] = [hook]
+        setattr(self, event, tuple(hooks))
 
     def fire(self, event: Event, *args: Any, run: Callable[[Rest], object] | None = None) -> None:
         """Call an event's hooks in order. Log their exceptions, including SystemExit; only Ctrl-C propagates.
