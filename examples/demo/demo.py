@@ -30,13 +30,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m examples.demo.demo", description=__doc__.split("\n")[0])
     parser.add_argument("--out", metavar="DIR", type=Path, default=Path("build/demo"), help="[build/demo]")
     out = parser.parse_args().out
+    sys.stdout.reconfigure(encoding="utf-8")  # type: ignore[union-attr]  # redirected output on Windows lacks "→"
     out.mkdir(parents=True, exist_ok=True)
-    for old in (*out.glob("shop.db*"), out / "record.jsonl", out / "workers.log"):
+    for old in (*out.glob("shop.db*"), *records(out).values(), out / "workers.log"):
         old.unlink(missing_ok=True)
     print(f"Two workers with {SLOTS} slots each, two producers, one SQLite file. This takes about five seconds …\n")
     with App(f"sqlite:///{(out / 'shop.db').resolve()}") as app:
-        pids = run(app, out)
-        story = read_story(app, out / "record.jsonl", pids, SLOTS)
+        run(app, out)
+        story = read_story(app, records(out), SLOTS)
     picture = out / "timeline.svg"
     picture.write_text(draw(story), encoding="utf-8")
     print("\n".join(story.lines()))
@@ -45,10 +46,14 @@ def main() -> int:
     return 1 if story.faults else 0
 
 
-def run(app: App, out: Path) -> dict[int, str]:
-    """Let the shop work until everything has ended; returns the workers' process ids and names."""
-    record = str((out / "record.jsonl").resolve())
-    environment = {**os.environ, "TASKMQ_URL": app.config.url, "DEMO_RECORD": record}
+def records(out: Path) -> dict[str, Path]:
+    """Return the file that each worker records in, by the worker's name."""
+    return {name: (out / f"record-{name}.jsonl").resolve() for name in WORKERS}
+
+
+def run(app: App, out: Path) -> None:
+    """Run the shop until every task has finished."""
+    environment = {**os.environ, "TASKMQ_URL": app.config.url}
     workers = start_workers(out, environment)
     try:
         wait_until(lambda: len(app.store.workers()) == len(workers), workers, out)
@@ -59,7 +64,6 @@ def run(app: App, out: Path) -> dict[int, str]:
             process.terminate()
         for process in workers.values():
             process.wait()
-    return {process.pid: name for name, process in workers.items()}
 
 
 def start_workers(out: Path, environment: dict[str, str]) -> dict[str, subprocess.Popen[bytes]]:
@@ -67,8 +71,13 @@ def start_workers(out: Path, environment: dict[str, str]) -> dict[str, subproces
     command = [sys.executable, "-m", "taskmq", "worker", "examples.demo.record:app", "--concurrency", str(SLOTS)]
     with (out / "workers.log").open("wb") as log:
         return {
-            name: subprocess.Popen([*command, "--name", f"worker-{name}"], cwd=ROOT, env=environment, stderr=log)
-            for name in WORKERS
+            name: subprocess.Popen(
+                [*command, "--name", f"worker-{name}"],
+                cwd=ROOT,
+                env={**environment, "DEMO_RECORD": str(record)},
+                stderr=log,
+            )
+            for name, record in records(out).items()
         }
 
 
@@ -99,7 +108,8 @@ def print_next(out: Path, story: Story) -> None:
     """Commands to try on what the run has left behind."""
     command = Path(sys.executable).with_name("taskmq")
     taskmq = os.path.relpath(command) if command.is_relative_to(Path.cwd()) else str(command)
-    url = f"--url sqlite:///{os.path.relpath(out / 'shop.db')}"
+    file = (out / "shop.db").resolve()
+    url = f"--url sqlite:///{(os.path.relpath(file) if file.drive == Path.cwd().drive else file)}"
     print("What to try next:")
     for words in ("web", "status", "dead list", f"task show {story.dead[0]}" if story.dead else "task list"):
         print(f"  {taskmq} {words} {url}")

@@ -9,7 +9,8 @@ from examples.demo.shop import app
 from taskmq import Context
 from taskmq.outcome import Outcome
 
-_file = os.open(os.environ["DEMO_RECORD"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+# Each worker has its own file, because concurrent appends overwrite each other on Windows.
+_file = open(os.environ["DEMO_RECORD"], "ab", buffering=0)  # noqa: SIM115
 
 
 @app.on("before_run")
@@ -27,8 +28,7 @@ def _note(context: Context, what: str) -> None:
         "what": what,
         "task": context.task_id,
         "attempt": context.attempt,
-        "pid": os.getpid(),
         "thread": threading.get_ident(),
         "at": time.time_ns() // 1000,
     }
-    os.write(_file, json.dumps(line).encode() + b"\n")
+    _file.write(json.dumps(line).encode() + b"\n")

@@ -114,14 +114,18 @@ class Story:
         return faults
 
 
-def read_story(app: App, record: Path, pids: Mapping[int, str], slots: int) -> Story:
-    """The story of a finished run; ``pids`` names the workers' processes."""
+def read_story(app: App, records: Mapping[str, Path], slots: int) -> Story:
+    """Read the story of a finished run. ``records`` maps each worker's name to the file that it recorded."""
     tasks = {task.id: task for task in app.tasks(queue="shop")}
     began = min(task.created_at for task in tasks.values())
-    lines = [json.loads(line) for line in record.read_text(encoding="ascii").splitlines()]
-    places = _places(lines, pids, slots)
+    lines = [
+        {**json.loads(line), "worker": name}
+        for name, file in records.items()
+        for line in file.read_bytes().splitlines()
+    ]
+    places = _places(lines, list(records), slots)
     return Story(
-        lanes=[f"worker {name}, slot {slot}" for name in pids.values() for slot in range(1, slots + 1)],
+        lanes=[f"worker {name}, slot {slot}" for name in records for slot in range(1, slots + 1)],
         bars=sorted(_bars(lines, tasks, places, began), key=lambda bar: bar.begin),
         published={task.id: (task.created_at - began) / SECOND for task in tasks.values()},
         dead=[task.id for task in app.dead_letters("shop").list()],
@@ -129,21 +133,21 @@ def read_story(app: App, record: Path, pids: Mapping[int, str], slots: int) -> S
     )
 
 
-def _places(lines: list[dict[str, Any]], pids: Mapping[int, str], slots: int) -> dict[tuple[int, int], int]:
+def _places(lines: list[dict[str, Any]], workers: list[str], slots: int) -> dict[tuple[str, int], int]:
     """The lane of each handler thread, in the order in which the threads of a worker came to work."""
-    threads: dict[int, list[int]] = defaultdict(list)
+    threads: dict[str, list[int]] = defaultdict(list)
     for line in lines:
-        if line["thread"] not in threads[line["pid"]]:
-            threads[line["pid"]].append(line["thread"])
+        if line["thread"] not in threads[line["worker"]]:
+            threads[line["worker"]].append(line["thread"])
     return {
-        (pid, thread): slots * worker + place
-        for worker, pid in enumerate(pids)
-        for place, thread in enumerate(threads[pid])
+        (name, thread): slots * worker + place
+        for worker, name in enumerate(workers)
+        for place, thread in enumerate(threads[name])
     }
 
 
 def _bars(
-    lines: list[dict[str, Any]], tasks: Mapping[str, TaskInfo], places: Mapping[tuple[int, int], int], began: int
+    lines: list[dict[str, Any]], tasks: Mapping[str, TaskInfo], places: Mapping[tuple[str, int], int], began: int
 ) -> Iterator[Bar]:
     running: dict[tuple[str, int], float] = {}
     for line in lines:
@@ -151,7 +155,7 @@ def _bars(
         if line["what"] == "start":
             running[task.id, line["attempt"]] = at
         else:
-            lane = places[line["pid"], line["thread"]]
+            lane = places[line["worker"], line["thread"]]
             begin = running.pop((task.id, line["attempt"]))
             yield Bar(task.id, _kind(task), lane, begin, at, _label(task, line["attempt"]), line["what"])
 

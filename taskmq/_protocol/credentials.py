@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from taskmq._utils import system
 from taskmq.errors import ConfigError
 
 TOKEN = re.compile(r"tmq_([0-9a-f]{16})_([A-Za-z0-9_-]{43})\Z")
@@ -75,7 +76,7 @@ class Credentials:
 def _read_private(path: str) -> bytes:
     """Read a regular file that belongs to the current user and is not accessible to others."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
+        descriptor = os.open(path, os.O_RDONLY | system.PRIVATE_FILE_FLAGS)
     except OSError as error:
         why = "a link" if os.path.islink(path) else error.strerror or str(error)
         raise ConfigError(f"the credentials file {path} cannot be read: {why}") from None
@@ -85,13 +86,11 @@ def _read_private(path: str) -> bytes:
         status = os.fstat(file.fileno())
         if not stat.S_ISREG(status.st_mode):
             raise ConfigError(f"the credentials file {path} is not a regular file")
-        if status.st_uid != os.geteuid():
-            raise ConfigError(f"the credentials file {path} belongs to another user")
-        if status.st_mode & 0o077:
-            raise ConfigError(f"the credentials file {path} can be read by others: chmod 600 {path}")
+        if problem := system.privacy_problem(path, status):
+            raise ConfigError(f"the credentials file {path} {problem}")
         return file.read(1_000_000)
 
 
 def create_private(path: str) -> int:
     """Create a file with mode 0600 and return its descriptor. Raise FileExistsError or another OSError."""
-    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | system.PRIVATE_FILE_FLAGS, 0o600)

@@ -7,15 +7,12 @@ decide what the store does. Lease durations are measured with ``monotonic``.
 from __future__ import annotations
 
 import time
-from functools import partial
 from typing import Protocol
+
+from taskmq._utils.system import monotonic as monotonic
 
 SECOND = 1_000_000
 """One second in the unit of all stored times and durations: microseconds."""
-
-
-monotonic = partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
-"""Monotonic seconds, including time spent suspended, when leases still expire but ``time.monotonic`` stops on Linux."""
 
 
 class Clock(Protocol):

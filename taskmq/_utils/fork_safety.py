@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
+
+from taskmq._utils import system
 
 T = TypeVar("T")
 
@@ -23,7 +24,6 @@ def _renew_all() -> None:
         renew(owner)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_renew_all)
+system.register_at_fork(after_in_child=_renew_all)
 
 __all__ = ["renew_in_forks"]

@@ -13,6 +13,8 @@ import os
 import threading
 import time
 
+from taskmq._utils import system
+
 _LAST_COUNT = (1 << 32) - 1
 
 _lock = threading.Lock()
@@ -75,5 +77,4 @@ def _forget_after_fork() -> None:
     _last_ms = 0
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget_after_fork)
+system.register_at_fork(after_in_child=_forget_after_fork)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from taskmq._utils import system
 from taskmq.cli.errors import STORE, CliError
 from taskmq.cli.terminal import echo
 
@@ -24,10 +25,11 @@ def command(ready: bool, app: str | None, name: str | None, pid: int | None) -> 
     """
     from taskmq.worker.health import ALIVE, READY, ask  # imported lazily to keep --help fast
 
+    system.HEALTH_PROBES.require()
     try:
         workers = _select(app, name, pid)
     except OSError as error:
-        raise CliError(f"taskmq health can find workers on Linux only: {error}") from error
+        raise CliError(f"taskmq health needs /proc to find workers: {error}") from error
     if not workers:
         filters = [
             f"--{key} {value}" for key, value in (("app", app), ("name", name), ("pid", pid)) if value is not None

@@ -96,4 +96,8 @@ def cli(ctx: click.Context) -> None:
 
 def main() -> None:
     """Entry point of the ``taskmq`` command."""
-    cli(prog_name="taskmq", obj=OWN_PROCESS)
+    from taskmq._utils.system import use_utf8_output
+
+    use_utf8_output()
+    # On Windows, click would otherwise expand wildcards and variables in arguments, including those in JSON.
+    cli(prog_name="taskmq", obj=OWN_PROCESS, windows_expand_args=False)

@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
+import time
 from collections.abc import Callable, Iterable, Sequence
 from threading import Event
 from types import FrameType
 
+from taskmq._utils import system
 from taskmq.cli.terminal import echo
 from taskmq.worker.os_signals import shutdown_signals
 
 KILL_DELAY = 15.0
 """Seconds after the grace period before a worker that has not stopped is killed. It should need less than half."""
+EXIT_POLL_INTERVAL = 0.02
+"""Seconds between checks of whether a stopping worker has exited."""
 
 Changes = Callable[[Event], Iterable[list[str]]]
 """A function that takes a stop event and yields lists of changed file names.
@@ -34,8 +36,8 @@ class Reloader:
 
     def __init__(self, words: Sequence[str], grace: float) -> None:
         self._stop_timeout = grace + KILL_DELAY
-        self._argv = [sys.executable, "-m", "taskmq", *words]
-        self._worker: subprocess.Popen[bytes] | None = None
+        self._argv = ["-m", "taskmq", *words]
+        self._worker: system.DetachedWorker | None = None
         self._stop = Event()
 
     def run(self, changes: Changes) -> None:
@@ -64,12 +66,12 @@ class Reloader:
         if not self._stop.is_set():
             # Python reuses bytecode if the source has the same size and mtime second, which could hide a quick edit.
             environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
-            self._worker = subprocess.Popen(self._argv, start_new_session=True, env=environment)  # noqa: S603
+            self._worker = system.DetachedWorker(self._argv, environment)
 
     def _report_exit(self) -> None:
         """Report once if the worker has exited on its own."""
-        if self._worker is not None and self._worker.poll() is not None:
-            _echo(f"the worker has ended with exit code {self._worker.returncode}; waiting for the next change")
+        if self._worker is not None and self._worker.popen.poll() is not None:
+            _echo(f"the worker has ended with exit code {self._worker.popen.returncode}; waiting for the next change")
             self._worker = None
 
     def _end(self, told: bool = False) -> None:
@@ -77,23 +79,24 @@ class Reloader:
         if self._worker is None:
             return
         if not told:
-            self._worker.terminate()
-        try:
-            self._worker.wait(self._stop_timeout)
-        except subprocess.TimeoutExpired:
-            _echo("the worker did not stop in time; killing it")
-            self._kill()
+            self._worker.request_stop()
+        deadline = time.monotonic() + self._stop_timeout
+        while self._worker.popen.poll() is None:  # on Windows, wait() would delay the handler of a second Ctrl-C
+            if time.monotonic() > deadline:
+                _echo("the worker did not stop in time; killing it")
+                self._kill()
+            time.sleep(EXIT_POLL_INTERVAL)
 
     def _kill(self) -> None:
-        if self._worker is not None and self._worker.poll() is None:
-            self._worker.kill()
-            self._worker.wait()
+        if self._worker is not None and self._worker.popen.poll() is None:
+            self._worker.popen.kill()
+            self._worker.popen.wait()
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
         """Forward a signal to the worker. The first lets running tasks finish, and the second does not."""
         self._stop.set()
         if self._worker is not None:
-            self._worker.terminate()
+            self._worker.request_stop()
 
 
 def _echo(text: str) -> None:

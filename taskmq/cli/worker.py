@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from taskmq._config.sources import LOG_FORMATS, LOG_LEVELS, named
+from taskmq._utils import system
 from taskmq._utils.urls import address_of
 from taskmq.cli.errors import OWN_PROCESS, USAGE, CliError
 from taskmq.cli.target import app_option, find_app, load_app
@@ -87,6 +88,7 @@ def command(
     from taskmq.worker.logs import log_to_stderr
     from taskmq.worker.process_exit import leave_by  # imported lazily to keep --help fast
 
+    system.accept_stop_requests()
     spec = find_app(module_app or app)
     loaded = load_app(spec)
     level = log_level or named("log_level")

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
+from taskmq._utils import system
 from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
 from taskmq.client.execution import Execution
@@ -66,7 +67,7 @@ class AsyncWorker:
         loop, stop_requested = asyncio.get_running_loop(), asyncio.Event()
         with signals_of_this_process(*SIGNALS) as taken:
             for number in taken:
-                loop.add_signal_handler(number, stop_requested.set)
+                system.add_signal_handler(loop, number, stop_requested.set)
             try:
                 await self.start()
                 while not stop_requested.is_set() and not self._core.ended:
@@ -76,7 +77,7 @@ class AsyncWorker:
                     await self.drain(25.0)
             finally:
                 for number in taken:
-                    loop.remove_signal_handler(number)
+                    system.remove_signal_handler(loop, number)
                 await self.stop()
         self._core.raise_failure()
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
@@ -30,6 +30,8 @@ ALIASES = {
     "@annually": "0 0 1 1 *",
 }
 _FIELDS = 5
+_UTC_NAMES = ("UTC", "Etc/UTC")
+"""The zones that work without a time zone database."""
 _MINUTE, _DAY = timedelta(minutes=1), timedelta(hours=25)
 
 
@@ -55,6 +57,8 @@ def check_cron(expression: object) -> str:
 
 def check_zone(name: object) -> str:
     """Return a time zone's name. Raise InvalidArgument if this machine does not know the zone."""
+    if isinstance(name, str) and name in _UTC_NAMES:
+        return name
     try:
         if isinstance(name, str) and name:
             return ZoneInfo(name).key
@@ -65,7 +69,7 @@ def check_zone(name: object) -> str:
     )
 
 
-def zone(name: str) -> ZoneInfo:
+def zone(name: str) -> tzinfo:
     """Return a time zone. Raise InvalidArgument if this machine does not know it.
 
     The zone is reloaded every hour, so that a change to its rules needs no restart.
@@ -74,11 +78,11 @@ def zone(name: str) -> ZoneInfo:
 
 
 @lru_cache(maxsize=1024)
-def _zone(name: str, _hour: int) -> ZoneInfo:
-    return ZoneInfo.no_cache(check_zone(name))
+def _zone(name: str, _hour: int) -> tzinfo:
+    return UTC if name in _UTC_NAMES else ZoneInfo.no_cache(check_zone(name))
 
 
-def ticks(expression: str, place: ZoneInfo, after: datetime) -> Iterator[datetime]:
+def ticks(expression: str, place: tzinfo, after: datetime) -> Iterator[datetime]:
     """Yield, in order, the instants after ``after`` at which a validated expression fires."""
     minute, hour = expression.split()[:2]
     fixed = not minute.startswith("*") and not hour.startswith("*")
@@ -104,7 +108,7 @@ def ticks(expression: str, place: ZoneInfo, after: datetime) -> Iterator[datetim
     yield from sorted(repeats)
 
 
-def _exists(wall: datetime, place: ZoneInfo) -> bool:
+def _exists(wall: datetime, place: tzinfo) -> bool:
     """Return whether this wall time exists in the zone, that is, whether no clock change skips it."""
     return wall.replace(tzinfo=place).astimezone(UTC).astimezone(place).replace(tzinfo=None) == wall
 

@@ -26,6 +26,7 @@ import click
 import uvicorn
 
 from taskmq._protocol.codes import MAX_MESSAGE
+from taskmq._utils import system
 from taskmq.server.app import Application
 from taskmq.server.http.protocols import HttpProtocol, SocketProtocol
 from taskmq.server.settings import Settings
@@ -62,7 +63,7 @@ class Server(uvicorn.Server):
         if sig == signal.SIGINT and sig not in self._meant:
             return
         assert self._loop is not None
-        if self._draining is not None or sig == signal.SIGQUIT:
+        if self._draining is not None or sig in system.QUIT_SIGNALS:
             self.should_exit = self.force_exit = True
             return
         self._loop.call_soon_threadsafe(self._drain)
@@ -85,7 +86,7 @@ def bind(settings: Settings) -> socket.socket:
     # Without IPPROTO_TCP, asyncio leaves Nagle's algorithm on, and every response waits 40 ms for an ACK.
     listening = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        system.prepare_listener(listening)
         listening.bind((host, port))
         listening.listen(256)
     except OSError:

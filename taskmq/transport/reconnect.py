@@ -6,11 +6,11 @@ A restarted server returns shortly, and an operator can grant a missing permissi
 from __future__ import annotations
 
 import random
-import socket
 import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from taskmq._utils import system
 from taskmq._utils.ids import new_id
 from taskmq.errors import ConfigError, OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
@@ -37,7 +37,7 @@ KEEPALIVE_OPTIONS = {
 
 def keep_alive() -> dict[int, int]:
     """Return the TCP keepalive options that this platform supports."""
-    return {getattr(socket, name): value for name, value in KEEPALIVE_OPTIONS.items() if hasattr(socket, name)}
+    return system.tcp_options(KEEPALIVE_OPTIONS)
 
 
 class ServerUnreachable(TransportUnavailable):

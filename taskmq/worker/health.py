@@ -17,12 +17,12 @@ import hashlib
 import logging
 import os
 import socket
-import struct
 import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 
+from taskmq._utils import system
 from taskmq._utils.fork_safety import renew_in_forks
 
 log = logging.getLogger("taskmq.worker")
@@ -44,12 +44,14 @@ class Health:
         renew_in_forks(self, Health._leave)  # a forked child must not keep a dead worker's sockets open
 
     def __enter__(self) -> None:
+        if not system.HEALTH_PROBES.available:
+            return
         try:
-            listening = socket.socket(socket.AF_UNIX)
+            listening = system.unix_socket()
             listening.bind(f"{_names()}{os.getpid()}")
             listening.listen()
             for label in self._labels:
-                self._label_sockets.append(socket.socket(socket.AF_UNIX))
+                self._label_sockets.append(system.unix_socket())
                 self._label_sockets[-1].bind(f"{_names(label)}{os.getpid()}")
         except OSError as error:
             log.debug("taskmq health will not find this worker: %s", error)
@@ -82,8 +84,7 @@ class Health:
         with connection:
             connection.settimeout(PROBE_TIMEOUT)
             try:
-                _, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-                if user in (0, os.getuid()):
+                if system.peer_is_owner_or_root(connection):
                     connection.sendall(self._state(connection.recv(16).decode()).encode(errors="replace"))
             except OSError:  # the probe has disconnected
                 pass
@@ -117,7 +118,7 @@ def find_workers(label: str | None = None) -> list[int]:
 
 def ask(pid: int, question: str) -> str:
     """Send a probe to a worker and return its response, or an empty string if there is none."""
-    with socket.socket(socket.AF_UNIX) as connection:
+    with system.unix_socket() as connection:
         connection.settimeout(PROBE_TIMEOUT)
         try:
             connection.connect(f"{_names()}{pid}")

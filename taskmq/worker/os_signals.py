@@ -6,7 +6,8 @@ something else wakes the thread. The main thread therefore sleeps on a pipe, to 
 each signal (``signal.set_wakeup_fd``). The byte remains there however early it was written.
 
 A signal that the process ignored at startup stays ignored, as under ``nohup`` or in a script's background job. A SIGHUP
-handler that the program has installed is kept. SIGTERM is always handled.
+handler that the program has installed is kept. SIGTERM is always handled. On Windows, Ctrl-Break (SIGBREAK) takes the
+place of SIGHUP.
 
 A process that a handler forks (``multiprocessing``, ``os.fork``) would inherit this setup: SIGTERM would not end it,
 and its wake-up byte would reach the worker. SIGTERM's previous handler is therefore restored in the child. Signals are
@@ -17,21 +18,21 @@ running tasks finish and they may need their helper processes.
 
 from __future__ import annotations
 
-import os
-import select
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any
 
-SIGNALS = tuple(getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGHUP") if hasattr(signal, name))
+from taskmq._utils import system
+
+SIGNALS = system.SHUTDOWN_SIGNALS
 
 _before: dict[signal.Signals, Any] = {}
 """The previous handlers of the signals that this process handles."""
 _forking = threading.local()
-"""Holds ``mask``, this thread's signal mask from before the fork."""
+"""Holds ``unblock``, which restores this thread's signal mask from before the fork."""
 
 
 def shutdown_signals(signals: Iterable[signal.Signals] = SIGNALS) -> list[signal.Signals]:
@@ -80,12 +81,12 @@ def _restore(number: signal.Signals, handler: Any) -> None:
 
 
 def _before_fork() -> None:
-    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS) if _before else None
+    _forking.unblock = system.block_signals(SIGNALS) if _before else None
 
 
 def _after_fork() -> None:
-    if _forking.mask is not None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+    if _forking.unblock is not None:
+        _forking.unblock()
 
 
 def _after_fork_in_child() -> None:
@@ -101,8 +102,7 @@ def _do_nothing(number: int, frame: FrameType | None) -> None:
     """Ignore a signal. SIG_IGN is not used because programs that this process starts would inherit it."""
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
+system.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
 
 
 class SignalWaiter:
@@ -117,16 +117,14 @@ class SignalWaiter:
         self._again = again
         self._seen = 0
         self._lock = threading.Lock()
-        self._pipe: tuple[int, int] | None = None
+        self._waker: system.Waker | None = None
         self._taken = False
         self._wakeup_before = -1
 
     def __enter__(self) -> SignalWaiter:
-        self._pipe = read, write = os.pipe()
-        os.set_blocking(read, False)
-        os.set_blocking(write, False)  # required by set_wakeup_fd; a full pipe still wakes the reader
+        self._waker = system.Waker()
         if threading.current_thread() is threading.main_thread():
-            self._wakeup_before = signal.set_wakeup_fd(write, warn_on_full_buffer=False)
+            self._wakeup_before = signal.set_wakeup_fd(self._waker.write_fd, warn_on_full_buffer=False)
             _install(self._handle)
             self._taken = True
         return self
@@ -138,29 +136,26 @@ class SignalWaiter:
             _restore_all()
             signal.set_wakeup_fd(self._wakeup_before)
         with self._lock:
-            pipe, self._pipe = self._pipe, None
-        for end in pipe or ():
-            os.close(end)
+            waker, self._waker = self._waker, None
+        if waker is not None:
+            waker.close()
 
     def wait(self, timeout: float | None = None) -> None:
         """Sleep until a signal arrives, ``signal`` is called, or the timeout (in seconds) passes."""
-        assert self._pipe is not None
-        read = self._pipe[0]
-        poller = select.poll()  # select.select fails for descriptors above 1023
-        poller.register(read, select.POLLIN)
-        poller.poll(None if timeout is None else max(0.0, timeout) * 1000)
-        with suppress(BlockingIOError):
-            os.read(read, 4096)
+        assert self._waker is not None
+        self._waker.wait(timeout)
 
     def signal(self) -> None:
         """Wake the waiting thread. Safe to call from any thread, even after the block has ended."""
-        with self._lock, suppress(BlockingIOError):
-            if self._pipe is not None:
-                os.write(self._pipe[1], b"\0")
+        with self._lock:
+            if self._waker is not None:
+                self._waker.set()
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self._seen += 1
         (self._first if self._seen == 1 else self._again)()
+        if self._waker is not None:  # on Windows, an event loop made in this thread takes over the wake-up socket
+            self._waker.set()
 
 
 __all__ = ["SIGNALS", "SignalWaiter", "ignore_signals", "shutdown_signals", "signals_of_this_process"]

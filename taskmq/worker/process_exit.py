@@ -13,6 +13,8 @@ import sys
 import time
 from threading import Thread
 
+from taskmq._utils.clock import monotonic
+
 log = logging.getLogger("taskmq.worker")
 
 TERMINATE_DELAY = 0.5
@@ -27,7 +29,7 @@ def leave_by(deadline: float, code: int) -> None:
 
 def _leave(deadline: float, code: int) -> None:
     # Look up time.sleep at the call: under gevent this is a greenlet, and the unpatched function blocks the process.
-    time.sleep(max(0.0, deadline - time.monotonic()))
+    time.sleep(max(0.0, deadline - monotonic()))
     log.warning("leaving without the threads and processes that handlers have left behind")
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None:

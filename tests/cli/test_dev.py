@@ -52,7 +52,7 @@ def test_changed_code_is_run(project: Path, asked: Callable[[], str], capsys: py
     reloader.run(changes)
     assert answers == ["one", "two"]
     assert reloader._worker is not None
-    assert reloader._worker.returncode == 0
+    assert reloader._worker.popen.returncode == 0
     assert "changed: shop.py; restarting" in capsys.readouterr().err
 
 
@@ -68,7 +68,7 @@ def test_code_that_cannot_be_imported_waits_for_the_next_change(
         (project / "shop.py").write_text("def")
         yield ["shop.py"]
         assert reloader._worker is not None
-        reloader._worker.wait(60)
+        reloader._worker.popen.wait(60)
         yield []
         yield []
         (project / "shop.py").write_text(code("three"))
@@ -95,8 +95,8 @@ def test_unresponsive_worker_is_killed(
         yield []
         for _ in range(2):
             assert reloader._worker is not None
-            pids.append(reloader._worker.pid)
-            freeze(reloader._worker)  # it cannot even take the signal
+            pids.append(reloader._worker.popen.pid)
+            freeze(reloader._worker.popen)  # it cannot even take the signal
             yield ["x.py"]
 
     reloader.run(changes)
@@ -159,7 +159,7 @@ def test_other_options_go_to_the_worker(
     """What dev does not know is the worker's."""
     seen: list[list[str]] = []
     monkeypatch.setitem(sys.modules, "watchfiles", type(sys)("watchfiles"))
-    monkeypatch.setattr("taskmq.cli.reload.Reloader.run", lambda self, changes: seen.append(self._argv[3:]))
+    monkeypatch.setattr("taskmq.cli.reload.Reloader.run", lambda self, changes: seen.append(self._argv[2:]))
     assert taskmq("dev", *words).code == 0
     assert seen == [passed]
 

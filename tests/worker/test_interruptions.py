@@ -57,8 +57,8 @@ def test_signal_waiter_works_with_more_than_1024_open_files() -> None:
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1030)]
     try:
         with SignalWaiter(lambda: None, lambda: None) as waiter:
-            assert waiter._pipe is not None
-            assert waiter._pipe[0] > 1024
+            assert waiter._waker is not None
+            assert waiter._waker.read_fd > 1024
             waiter.signal()
             waiter.wait()
     finally:

@@ -9,6 +9,7 @@ from typing import cast
 
 import pytest
 
+from taskmq._utils.system import Waker
 from taskmq.worker.executor import Executor
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.pools.processes.pool import ProcessesPool
@@ -21,12 +22,9 @@ def pool() -> Iterator[ProcessesPool]:
     """A pool of processes before its thread starts: the test listens in its place."""
     unused = cast(Executor, None), lambda: Hello([], [], "", 0, ""), cast(ProgressBuffer, None)
     it = ProcessesPool(LocalQueue(1), *unused, max_tasks=None, max_memory=None)
-    it._pipe = os.pipe()
-    for end in it._pipe:
-        os.set_blocking(end, False)
+    it._waker = Waker()
     yield it
-    for end in it._pipe:
-        os.close(end)
+    it._waker.close()
 
 
 def test_wakeup_during_read_does_not_suppress_later_wakeups(
@@ -45,4 +43,4 @@ def test_wakeup_during_read_does_not_suppress_later_wakeups(
         pool._on_mail(select.POLLIN)
     assert heard == ["first", "second"]
     pool._mail.put(lambda: heard.append("third"))
-    assert select.select([pool._pipe[0]], [], [], 0)[0]
+    assert select.select([pool._waker.read_fd], [], [], 0)[0]

@@ -8,7 +8,6 @@ If the store enforces a limit exactly, the number of overlapping intervals can n
 from __future__ import annotations
 
 import gc
-import multiprocessing
 import threading
 import time
 import warnings
@@ -19,6 +18,7 @@ from contextlib import contextmanager
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple, TypeVar
 
+from taskmq._utils import system
 from taskmq.outcome import Ack
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
@@ -49,7 +49,7 @@ def run_concurrently(count: int, job: Callable[[int], T]) -> list[T]:
 @contextmanager
 def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
     """Fork ``count`` processes that each open a store and start the job together. Yield their pipes."""
-    context = multiprocessing.get_context("fork")  # the factory may be a lambda, which cannot be pickled
+    context = system.fork_context()  # the factory may be a lambda, which cannot be pickled
     barrier = context.Barrier(count)
 
     def run(pipe: Connection, number: int) -> None:
@@ -97,8 +97,8 @@ def answers(kit: Kit, count: int, job: Job) -> list[Any]:
 
 
 def run_claimers(kit: Kit, work: Work[T]) -> list[T]:
-    """Run ``work`` in 50 threads, spread over eight processes if the store is shared, and return the results."""
-    if not kit.store.capabilities.shared:
+    """Run ``work`` in 50 threads, in eight processes if store and platform allow, and return the results."""
+    if not (kit.store.capabilities.shared and system.FORK.available):
         return run_concurrently(CLAIMERS, lambda number: work(kit.store, number))
 
     def job(store: Store, pipe: Connection, number: int) -> None:

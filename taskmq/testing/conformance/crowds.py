@@ -10,6 +10,7 @@ from __future__ import annotations
 import multiprocessing
 import time
 
+from taskmq._utils import system
 from taskmq.errors import QueueFull
 from taskmq.message import Message
 from taskmq.queue import Limit, Rate
@@ -161,7 +162,7 @@ def _accepted(store: Store, messages: list[Message]) -> bool:
 def crowd_keeps_a_pause(kit: Kit) -> None:
     """No claim that begins after a pause has returned gets a task (§8)."""
     kit.publish(*names("T", 400))
-    paused = multiprocessing.get_context("fork").Event()
+    paused = system.fork_context().Event() if system.FORK.available else multiprocessing.Event()
     claim = claim_and_settle("q", rounds=1, depth=0)
 
     def work(store: Store, number: int) -> tuple[int, list[tuple[int, list[Hold]]]]:

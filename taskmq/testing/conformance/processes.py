@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import multiprocessing
-import os
-import signal
 from collections import Counter
 from multiprocessing.connection import Connection
 
+from taskmq._utils import system
 from taskmq.outcome import Ack
 from taskmq.queue import Limit
 from taskmq.state import TaskState
@@ -89,7 +88,7 @@ def processes_killed_lose_nothing(kit: Kit) -> None:
         got = store.reserve(Reserve(queues=["q"], limit=3, worker="doomed")).deliveries
         store.settle(Settle(items=[Settlement(got[0], Ack())]))
         pipe.send(None)
-        os.kill(os.getpid(), signal.SIGKILL)
+        system.kill_self()
 
     answers(kit, 1, job)
     assert kit.states("T1", "T2") == [TaskState.SUCCEEDED, TaskState.RUNNING]
@@ -110,7 +109,7 @@ def processes_killed_free_their_slots(kit: Kit) -> None:
     def job(store: Store, pipe: Connection, number: int) -> None:
         got = store.reserve(Reserve(queues=["q"], limit=9, worker="doomed")).deliveries
         pipe.send([delivery.id for delivery in got])
-        os.kill(os.getpid(), signal.SIGKILL)
+        system.kill_self()
 
     (held,) = answers(kit, 1, job)
     assert sorted(kit.name(task_id) for task_id in held) == ["L1", "P1", "X1"]

@@ -5,8 +5,6 @@ The clock starts on the hour. ``_look`` does the check that a worker makes when 
 
 from __future__ import annotations
 
-import os
-import signal
 from collections.abc import Sequence
 from multiprocessing.connection import Connection
 from typing import Any
@@ -15,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq._scheduler import change, decide_due, declare, delete, made_by_hand, note_run, read_all
-from taskmq._utils import envelope
+from taskmq._utils import envelope, system
 from taskmq._utils.durations import Moment
 from taskmq.errors import QueueFull
 from taskmq.message import Delivery
@@ -196,7 +194,7 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
 
         def killed(writes: Sequence[WriteSchedule]) -> None:
             write([one for one in writes if one.name.startswith("after")])
-            os.kill(os.getpid(), signal.SIGKILL)
+            system.kill_self()
 
         keeper.write_schedules = killed
         decide_due(store)

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from taskmq._utils import system
 from taskmq.testing.conformance.kit import Factory, Kit
 
 Scenario = Callable[[Kit], None]
@@ -91,7 +92,8 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
     """Run one scenario on a new store, in a new directory under ``folder``.
 
     Raises:
-        Skipped: The store lacks a required capability, or lists the scenario or its family in ``limitations``.
+        Skipped: The store lacks a required capability or lists the scenario or its family in ``limitations``, or the
+            platform lacks a required feature.
 
     """
     place = folder / f"q{uuid.uuid4().hex[:16]}"
@@ -104,7 +106,10 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
         for capability in getattr(scenario, "needs", ()):
             if not getattr(kit.store.capabilities, capability):
                 raise Skipped(f"this store is not {capability}")
-        scenario(kit)
+        try:
+            scenario(kit)
+        except system.MissingFeature as error:
+            raise Skipped(str(error)) from error
 
 
 def conformance(

@@ -105,7 +105,7 @@ def test_missed_notification_falls_back_to_polling(file: File, monkeypatch: pyte
     """A commit that shows up without a word makes this wait, and all later ones, look by themselves."""
 
     def silent(self: InotifySleeper, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        self._poll_event.poll(timeout * 1000)
+        self._watcher.wait(timeout, ignore_writes=True)
         return False, False
 
     monkeypatch.setattr(InotifySleeper, "sleep", silent)

@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 import redis
 from redis.connection import parse_url
 
+from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import keep_alive
@@ -95,6 +96,8 @@ class Settings:
                 f"{self.shown}: several hosts are the nodes of a cluster: add cluster=1 to the URL; "
                 "or they are sentinels: redis+sentinel://host1,host2/NAME"
             )
+        if scheme == "unix":
+            system.UNIX_SOCKETS.require()
         if scheme == "unix" and not kwargs.get("path"):
             raise ConfigError(f"{self.shown}: a unix:// URL needs the path of a socket, unix:///run/redis.sock?db=0")
         if any(kwargs.get(name, 1) <= 0 for name in ("socket_timeout", "socket_connect_timeout")):

@@ -6,10 +6,10 @@ Enqueueing in the worker's own process wakes it immediately.
 
 from __future__ import annotations
 
-import select
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, TypeVar
 
+from taskmq._utils import system
 from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding
@@ -104,8 +104,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return bool(connection.open) and not self.driver.in_transaction(connection)
 
     def _answers(self, connection: MysqlConnection, idle_seconds: float) -> bool:
-        poller = select.poll()
-        poller.register(self.driver.socket(connection), select.POLLIN)
+        poller = system.poller(self.driver.socket(connection))
         return not poller.poll(0) and super()._answers(connection, idle_seconds)  # unsolicited data means a disconnect
 
     def _allow(self, connection: MysqlConnection, seconds: float) -> None:

@@ -17,6 +17,7 @@ from tempfile import NamedTemporaryFile
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
+from taskmq._utils import system
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import keep_alive
@@ -178,7 +179,7 @@ class PyMysql:
 
             def connect(self, sock: Any = None) -> None:
                 if sock is None and self.unix_socket:
-                    sock = socket.socket(socket.AF_UNIX)
+                    sock = system.unix_socket()
                     sock.settimeout(self.connect_timeout)
                     try:
                         sock.connect(self.unix_socket)

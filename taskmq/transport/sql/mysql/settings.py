@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.server_probe import MYSQL, ServerProbe
@@ -38,6 +39,8 @@ class Settings:
         if unknown:
             raise ConfigError(f"{shown!r}: unknown option {unknown[0]!r}; known: {', '.join(_KNOWN)}")
         check_files(repr(shown), options, _FILES)
+        if options.get("unix_socket"):
+            system.UNIX_SOCKETS.require()
         self.database = unquote(parts.path.strip("/"))
         if not self.database:
             raise ConfigError(f"{shown!r} names no database: write mysql://user:password@host/database")

@@ -11,8 +11,6 @@ cannot listen.
 
 from __future__ import annotations
 
-import os
-import select
 import threading
 import time
 import uuid
@@ -22,6 +20,7 @@ from hashlib import blake2b
 
 import psycopg
 
+from taskmq._utils import system
 from taskmq.errors import TaskMQError
 from taskmq.transport.sql.networked.wakeup import Waiters
 from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, Sent
@@ -53,7 +52,8 @@ class Listener:
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
         self._closed = False
-        self._wake_read_fd, self._wake_write_fd = -1, -1
+        self._waker: system.Waker
+        """Interrupts the thread's wait. Created with the thread."""
 
     def is_listening(self, name: str) -> bool:
         """Return whether this channel's notifications are currently being received."""
@@ -68,11 +68,11 @@ class Listener:
                 return
             self._waiters[name] = waiters
             if self._thread is None:
-                self._wake_read_fd, self._wake_write_fd = os.pipe()
+                self._waker = system.Waker()
                 self._thread = threading.Thread(target=self._run, name="taskmq-listen", daemon=True)
                 self._thread.start()
             else:
-                os.write(self._wake_write_fd, b".")
+                self._waker.set()
 
     def _run(self) -> None:
         pause = FIRST_RETRY
@@ -83,10 +83,7 @@ class Listener:
                 self._dispatch(connection)
             self._subscribed.clear()
             if not self._closed:
-                poller = select.poll()  # select.select fails for descriptors above 1023
-                poller.register(self._wake_read_fd, select.POLLIN)
-                if poller.poll(pause * 1000):
-                    os.read(self._wake_read_fd, 4096)
+                self._waker.wait(pause)
                 pause = min(LAST_RETRY, 2 * pause)
 
     def _subscribe(self, connection: PipelineConnection) -> None:
@@ -101,15 +98,14 @@ class Listener:
     def _dispatch(self, connection: PipelineConnection) -> None:
         """Dispatch notifications until the listener is closed or the connection is lost."""
         pgconn = connection.pgconn
-        poller = select.poll()
-        poller.register(pgconn.socket, select.POLLIN)
-        poller.register(self._wake_read_fd, select.POLLIN)
+        poller = system.poller(pgconn.socket)
+        poller.register(self._waker.read_fd, system.READ)
         while not self._closed:
             events = poller.poll(connection.exchanger.limit * 1000)
             if not events:
                 connection.exchanger.run([Sent("SELECT 1", ())])  # check that the idle connection is alive
-            elif any(fd == self._wake_read_fd for fd, _ in events):
-                os.read(self._wake_read_fd, 4096)
+            elif any(fd == self._waker.read_fd for fd, _ in events):
+                self._waker.clear()
                 self._subscribe(connection)
             pgconn.consume_input()
             notified: dict[str, set[str] | None] = {}
@@ -131,10 +127,9 @@ class Listener:
                 return
             self._closed = True
         if self._thread is not None:
-            os.write(self._wake_write_fd, b".")
+            self._waker.set()
             self._thread.join(5.0)
-            os.close(self._wake_read_fd)
-            os.close(self._wake_write_fd)
+            self._waker.close()
 
 
 class Notifier:

@@ -12,7 +12,6 @@ nothing is prepared. All integers are sent as ``bigint``, so that each statement
 from __future__ import annotations
 
 import re
-import select
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from time import monotonic
@@ -23,6 +22,7 @@ from psycopg import pq
 from psycopg.adapt import Transformer
 from psycopg.errors import error_from_result
 
+from taskmq._utils import system
 from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, READ_TIMEOUT
 
 Parameters = Sequence[Any] | Mapping[str, Any]
@@ -119,8 +119,7 @@ class Exchanger:
         self.gone: Callable[[float], bool] | None = None
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self._loader = Transformer(connection)
-        self._read_poll = select.poll()
-        self._read_poll.register(self._pgconn.socket, select.POLLIN)
+        self._read_poll = system.poller(self._pgconn.socket)
 
     def run(self, statements: Sequence[Sent]) -> None:
         """Send the statements and read their results. Raise the first error, if any.
@@ -216,14 +215,13 @@ class Exchanger:
         pgconn = self._pgconn
         if pgconn.flush() == 0:
             return
-        wait = select.poll()
-        wait.register(pgconn.socket, select.POLLIN | select.POLLOUT)
+        wait = system.poller(pgconn.socket, system.READ | system.WRITE)
         while pgconn.flush() != 0:
             for _, event in self._await(wait):
-                if event & ~select.POLLOUT:
+                if event & ~system.WRITE:
                     pgconn.consume_input()
 
-    def _await(self, poller: select.poll) -> list[tuple[int, int]]:
+    def _await(self, poller: system.Poller) -> list[tuple[int, int]]:
         """Wait for the server with a timeout, because a dead host or a dropped connection raises no error."""
         began, passed = monotonic(), 0.0
         while passed < self.limit:

@@ -14,6 +14,7 @@ from stat import S_ISDIR
 from typing import Self, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from taskmq._utils import system
 from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
@@ -259,7 +260,7 @@ def make_private(path: str) -> None:
     any other thread that has it open. Errors are ignored, since SQLite will hit and report them.
     """
     with suppress(OSError):
-        os.mknod(path, 0o660)
+        system.create_without_opening(path, 0o660)
 
 
 class _Connection(sqlite3.Connection):
@@ -296,6 +297,9 @@ def connect(settings: Settings) -> sqlite3.Connection:
     connection.execute("PRAGMA busy_timeout=5000")
     connection.execute("PRAGMA journal_mode=WAL")
     connection.execute(f"PRAGMA synchronous={settings.synchronous}")
+    # On macOS, fsync() does not flush the drive's cache. Other systems ignore these two settings.
+    connection.execute(f"PRAGMA fullfsync={settings.synchronous == 'full'}")
+    connection.execute("PRAGMA checkpoint_fullfsync=ON")
     connection.execute("PRAGMA temp_store=MEMORY")
     connection.execute("PRAGMA cache_size=-16000")
     connection.execute("PRAGMA journal_size_limit=67108864")

@@ -9,6 +9,7 @@ import os
 import sqlite3
 from contextlib import suppress
 
+from taskmq._utils import system
 from taskmq.errors import TransportError
 
 
@@ -18,6 +19,8 @@ class FileIdentity:
     def __init__(self, path: str, connection: sqlite3.Connection) -> None:
         resolved = connection.execute("PRAGMA database_list").fetchone()[2]  # the log lies next to a symlink's target
         self._inodes: list[tuple[bytes, int]] = []
+        if not system.OPEN_FILES_CAN_BE_DELETED:
+            return
         for name in map(os.fsencode, (path, f"{resolved}-wal")):
             with suppress(OSError):  # there is no log outside WAL mode
                 self._inodes.append((name, os.stat(name).st_ino))

@@ -6,11 +6,12 @@ Afterwards the parent reopens them, and the child, which has no other threads, r
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 import weakref
 from contextlib import suppress
+
+from taskmq._utils import system
 
 FORK_TIMEOUT = 5.0
 """Seconds that a fork waits for a long transaction before it proceeds anyway."""
@@ -69,5 +70,4 @@ def _after_in_child() -> None:
         gate.reset()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before, after_in_parent=_after_in_parent, after_in_child=_after_in_child)
+system.register_at_fork(before=_before, after_in_parent=_after_in_parent, after_in_child=_after_in_child)

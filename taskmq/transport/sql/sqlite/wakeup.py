@@ -16,10 +16,7 @@ stops trusting inotify and polls every few milliseconds, as on other platforms.
 
 from __future__ import annotations
 
-import os
-import select
 import sqlite3
-import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -27,6 +24,7 @@ from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Protocol
 
+from taskmq._utils import system
 from taskmq.transport.sql.sqlite.dialect import DIALECT, NEXT_DUE, query_runner
 from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
@@ -45,9 +43,6 @@ QUIET_POLL = 0.1
 """Seconds between polls of a quiet file, in case no events are delivered."""
 EVENT_VALIDITY = 10.0
 """Seconds after an event during which a new commit is attributed to that event, to allow for a slow disk."""
-
-_IN_MODIFY = 0x2
-_FLAGS = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_CLOEXEC", 0)
 
 Reader = Callable[[], AbstractContextManager[sqlite3.Connection]]
 
@@ -91,43 +86,17 @@ class InotifySleeper:
     """A sleeper that ``signal`` or a write to the file wakes. Raises OSError if inotify is unavailable."""
 
     def __init__(self, path: str) -> None:
-        import ctypes  # imported lazily, because only waiters need it
-
-        self._event = self._inotify = -1
         self._last_event_at = float("-inf")
         self.inode = Path(path).stat().st_ino
-        libc = ctypes.CDLL(None, use_errno=True)
-        self._inotify = libc.inotify_init1(_FLAGS)
-        if self._inotify < 0 or libc.inotify_add_watch(self._inotify, os.fsencode(path), _IN_MODIFY) < 0:
-            raise OSError(ctypes.get_errno(), "no inotify")
-        self._event = os.eventfd(0, _FLAGS)
-        self._poll_all = select.poll()
-        self._poll_all.register(self._event, select.POLLIN)
-        self._poll_event = select.poll()
-        self._poll_event.register(self._event, select.POLLIN)
-        self._poll_all.register(self._inotify, select.POLLIN)
-
-    def __del__(self) -> None:
-        for descriptor in (self._event, self._inotify):
-            if descriptor >= 0:
-                os.close(descriptor)
+        self._watcher = system.FileWatcher(path)
 
     def signal(self) -> None:
-        with suppress(BlockingIOError):  # the eventfd counter is full
-            os.eventfd_write(self._event, 1)
+        self._watcher.interrupt()
 
     def sleep(self, timeout: float, *, deaf: bool = False) -> tuple[bool, bool]:
-        (self._poll_event if deaf else self._poll_all).poll(timeout * 1000)
-        woken = written = True
-        try:
-            os.eventfd_read(self._event)
-        except BlockingIOError:
-            woken = False
-        try:
-            os.read(self._inotify, 65536)
+        woken, written = self._watcher.wait(timeout, deaf)
+        if written:
             self._last_event_at = time.monotonic()
-        except BlockingIOError:
-            written = False
         return woken, written
 
     def knew(self) -> bool:
@@ -179,7 +148,7 @@ class Wakeup:
         self._sleepers: set[Sleeper] = set()
         """The sleepers that are currently waiting."""
         self.spare: list[InotifySleeper] = [] if spare is None else spare
-        self._trusted = sys.platform == "linux"
+        self._trusted = system.LINUX
         self._wakes = 0
 
     def signal(self) -> None:

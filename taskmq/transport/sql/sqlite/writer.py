@@ -24,16 +24,12 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from taskmq._utils import system
 from taskmq.errors import TransportError, TransportUnavailable
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.sql.sqlite.errors import map_errors
 from taskmq.transport.sql.sqlite.forks import ForkGate
 from taskmq.transport.sql.sqlite.lock_owner import Holder, holder
-
-try:
-    import fcntl
-except ImportError:  # pragma: no cover - not on this platform: SQLite's own locks remain
-    fcntl = None  # type: ignore[assignment]
 
 RETRY_DELAY_RANGE = (0.0001, 0.0004)
 """The range of the random delay, in seconds, between attempts to get the lock."""
@@ -123,13 +119,11 @@ class Turnstile:
     def __init__(self, database: str, timeout: float) -> None:
         self._timeout = timeout
         self._database = database
-        self._file: int | None = None
-        if fcntl is not None:
-            path = f"{database}-lock"
-            try:
-                self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
-            except OSError as error:
-                raise TransportError(f"cannot open the lock file {path}: {error.strerror}") from error
+        path = f"{database}-lock"
+        try:
+            self._file: int | None = os.open(path, os.O_RDWR | os.O_CREAT, 0o666)
+        except OSError as error:
+            raise TransportError(f"cannot open the lock file {path}: {error.strerror}") from error
 
     def begin(self, connection: sqlite3.Connection) -> None:
         """Begin a write transaction when it is this process's turn.
@@ -150,14 +144,14 @@ class Turnstile:
     def _entered(self) -> bool:
         if self._file is not None:
             try:
-                fcntl.lockf(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                system.lock_file(self._file)
             except OSError:
                 return False
         return True
 
     def _leave(self) -> None:
         if self._file is not None:
-            fcntl.lockf(self._file, fcntl.LOCK_UN)
+            system.unlock_file(self._file)
 
     def close(self) -> None:
         """Close the lock file."""

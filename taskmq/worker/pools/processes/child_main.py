@@ -13,17 +13,16 @@ from __future__ import annotations
 
 import faulthandler
 import os
-import signal
 import socket
 import sys
 from _thread import start_new_thread
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.app import App
 from taskmq.errors import ConfigError
@@ -71,9 +70,10 @@ def main(socket_fd: int, memory_fd: int) -> int:
     """Serve the worker at the other end of this socket, and return the exit code."""
     ignore_signals()
     faulthandler.enable()
+    system.use_utf8_output()
     print_by_line()
     sys.setswitchinterval(SWITCH_INTERVAL)
-    line = socket.socket(fileno=socket_fd)
+    line, memory_fd = system.PoolChild.inherit(socket_fd, memory_fd)
     line.setblocking(True)  # a worker under gevent creates non-blocking sockets
     line.set_inheritable(False)
     box = SharedStatus(memory_fd)
@@ -126,7 +126,7 @@ class ChildMain:
         app.hooks.fire("worker_start", me, run=self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
         start_new_thread(self._read, (messages,))
-        self._send(protocol.frame(protocol.Ready(sorted(app.handlers), memory_in_use())))
+        self._send(protocol.frame(protocol.Ready(sorted(app.handlers), system.resident_memory())))
         self._work()
         app.hooks.fire("worker_stop", me, run=self._loop.run)
         self._loop.stop(1.0)
@@ -165,7 +165,7 @@ class ChildMain:
         outcome = self._executor.run(delivery)
         self._running = None
         if self._max_memory is not None:
-            memory = memory_in_use()
+            memory = system.resident_memory()
             self._box.weigh(memory)  # before the outcome is sent, so that the worker sends no further task
             self._over_memory = memory > self._max_memory
         if blocked_by(outcome, work.partition):
@@ -186,7 +186,7 @@ class ChildMain:
     def _check_memory(self, now: float) -> None:
         if self._max_memory is None and now - self._memory_checked_at > MEMORY_CHECK_INTERVAL:
             self._memory_checked_at = now
-            self._box.weigh(memory_in_use())
+            self._box.weigh(system.resident_memory())
 
     def _report(self, delivery: Delivery, progress: Progress) -> None:
         running = self._running
@@ -220,8 +220,7 @@ class ChildMain:
     def _exit_orphaned(self) -> NoReturn:
         """Exit because the worker is gone, killing the subprocesses of a running handler too."""
         if self._running is not None:
-            with suppress(OSError):
-                os.killpg(os.getpid(), signal.SIGKILL)
+            system.kill_own_group()
         os._exit(ORPHANED)
 
     # ── the reader ──
@@ -271,15 +270,4 @@ class ChildMain:
                 yield protocol.to_child.decode(encoded)
 
 
-def memory_in_use() -> int:
-    """Return this process's resident memory in bytes, or its peak if the current value is unavailable."""
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, ValueError, IndexError):
-        import resource
-
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return peak if sys.platform == "darwin" else peak * 1024
-
-
-__all__ = ["ChildWorker", "main", "memory_in_use"]
+__all__ = ["ChildWorker", "main"]

@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import os
-import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
-from time import sleep
 from typing import Any
 
+from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.worker.pools.processes import protocol
-from taskmq.worker.pools.processes.shared_status import SharedStatus, shared_memory
+from taskmq.worker.pools.processes.shared_status import SIZE, SharedStatus
 
 RECV_SIZE = 1 << 18
 FREEZE_TIMEOUT = 0.05
-"""The maximum seconds to wait for a process to stop on SIGSTOP. One that hangs in the kernel takes longer."""
+"""The maximum seconds to wait for a process to be suspended. One that hangs in the kernel takes longer."""
 EXIT_TIMEOUT = 1.0
 """Seconds to wait for a process to exit after its socket has closed, before killing it."""
 
@@ -38,14 +36,11 @@ class Process:
 
     def __init__(self, hello: bytes) -> None:
         ours, theirs = socket.socketpair()
-        memory = shared_memory()
+        memory = system.anonymous_file(SIZE)
         try:
             self.box = SharedStatus(memory)
-            command = [sys.executable, *_flags(), "-c", _START, _ROOT, str(theirs.fileno()), str(memory)]
             # Start a new interpreter instead of forking: this process has threads, whose locks a fork would copy.
-            self._popen = subprocess.Popen(  # noqa: S603  # our own interpreter and module
-                command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(), memory), close_fds=True, process_group=0
-            )
+            self._child = system.PoolChild([*_flags(), "-c", _START, _ROOT], theirs, memory)
         except BaseException:
             ours.close()
             raise
@@ -54,9 +49,9 @@ class Process:
             os.close(memory)
         ours.setblocking(False)
         self.line = ours
-        self.pid = self._popen.pid
+        self.pid = self._child.popen.pid
         self.started_at = monotonic()
-        self.death: int | None = _open_pidfd(self.pid)
+        self.death: int | None = self._child.open_exit_fd()
         """A descriptor that becomes readable when the child exits, even if one of its forks keeps the socket open."""
         self._out = bytearray()
         self._frames = protocol.Frames()
@@ -105,51 +100,38 @@ class Process:
     # ── process control ──
 
     def freeze(self) -> bool:
-        """Suspend the process with SIGSTOP. Return False if it cannot be confirmed to have stopped."""
-        try:
-            os.kill(self.pid, signal.SIGSTOP)
-            end = monotonic() + FREEZE_TIMEOUT
-            while monotonic() < end:
-                if os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None:
-                    return True
-                sleep(0.0005)
-        except OSError:
-            pass
-        return False
+        """Suspend the process. Return False if it cannot be confirmed to have stopped."""
+        return self._child.suspend(FREEZE_TIMEOUT)
 
     def resume(self) -> None:
-        """Resume the process with SIGCONT."""
-        with suppress(OSError):
-            os.kill(self.pid, signal.SIGCONT)
+        """Resume the process."""
+        self._child.resume()
 
     def kill(self) -> None:
-        """Kill the process and its process group."""
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.pid, signal.SIGKILL)
-        self._popen.kill()  # a handler may have moved it to another group
+        """Kill the process and its subprocesses."""
+        self._child.kill()
+
+    def has_exited(self) -> bool:
+        """Return whether the process has exited."""
+        return self._child.popen.poll() is not None
+
+    @property
+    def was_killed(self) -> bool:
+        """Whether the process ended in the way that ``kill`` ends it. Valid after ``reap``."""
+        return self._child.popen.returncode == system.KILLED
 
     def reap(self) -> str:
         """Wait for the process to exit, killing it if necessary, and describe how it ended. ``box`` stays readable."""
         try:
-            code = self._popen.wait(EXIT_TIMEOUT)
+            code = self._child.popen.wait(EXIT_TIMEOUT)
         except subprocess.TimeoutExpired:
             self.kill()
-            code = self._popen.wait()
+            code = self._child.popen.wait()
         self.line.close()
         if self.death is not None:
             os.close(self.death)
             self.death = None
-        return cause_of_death(code)
-
-
-def cause_of_death(code: int) -> str:
-    """Describe a return code, as in ``was killed by SIGSEGV``."""
-    if code >= 0:
-        return f"exited with code {code}"
-    try:
-        return f"was killed by {signal.Signals(-code).name}"
-    except ValueError:
-        return f"was killed by signal {-code}"
+        return system.describe_exit(code)
 
 
 def _flags() -> list[str]:
@@ -160,11 +142,4 @@ def _flags() -> list[str]:
     return options
 
 
-def _open_pidfd(pid: int) -> int | None:
-    try:
-        return os.pidfd_open(pid)
-    except (AttributeError, OSError):
-        return None
-
-
-__all__ = ["Process", "cause_of_death"]
+__all__ = ["Process"]

@@ -51,12 +51,12 @@ child has died. ``worker_start`` and ``worker_stop`` run in the worker with the 
 from __future__ import annotations
 
 import logging
-import os
 import selectors
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import blocked_by
 from taskmq.worker.attempt import Stop
@@ -85,6 +85,8 @@ log = logging.getLogger("taskmq.worker")
 
 POLL_INTERVAL = 0.003
 """Seconds between polls of children that have jobs waiting."""
+EXIT_POLL_INTERVAL = 0.5
+"""Seconds between checks of whether a child has exited, on platforms that do not report the exit."""
 EXIT_TIMEOUT = 5.0
 """Seconds that children get for their ``worker_stop`` hooks at shutdown before they are killed."""
 WITHDRAW_TIMEOUT = 0.05
@@ -108,7 +110,7 @@ class ProcessesPool(Pool):
         self._selector = selectors.DefaultSelector()
         self._supervisor = Supervisor(queue, executor, hello, self._selector, max_tasks, max_memory)
         self._supervisor.on_line, self._supervisor.on_death = self._on_line, self._on_death
-        self._pipe = (-1, -1)
+        self._waker: system.Waker | None = None
         self._mail: Mailbox[Callable[[], None]] = Mailbox(self._wake)
         self._dispatch = Dispatch(queue, self._supervisor, self._mail, max_tasks)
         self._enforcement = Enforcement(executor)
@@ -123,17 +125,16 @@ class ProcessesPool(Pool):
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
         """Start the children thread, which starts the children."""
         self._supervisor.open()
-        self._pipe = os.pipe()
-        for end in self._pipe:
-            os.set_blocking(end, False)
-        self._mail.opened()  # reset any wake-up that was lost before the pipe existed
+        self._waker = system.Waker()
+        self._selector.register(self._waker.read_fd, selectors.EVENT_READ, self._on_mail)
+        self._mail.opened()  # reset any wake-up that was lost before the waker existed
         self._thread = services.start("children", self._serve)
 
     # ── from other threads ──
 
     def _wake(self) -> None:
-        with suppress(OSError):  # a full pipe already wakes the thread, and a closed one has no reader
-            os.write(self._pipe[1], b"\0")
+        if self._waker is not None:
+            self._waker.set()
 
     def cancel(self, job: Job, stop: Stop = Stop.CANCEL) -> None:
         """Ask the handler to stop, and kill its process shortly afterwards if it is still running."""
@@ -182,14 +183,12 @@ class ProcessesPool(Pool):
         self._mail.signal()
         if self._thread is not None:
             self._thread.join(EXIT_TIMEOUT + 1.0)
-        pipe, self._pipe = self._pipe, (-1, -1)
-        for end in pipe:
-            os.close(end)
+        if self._waker is not None:
+            self._waker.close()
 
     # ── the children thread ──
 
     def _serve(self) -> None:
-        self._selector.register(self._pipe[0], selectors.EVENT_READ, self._on_mail)
         try:
             while not self._over:
                 self._turn(monotonic())
@@ -204,8 +203,8 @@ class ProcessesPool(Pool):
             key.data(events)
 
     def _on_mail(self, events: int) -> None:
-        with suppress(BlockingIOError):
-            os.read(self._pipe[0], 4096)
+        assert self._waker is not None
+        self._waker.clear()
         self._mail.opened()  # after the read, which could consume the byte of a concurrent wake-up
         letters = self._mail.letters
         while letters:
@@ -215,7 +214,9 @@ class ProcessesPool(Pool):
         """Poll the children, replace them as needed, and dispatch jobs."""
         for slot in self._supervisor.slots:
             child = slot.child
-            if child is not None:
+            if child is not None and child.process.death is None and child.process.has_exited():
+                self._on_death(slot, child, 0)  # a fork of the child may still hold the socket open
+            elif child is not None:
                 self._observe(slot, child, now)
             if not self._withdrawing:
                 self._supervisor.supervise(slot, now)
@@ -235,6 +236,8 @@ class ProcessesPool(Pool):
                 if slot.next is None:
                     times.append(slot.not_before)
                 continue
+            if child.process.death is None:
+                times.append(now + EXIT_POLL_INTERVAL)
             if child.deadline is not None:
                 times.append(child.deadline)
             if len(child.flying) > 1 or (child.flying and child.running not in child.flying):

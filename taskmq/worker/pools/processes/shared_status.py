@@ -11,8 +11,6 @@ number, and outcomes before their length. Progress can change while it is being 
 from __future__ import annotations
 
 import mmap
-import os
-import tempfile
 import zlib
 from struct import Struct as Layout
 from typing import NamedTuple
@@ -111,15 +109,4 @@ class SharedStatus:
         return ProgressReport(number, _progress.decode(data))
 
 
-def shared_memory() -> int:
-    """Return a descriptor for new shared memory. It is anonymous, so nothing is left behind."""
-    if hasattr(os, "memfd_create"):
-        fd = os.memfd_create("taskmq")
-    else:
-        with tempfile.TemporaryFile() as file:
-            fd = os.dup(file.fileno())
-    os.ftruncate(fd, SIZE)
-    return fd
-
-
-__all__ = ["ROOM", "ProgressReport", "SharedStatus", "shared_memory"]
+__all__ = ["ROOM", "ProgressReport", "SharedStatus"]

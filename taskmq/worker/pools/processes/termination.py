@@ -89,7 +89,7 @@ class Enforcement:
         if self.abandoned:
             if verdict is None or verdict.stop is not Stop.CANCEL:
                 verdict = KillReason(number, interrupted("its process was ended"), Stop.SHUTDOWN)
-        elif verdict is None or not child.condemned or "SIGKILL" not in how:
+        elif verdict is None or not child.condemned or not child.process.was_killed:
             verdict = KillReason(number, ProcessDied(f"the process that ran it {how}"), None)
         if verdict.stop is not Stop.SHUTDOWN:
             log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
