@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, fields
+from typing import get_args
 
 import msgspec
 import pytest
@@ -17,8 +18,10 @@ from taskmq.client import requests
 from taskmq.client.queue_settings import as_library, as_server, stored_config
 from taskmq.message import Message
 from taskmq.options import ATTEMPT_LIMITS, PublishOptions
+from taskmq.outcome import Outcome
 from taskmq.server.http.requests import ChangeQueue, NewQueue
 from taskmq.server.http.responses import QueueObject, TaskObject
+from taskmq.server.metrics import OUTCOME_LABELS
 
 NAMES = [field.name for field in fields(QueueConfig)]
 
@@ -81,3 +84,15 @@ def test_defaults_that_stored_digests_omit_are_unchanged() -> None:
     }  # fmt: skip
     assert released.items() <= tasks.DEFAULTS.items()
     assert tasks.RETRY_DEFAULTS == {"backoff": "exponential", "base_ms": 1000, "cap_ms": 300_000, "jitter": True}
+
+
+def test_every_outcome_has_its_released_metric_label() -> None:
+    assert [OUTCOME_LABELS[kind] for kind in get_args(Outcome)] == [
+        "ack",
+        "retry",
+        "defer",
+        "yield",
+        "dead",
+        "await",
+        "leave",
+    ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 DEFAULT_BACKOFF: Final = "exponential"
@@ -12,6 +13,6 @@ DEFAULT_CAP = 300.0
 _MAX_DOUBLINGS = 60  # 2**60 microseconds is 36,000 years, far above any cap
 
 
-def exponential(failures: int, first: float, longest: float) -> float:
+def exponential(failures: int, first: float, longest: float = inf) -> float:
     """Return the delay after consecutive failures: ``first`` after one, then doubling up to ``longest``."""
     return min(longest, first * 2.0 ** min(failures - 1, _MAX_DOUBLINGS))

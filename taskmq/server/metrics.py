@@ -6,6 +6,19 @@ from collections.abc import Callable
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
+from taskmq import outcome
+
+OUTCOME_LABELS: dict[type[outcome.Outcome], str] = {
+    outcome.Ack: "ack",
+    outcome.Retry: "retry",
+    outcome.Defer: "defer",
+    outcome.Await: "await",
+    outcome.Yield: "yield",
+    outcome.Leave: "leave",
+    outcome.Dead: "dead",
+}
+"""The values of the label ``outcome``. Users' dashboards and alerts depend on them."""
+
 
 class Metrics:
     """Counters of one node."""

@@ -1,9 +1,9 @@
 """The interface that every store implements.
 
-``Transport`` has the operations for producers and workers, and ``Inspect`` has those for operators. Both are
-synchronous, thread-safe and batched. Most operations take one frozen parameter object, so a new field affects only the
-stores that use it. ``docs/model.md`` defines the semantics. A store lists unsupported features in ``limitations``, and
-the conformance suite skips exactly those.
+``Transport`` has the operations for producers and workers, and ``Inspect`` (inspection.py) those for operators. Both
+are synchronous, thread-safe and batched. Most operations take one frozen parameter object, so a new field affects only
+the stores that use it. ``docs/model.md`` defines the semantics. A store lists unsupported features in ``limitations``,
+and the conformance suite skips exactly those.
 
 Timestamps are microseconds since the Unix epoch by the store's clock. Durations are microseconds unless stated
 otherwise.
@@ -12,18 +12,33 @@ otherwise.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Literal, Protocol, runtime_checkable
+from dataclasses import dataclass
+from typing import Any, Protocol, runtime_checkable
 
 import msgspec
 
-from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Outcome
-from taskmq.policy.window import Window
 from taskmq.policy.workflow import Stage
 from taskmq.queue import QueueConfig
-from taskmq.state import Progress, TaskInfo, TaskState
+from taskmq.state import Progress
+from taskmq.transport.inspection import (
+    MAX_COUNTED,
+    MAX_PAGE_SIZE,
+    MAX_SCANNED,
+    WAITS,
+    Find,
+    Finding,
+    Found,
+    Inspect,
+    LimitInfo,
+    Line,
+    Order,
+    PartitionInfo,
+    QueueStats,
+    Totals,
+    WorkerInfo,
+)
 
 PUBLISH_BATCH = 1000
 """Maximum number of messages in one ``publish`` call (defaults.md)."""
@@ -189,54 +204,6 @@ class Wait:
     without: Sequence[tuple[str, str]] = ()
 
 
-class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Counts of one worker's attempts in one queue since the worker started.
-
-    * ``failed``: failed attempts that are retried.
-    * ``dead``: failed attempts that were the task's last.
-    * ``waits``: for each priority, a histogram of the time from due to started for first attempts. ``WAITS`` has the
-      bucket bounds.
-    """
-
-    succeeded: int = 0
-    failed: int = 0
-    dead: int = 0
-    waits: dict[int, list[int]] = {}
-
-
-WAITS = (5_000, 25_000, 100_000, 500_000, 1_000_000, 5_000_000, 30_000_000, 120_000_000, 600_000_000, 3_600_000_000)
-"""Upper bounds of the ``Totals.waits`` buckets, in microseconds. One more bucket counts longer waits."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerInfo:
-    """A worker's row in the worker table.
-
-    The store sets ``seen_at``, and ``clock`` is the worker's own time at that heartbeat. ``queues`` contains names and
-    patterns such as ``api.*`` (see ``names.covers``).
-    """
-
-    id: str
-    host: str
-    pid: int
-    queues: Sequence[str]
-    pool: str
-    concurrency: int
-    version: str
-    started_at: int
-    handlers: Sequence[str] = ()
-    running: int = 0
-    held: int = 0
-    clock: int = 0
-    seen_at: int = 0
-    schedules: Mapping[str, str] = field(default_factory=dict)
-    """The schedules that the worker's code declares, each with the digest of its version."""
-    misfits: Mapping[str, str] = field(default_factory=dict)
-    """Handlers whose signature did not match a task's arguments, with the reason. The worker skips such tasks."""
-    totals: Mapping[str, Totals] = field(default_factory=dict)
-    """Attempt counts by queue. After 200 (queue, handler) pairs, all further ones are counted under ``""``."""
-
-
 class Transport(Protocol):
     """The store operations that producers and workers use.
 
@@ -319,190 +286,7 @@ class Transport(Protocol):
         ...
 
 
-# ── operators ────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Find:
-    """A query for tasks that match all given conditions, newest first. ``after`` is the previous page's cursor.
-
-    ``look`` limits the number of records that a store scans when no index matches the conditions. A page may then be
-    short, or even empty, and still have a cursor. With None, the store scans until the page is full. If there are more
-    than ``look`` tasks, a store without an index of ids may use an order of its own, and may list a task twice if the
-    task changes state between pages.
-    """
-
-    queue: str | None = None
-    states: Sequence[TaskState] = ()
-    handler: str | None = None
-    partition: str | None = None
-    tag: str | None = None
-    after: str | None = None
-    limit: int = 100
-    look: int | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
-    """One page of tasks and the cursor of the next page, which is None on the last page."""
-
-    tasks: list[TaskInfo]
-    cursor: str | None = None
-
-
-MAX_PAGE_SIZE = 200
-"""Maximum number of tasks that ``line`` returns, unless ``brief`` is set."""
-MAX_SCANNED = 5000
-"""Maximum number of records that one ``line`` call reads."""
-MAX_COUNTED = 10_000
-"""The cap on counts that a store has to compute by scanning."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Line:
-    """A query for the tasks of one queue in one state that match all given conditions.
-
-    The order depends on ``state``:
-
-    * ``QUEUED``: claim order, with each partition represented by its head. Tasks that cannot be claimed now are
-      omitted: parked tasks, and partitions that are stopped or held by a worker. Tasks that became due after the last
-      claim come last.
-    * ``SCHEDULED``, ``RETRYING`` and ``WAITING``: earliest due time first.
-    * ``RUNNING``: earliest lease expiry first.
-    * ``FAILED``: most recent failure first. The other terminal states have no order and are rejected.
-
-    The other options are:
-
-    * ``partition``: a partition code. With ``QUEUED``, list all of its ready tasks, even if it is stopped.
-    * ``after``: the cursor of the previous page.
-    * ``limit``: the page size, at most 200, or at most ``look`` with ``brief``.
-    * ``look``: the number of records to scan, at most 5,000. A page may be short or empty and still have a cursor.
-    * ``brief``: omit arguments and the other envelope fields, results, attempts and tracebacks.
-    * ``backwards``: reverse the order. Not allowed with ``QUEUED``.
-
-    Raises InvalidArgument for any other value or combination.
-    """
-
-    queue: str
-    state: TaskState
-    handler: str | None = None
-    partition: str | None = None
-    after: str | None = None
-    limit: int = 50
-    look: int = MAX_SCANNED
-    brief: bool = False
-    backwards: bool = False
-
-    def __post_init__(self) -> None:
-        if self.state.terminal and self.state is not TaskState.FAILED:
-            raise InvalidArgument(f"cannot list {self.state} tasks in queue order; use get() or find()")
-        if self.backwards and self.state is TaskState.QUEUED:
-            raise InvalidArgument("cannot list QUEUED tasks backwards; omit backwards or choose another state")
-        _check_between("look", self.look, MAX_SCANNED)
-        _check_between("limit", self.limit, self.look if self.brief else MAX_PAGE_SIZE)
-
-
-def _check_between(name: str, value: int, maximum: int) -> None:
-    if not 1 <= value <= maximum:
-        raise InvalidArgument(f"{name} {value} is not between 1 and {maximum}")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueueStats:
-    """A snapshot of a queue. Ages are in microseconds, or None if there is nothing to measure."""
-
-    name: str
-    config: QueueConfig
-    scheduled: int = 0
-    ready: int = 0
-    running: int = 0
-    retrying: int = 0
-    dead: int = 0
-    by_priority: Mapping[int, int] = field(default_factory=dict)
-    """Ready tasks by priority."""
-    by_handler: Mapping[str, int] = field(default_factory=dict)
-    """Unfinished tasks by handler."""
-    partitions: int = 0
-    oldest_ready_age: int | None = None
-    """The longest time that any task at the front of the queue has been ready.
-
-    For each priority, this covers the first unpartitioned task of each handler and the head of the next partition. A
-    task whose delay or lease has expired counts from that time, even if no worker has polled the queue since.
-    """
-    oldest: Mapping[int, int] = field(default_factory=dict)
-    """The same age by priority. An aging queue has one ready list for all priorities, so only its front is covered."""
-    lagging: bool = False
-    """Whether counting stopped at 10,000 tasks that became due since the last claim or await a retry in a ready list.
-
-    If so, ``ready`` and ``by_priority`` are lower bounds, except that they may include such retries.
-    """
-    served: float = 0.0
-    next_start_at: int | None = None
-    """When the queue's rate next allows a start, or None if it allows one now."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionInfo:
-    """A partition that has ready or running tasks, or is blocked."""
-
-    queue: str
-    code: str
-    ordered: bool
-    weight: int
-    waiting: int
-    running: int
-    max_running: int | None = None
-    blocked_until: int | None = None
-    paused: bool = False
-    held_by: str | None = None
-    """The id of the dead task that stopped the partition (``on_dead="hold"``)."""
-    worker: str | None = None
-    """The worker that holds an ordered partition."""
-    head: str | None = None
-    """The task that the others wait for.
-
-    This is the dead task that holds the partition, else the first running task of an ordered partition, else the first
-    ready task.
-    """
-    since: int | None = None
-    """When the head was first due, or when it failed."""
-    turn: str | None = None
-    """The partition's position in a listing by turn. Pass it as ``after`` to get the next page."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LimitInfo:
-    """The state of a limit key: the number of claimed tasks, and of tasks parked because the key was full.
-
-    ``booked_until`` is when all rate tokens taken so far will have been replenished (policy/key_rate.py), or None if
-    they already are.
-    """
-
-    key: str
-    running: int
-    parked: int
-    booked_until: int | None = None
-    windows: tuple[Window, ...] = ()
-    """The recent starts under the key's sliding-window rates, sorted."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Finding:
-    """A problem that ``taskmq doctor`` reports.
-
-    * ``check``: the name of the check that found the problem, such as ``durability``.
-    * ``level``: ``error`` if tasks are lost or do not run; ``warning`` if that may happen or a setting looks
-      unintended.
-    * ``text``: a description of the problem.
-    * ``fix``: how to fix the problem.
-    * ``queue``: the affected queue, if any.
-    """
-
-    check: str
-    level: Literal["error", "warning"]
-    text: str
-    fix: str
-    queue: str | None = None
+# ── optional interfaces ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @runtime_checkable
@@ -608,137 +392,6 @@ class Unblocking(Protocol):
         ...
 
 
-Order = Literal["code", "turn"]
-
-
-class Inspect(Protocol):
-    """The store operations that operators use. Every operation may raise TransportError."""
-
-    def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """Return the tasks with these ids, in order, with None for each unknown id."""
-        ...
-
-    def find(self, params: Find) -> Found:
-        """Return one page of matching tasks."""
-        ...
-
-    def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        """Cancel waiting tasks and ask running ones to stop. Return each task's state, or None if it is unknown."""
-        ...
-
-    def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-        """Requeue dead letters with a new retry budget, in ``queue`` or in their original queue.
-
-        Returns one flag for each id, which is False if the task is not a dead letter.
-        """
-        ...
-
-    def purge(self, task_ids: Sequence[str]) -> int:
-        """Delete the records of finished tasks, and the keys that expire with them. Return the number deleted."""
-        ...
-
-    def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        """Return statistics for the named queues, or for all queues, ordered by name."""
-        ...
-
-    def line(self, params: Line) -> Found:
-        """Return one page of a queue's tasks in one state, read from an index in the order that ``Line`` describes."""
-        ...
-
-    def partitions(
-        self,
-        queue: str,
-        codes: Sequence[str] = (),
-        *,
-        stopped: bool = False,
-        after: str | None = None,
-        limit: int | None = None,
-        by: Order = "code",
-    ) -> list[PartitionInfo]:
-        """Return the live partitions of a queue, or only those in ``codes``, ordered by code.
-
-        * ``stopped``: return only partitions that are paused, held by a dead task or temporarily blocked.
-        * ``limit``: the page size, at most 200. With a limit, ``waiting`` is counted only up to 10,000.
-        * ``after``: the ``code`` or ``turn`` of the last partition on the previous page.
-        * ``by``: with ``"turn"``, return only claimable partitions, in the order in which they will be served.
-
-        Raises InvalidArgument for incompatible options.
-        """
-        ...
-
-    def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        """Return the limit keys that have running or parked tasks or used tokens, or only ``keys``, ordered by key."""
-        ...
-
-    def watch(self, task_id: str, timeout: float) -> bool:
-        """Block until the task has finished or been deleted and return True. Return False after ``timeout`` seconds.
-
-        A store without notifications polls, at an interval that grows from 10 ms to 250 ms.
-        """
-        ...
-
-    def now(self) -> int:
-        """Return the current time by the store's clock."""
-        ...
-
-    def checkup(self) -> list[Finding]:
-        """Return problems with the store's settings, durability and files, for ``taskmq doctor``."""
-        ...
-
-    def workers(self) -> list[WorkerInfo]:
-        """Return the live workers, ordered by id."""
-        ...
-
-    def keep_sample(self, slot: int, data: str) -> None:
-        """Store a dashboard sample of up to 64 KiB in a slot from 0 to 9,999, replacing the previous sample.
-
-        Raises InvalidArgument if the slot or the size is out of range.
-        """
-        ...
-
-    def samples(self, slots: Sequence[int]) -> list[str | None]:
-        """Return the sample in each of up to 1,000 slots, with None for an empty slot."""
-        ...
-
-    def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
-        """Atomically change only the given settings of a queue, and return its new settings.
-
-        Raises InvalidArgument for an invalid value.
-        """
-        ...
-
-    def pause_queue(self, queue: str, paused: bool) -> None:
-        """Stop or resume claims from a queue."""
-        ...
-
-    def delete_queue(self, queue: str) -> bool:
-        """Delete a queue with its history and keys. Do nothing and return False if it has unfinished tasks."""
-        ...
-
-    def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        """Stop or resume claims from a partition, even one that currently has no tasks."""
-        ...
-
-    def release_partition(self, queue: str, code: str) -> bool:
-        """Retry the dead head of a held partition, in its original position and with a new retry budget.
-
-        Returns False if the partition is not held.
-        """
-        ...
-
-    def skip_head(self, queue: str, code: str) -> bool:
-        """Let an ordered partition continue without its head.
-
-        A held partition is released and its head stays dead. A waiting head, blocked or not, becomes a dead letter with
-        ``reason="skipped"``. Does nothing and returns False if there is no head or the head is running.
-        """
-        ...
-
-    def flush(self) -> None:
-        """Delete all queues, tasks, history and keys of this namespace. Intended for tests and operators."""
-        ...
-
-
 # ── the schema of a database ─────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -773,3 +426,46 @@ class Schema(Protocol):
 
 class Store(Transport, Inspect, Protocol):
     """A complete store, as the registry opens it and the conformance suite tests it."""
+
+
+__all__ = [
+    "MAX_COUNTED",
+    "MAX_PAGE_SIZE",
+    "MAX_SCANNED",
+    "PUBLISH_BATCH",
+    "WAITS",
+    "AsyncWatch",
+    "Capabilities",
+    "Extend",
+    "Find",
+    "Finding",
+    "Found",
+    "Inspect",
+    "LimitInfo",
+    "Line",
+    "Maintain",
+    "Maintained",
+    "Order",
+    "PartitionInfo",
+    "Publish",
+    "QueueStats",
+    "QuickCheckup",
+    "Receipt",
+    "Renewal",
+    "Renewed",
+    "Reserve",
+    "Reserved",
+    "Schema",
+    "SchemaStatus",
+    "Settle",
+    "Settlement",
+    "Start",
+    "Store",
+    "Totals",
+    "Transactional",
+    "Transport",
+    "Unblocking",
+    "Wait",
+    "WorkerInfo",
+    "Workflows",
+]

@@ -12,6 +12,7 @@ import re
 from math import inf
 from threading import Lock
 
+from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, TransportError
 
@@ -37,7 +38,7 @@ def pause(failures: int, first: float, longest: float) -> float:
     """Return the delay in seconds after consecutive failures: doubling from ``first``, capped, with up to 50%
     jitter.
     """
-    return min(longest, first * 2.0 ** min(failures - 1, 10)) * random.uniform(0.5, 1.0)
+    return exponential(failures, first, longest) * random.uniform(0.5, 1.0)
 
 
 class SharedFailures:

@@ -42,6 +42,7 @@ from collections.abc import Callable, Sequence
 from threading import Lock
 from time import time_ns
 
+from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
 from taskmq.errors import OutcomeUnknown, TaskMQError
 from taskmq.state import TaskInfo
@@ -268,7 +269,7 @@ class Fetch:
             return None
         seconds = (next_due - self._clock_offset) / 1e6 - time_ns() / 1e9
         # Our clock may be wrong until a delivery reveals the offset, and that must not make the loop spin.
-        seconds = max(seconds, MIN_POLL_DELAY * 2 ** min(self._empty_claims, 10))
+        seconds = max(seconds, exponential(self._empty_claims + 1, MIN_POLL_DELAY))
         return monotonic() + seconds if seconds < 1.0 else None
 
     def _notify_drained(self) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
+from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.auto_reset_event import AutoResetEvent
@@ -106,7 +107,7 @@ class Waiter:
 def pause_before(false_alarms: int) -> float:
     """Return the seconds to pause before the next wait, given the number of consecutive false alarms."""
     if false_alarms >= FALSE_ALARMS:
-        return min(MAX_PAUSE, MIN_PAUSE * 2.0 ** min(false_alarms - FALSE_ALARMS, 10))
+        return exponential(false_alarms - FALSE_ALARMS + 1, MIN_PAUSE, MAX_PAUSE)
     return 0.0
 
 

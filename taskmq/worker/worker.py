@@ -43,7 +43,6 @@ import socket
 import sys
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from threading import Event, Lock, Thread
 from time import time_ns
 from types import TracebackType
@@ -54,15 +53,11 @@ from taskmq._config.sources import complete
 from taskmq._handlers.context import about_to_block
 from taskmq._utils.clock import monotonic
 from taskmq._utils.durations import Duration, seconds
-from taskmq._utils.validation import covers
 from taskmq._workflows.runtime import ROOT
-from taskmq.errors import ConfigError, TaskMQError, TransportError
+from taskmq.errors import ConfigError, TaskMQError
 from taskmq.logs import mark_records
-from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store, WorkerInfo
-from taskmq.transport.queue_config import set_queues
 from taskmq.transport.reconnect import check_writable
-from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
 from taskmq.transport.scheduling import keeps_schedules, scheduling
 from taskmq.worker.auto_reset_event import AutoResetEvent
 from taskmq.worker.backoff import FAILURES, SharedFailures
@@ -76,11 +71,12 @@ from taskmq.worker.interpreter import SWITCH_INTERVAL, print_by_line, switching
 from taskmq.worker.local_queue import LocalQueue
 from taskmq.worker.loop import LoopThread
 from taskmq.worker.maintenance import Maintenance
-from taskmq.worker.options import MAX_GRACE, check_options, unenforced_timeouts
+from taskmq.worker.options import MAX_GRACE, check_options
 from taskmq.worker.os_signals import SignalWaiter
 from taskmq.worker.outcome_buffer import OutcomeBuffer
 from taskmq.worker.pools import Pool
 from taskmq.worker.pools.processes.app_loader import locate_app, reject_in_child
+from taskmq.worker.preflight import configure_queues, warn_about_mismatches
 from taskmq.worker.progress import ProgressBuffer
 from taskmq.worker.scheduler import SchedulerThread
 from taskmq.worker.shutdown import Shutdown
@@ -245,7 +241,7 @@ class Worker:
             self._schedules = {name: define() for name, define in self.app.declared.items()}
             self._started_at = time_ns() // 1000
         self._configure(store, [*self.app.config.queues, *(name for name in self.options.weights if "*" not in name)])
-        self._warn(store)
+        warn_about_mismatches(store, self.app.config.safe_url, self.app.handlers.values(), self.options)
         self._wire(store)
         self._register()
         self.app.hooks.fire("worker_start", self, run=self._loop.run)
@@ -515,28 +511,7 @@ class Worker:
         return Hello(path, list(sys.argv), self._home, level, self.name, queues, format_in_use(), max_memory)
 
     def _configure(self, store: Store, names: Collection[str]) -> None:
-        """Apply the app's settings and the worker's weights to these queues.
-
-        Settings that an operator has changed are only logged, so that they survive a deployment.
-        """
-        queues = {name: config for name, config in self.app.config.queues.items() if name in names}
-        try:
-            for name in names:
-                weight = self.options.weight(name)
-                if weight is not None:
-                    queues[name] = replace(queues.get(name) or _config_in(store, name), weight=weight)
-            differences = set_queues(store, queues, force=self._apply_config)
-        except TransportError as error:
-            log.warning("cannot compare the queues' settings with the app's, because the store fails (%s)", error)
-            return
-        for queue, setting, stored, wanted, held in differences:
-            if held and setting in ORDER_SETTINGS:
-                log.warning("queue %s: %s stays %r, the app has %r: %s", queue, setting, stored, wanted, ORDER_KEPT)
-            elif held:
-                text = "queue %s: %s is %r in the store, set by an operator, and %r in the app; --apply-config sets it"
-                log.warning(text, queue, setting, stored, wanted)
-            else:
-                log.info("queue %s: %s was %r and is %r now, as in the app", queue, setting, stored, wanted)
+        configure_queues(store, names, self.app.config.queues, self.options, force=self._apply_config)
 
     def _log_startup(self) -> None:
         """Log the worker's configuration and handlers."""
@@ -553,34 +528,6 @@ class Worker:
             __version__,
         )
         log.info("handlers: %s", ", ".join(sorted(self.app.handlers)) or "none")
-
-    def _warn(self, store: Store) -> None:
-        """Warn about queues, handlers, the pool and the store that do not work together."""
-        pool = self.options.pool
-        tasks = dict.fromkeys(self.app.handlers.values())
-        queues = sorted({task.queue for task in tasks})
-        if queues and not any(covers(self.options.queues, queue) for queue in queues):
-            text = (
-                "no handler has a queue that this worker serves (%s); they use %s. Tasks arrive only by using(queue=…)"
-            )
-            log.warning(text, ",".join(self.options.queues), ",".join(queues))
-        for task in tasks:
-            if task.pool is not None and task.pool != pool:
-                log.warning("handler %s asks for pool %s; this worker runs %s", task.name, task.pool, pool)
-        handlers = [(task.name, task.timeout is not None, task.can_be_cancelled) for task in tasks]
-        unenforced = unenforced_timeouts(handlers, pool)
-        if unenforced:
-            log.warning(
-                "pool %s cannot stop a function that exceeds its timeout, and only sets current().cancelled: %s. Use "
-                "pool processes, or an async def, which any pool can stop",
-                pool,
-                ", ".join(unenforced),
-            )
-        if pool == "processes" and not store.capabilities.shared:
-            log.warning(
-                "the store %s exists only in this process: tasks that a handler enqueues in a child process are lost",
-                self.app.config.safe_url,
-            )
 
     def _row(self) -> WorkerInfo:
         running = self.running
@@ -601,12 +548,6 @@ class Worker:
             misfits=self._left.misfits,
             totals=self.meter.totals(),
         )
-
-
-def _config_in(store: Store, queue: str) -> QueueConfig:
-    """Return the queue's stored settings, so that setting a weight leaves the others unchanged."""
-    found = store.stats([queue])
-    return found[0].config if found else QueueConfig()
 
 
 __all__ = ["Worker"]

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import time
 
+from taskmq._utils.backoff import exponential
+
 FAILURE_THRESHOLD = 5
 """The number of consecutive attempts without a response from the target itself that starts a pause."""
 MAX_BACKOFF = 60.0
@@ -48,7 +50,7 @@ class CircuitBreaker:
         if self.left():
             return False
         self._pauses += 1
-        self.asked(min(MAX_BACKOFF, 2.0 ** (self._pauses - 1)))
+        self.asked(exponential(self._pauses, 1.0, MAX_BACKOFF))
         return True
 
     def asked(self, seconds: float) -> None:

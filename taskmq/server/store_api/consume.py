@@ -23,6 +23,7 @@ from taskmq.server.claims.driver import AllBut, Claim, ClaimRefused, Draining
 from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import SLOW_REQUEST, Call, Reply
 from taskmq.server.http.serializers import cut, cut_front
+from taskmq.server.metrics import OUTCOME_LABELS
 from taskmq.server.store_api import deliveries
 from taskmq.server.store_api.deliveries import SignedDelivery
 from taskmq.server.store_api.names import as_stored, owner, queues_of
@@ -79,7 +80,7 @@ async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
         node.conclude(environment)
     for item, accepted in zip(items, done, strict=True):
         if accepted:
-            node.metrics.finished.labels(type(item.outcome).__name__.lower()).inc()
+            node.metrics.finished.labels(OUTCOME_LABELS[type(item.outcome)]).inc()
     results = iter(done)
     return [one is not None and next(results) for one in held]
 

@@ -31,7 +31,7 @@ from taskmq.outcome import Ack, Dead, Defer, Retry
 from taskmq.server.errors import ApiError, too_large
 from taskmq.server.http.digest import settle_digest
 from taskmq.server.http.serializers import KEPT_COLON, MAX_MESSAGE, MAX_TRACEBACK, MAX_TYPE, cut, cut_front, extras_of
-from taskmq.server.metrics import Metrics
+from taskmq.server.metrics import OUTCOME_LABELS, Metrics
 from taskmq.server.resources import Resources
 from taskmq.server.workers.messages import FinishItem, Item
 from taskmq.server.workers.session import HeldTask, Session, policy_of, until_of
@@ -156,7 +156,7 @@ def count(metrics: Metrics, steps: Sequence[Step], results: Sequence[StepResult]
     pairs = zip(steps, results, strict=True)
     ends = Counter(type(step.outcome) for step, result in pairs if isinstance(step, End) and isinstance(result, Ended))
     for outcome, number in ends.items():
-        metrics.finished.labels(outcome.__name__.lower()).inc(number)
+        metrics.finished.labels(OUTCOME_LABELS[outcome]).inc(number)
 
 
 def answer(metrics: Metrics, session: Session, step: Step, result: StepResult, info: TaskInfo | None) -> Reply:

@@ -13,6 +13,7 @@ from taskmq._utils.ids import new_id
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.state import Attempt, TaskInfo, TaskState
 from taskmq.transport.amqp.connection import OutgoingMessage, message
+from taskmq.transport.task_info import envelope_fields
 
 MILLISECOND = 1000
 EVICTED = "evicted"
@@ -137,7 +138,6 @@ def delivery(task: StoredTask, claims: int, token: object) -> Delivery:
 
 def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
     """Return the task's public record. ``known`` adds or overrides fields."""
-    envelope = codec.decode(task.body)
     last = task.attempts[-1] if task.attempts else None
     fields: dict[str, Any] = {
         "id": task.id,
@@ -152,12 +152,7 @@ def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
         "version": task.version,
         "partition": task.partition,
         "key": task.key,
-        "args": codec.decode_value(envelope.args),
-        "kwargs": codec.decode_value(envelope.kwargs),
-        "headers": envelope.headers,
-        "tags": envelope.tags,
-        "timeout": envelope.timeout,
-        "tick": envelope.tick,
+        "tags": codec.decode(task.body).tags,
         "reason": task.reason,
         "error": task.error or (last and last.error),
         "traceback": task.traceback or (last and last.traceback),
@@ -169,7 +164,7 @@ def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
         "finished_at": task.ended_at,
         "worker": last and last.worker,
         "replays": task.replays,
-        "misfit": envelope.misfit,
+        **envelope_fields(task.body),
     }
     return TaskInfo(**(fields | known))
 

@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from taskmq._utils import envelope as codec
 from taskmq.policy.order import Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
@@ -45,6 +44,7 @@ from taskmq.transport.listing import (
 from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.workflows import MemoryWorkflows
 from taskmq.transport.queue_config import change
+from taskmq.transport.task_info import envelope_fields
 
 
 class MemoryInspect(MemoryWorkflows):
@@ -145,7 +145,7 @@ class MemoryInspect(MemoryWorkflows):
                 yield moment, task
 
     def _info(self, task: TaskRecord, now: int) -> TaskInfo:
-        message, envelope = task.message, codec.decode(task.body)
+        message = task.message
         running, ended = task.place == task.RUNNING, task.place == task.ENDED
         rank = task.available_at - message.priority * task.queue.aging_us
         return TaskInfo(
@@ -163,12 +163,7 @@ class MemoryInspect(MemoryWorkflows):
             key=message.key,
             limit=task.limit,
             parked=task.place == task.PARKED,
-            args=msgspec.json.decode(envelope.args),
-            kwargs=msgspec.json.decode(envelope.kwargs),
-            headers=envelope.headers,
             tags=list(message.tags),
-            timeout=envelope.timeout,
-            tick=envelope.tick,
             result=None if task.result is None else msgspec.json.decode(task.result),
             reason=task.reason,
             error=task.error or (task.attempt_log[-1].error if task.attempt_log else None),
@@ -186,9 +181,7 @@ class MemoryInspect(MemoryWorkflows):
             replays=task.replays,
             progress=task.progress,
             started=not running or task.started,
-            places=envelope.places,
-            returned=envelope.returned,
-            misfit=envelope.misfit,
+            **envelope_fields(task.body),
         )
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:

@@ -14,7 +14,6 @@ import msgspec
 
 from taskmq._utils import envelope as codec
 from taskmq._utils.durations import Moment
-from taskmq.errors import InvalidArgument
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
 from taskmq.outcome import Ack, Await, Dead, Defer, Leave, Retry
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
@@ -23,6 +22,7 @@ from taskmq.transport.base import Settlement
 from taskmq.transport.limit_encoding import terms as terms_of
 from taskmq.transport.limit_encoding import with_terms
 from taskmq.transport.queue_config import StoredConfig
+from taskmq.transport.task_info import envelope_fields
 from taskmq.transport.transfer import key_fields, tags_of
 
 _COLD = re.compile(rb"([a-z])(\d+)")
@@ -335,10 +335,7 @@ class Record:
 
     def info(self, task_id: str, log: bytes | None, aging_us: int, now: int, *, brief: bool = False) -> TaskInfo:
         """Return the task's ``TaskInfo``. ``brief`` omits the potentially large fields (see ``Line`` in base.py)."""
-        try:
-            envelope, damaged = codec.Envelope() if brief else codec.decode(self.body), False
-        except InvalidArgument:  # one bad record must not hide all others
-            envelope, damaged = codec.Envelope(), True
+        from_body = envelope_fields(None if brief else self.body)
         cold, texts = self.cold, self.texts
         started, worker = self.worker.split(",", 1)
         flags = int(self.head[5])
@@ -363,15 +360,12 @@ class Record:
             key=texts.get(b"k"),
             limit=None if b"l" not in texts else _limit(texts[b"l"], cold.get(b"l"), texts.get(b"r")),
             parked=self.state == PARKED,
-            args=msgspec.json.decode(envelope.args),
-            kwargs=msgspec.json.decode(envelope.kwargs),
-            headers=envelope.headers,
-            tick=envelope.tick,
             tags=msgspec.json.decode(texts[b"g"]) if b"g" in texts else [],
-            timeout=envelope.timeout,
             result=None if brief else end.get("result"),
             reason=end.get("reason"),
-            error=end.get("error") or (last.error if last else None) or (codec.DAMAGED if damaged else None),
+            error=end.get("error")
+            or (last.error if last else None)
+            or (codec.DAMAGED if from_body["damaged"] else None),
             traceback=None if brief else end.get("traceback") or (last.traceback if last else None),
             attempts=[] if brief else attempts,
             created_at=cold[b"c"],
@@ -386,10 +380,7 @@ class Record:
             replays=cold.get(b"y", 0),
             progress=_progress(self.progress) if self.progress else None,
             started=not running or bool(flags & 1),
-            places=envelope.places,
-            returned=envelope.returned,
-            misfit=envelope.misfit,
-            damaged=damaged,
+            **from_body,
         )
 
 

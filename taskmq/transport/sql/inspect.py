@@ -35,20 +35,13 @@ from taskmq.transport.sql.engine import Engine, Queries
 from taskmq.transport.sql.operations import control
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements import transfer
+from taskmq.transport.task_info import envelope_fields
 from taskmq.transport.transfer import BATCH
 
 T = TypeVar("T")
-_decode_kwargs = msgspec.json.Decoder(dict[str, Any]).decode
 _decode_tags = msgspec.json.Decoder(list[str]).decode
 _decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
-
-
-def _decode_args(text: msgspec.Raw) -> list[Any]:
-    args = codec.decode_value(text)
-    if not isinstance(args, list):
-        raise ValueError("the arguments are not a list")
-    return args
 
 
 class SqlInspect:
@@ -232,10 +225,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
     ``brief`` omits the potentially large fields (see ``Line`` in base.py). The row then has no ``body``, ``result`` or
     ``traceback``.
     """
-    envelope = codec.Envelope() if brief else _or_none(codec.decode, row["body"])
-    args = [] if envelope is None else _or_none(_decode_args, envelope.args)
-    kwargs = {} if envelope is None else _or_none(_decode_kwargs, envelope.kwargs)
-    damaged = envelope is None or args is None or kwargs is None
+    from_body = envelope_fields(None if brief else row["body"] or "")
     running = row["state"] == RUNNING
     log = decode_log(row["attempt_log"])
     last = log[-1] if log else None
@@ -254,15 +244,10 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         key=row["idem_key"],
         limit=None if row["limit_key"] is None else part(row["limit_key"], row["limit_n"]),
         parked=row["state"] == PARKED,
-        args=args or [],
-        kwargs=kwargs or {},
-        headers={} if envelope is None else envelope.headers,
         tags=_or_none(_decode_tags, row["tags"]) or [],
-        timeout=None if envelope is None else envelope.timeout,
-        tick=None if envelope is None else envelope.tick,
         result=_or_none(codec.decode_value, row["result"]),
         reason=row["reason"],
-        error=row["error"] or (last.error if last else None) or (codec.DAMAGED if damaged else None),
+        error=row["error"] or (last.error if last else None) or (codec.DAMAGED if from_body["damaged"] else None),
         traceback=row["traceback"] or (last.traceback if last and not brief else None),
         attempts=[] if brief else log,
         created_at=row["created_at"],
@@ -277,10 +262,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         replays=row["replays"],
         progress=_or_none(_decode_progress, row["progress"]),
         started=not running or bool(row["started"]),
-        places=[] if envelope is None or damaged else envelope.places,
-        returned=None if envelope is None else envelope.returned,
-        misfit=None if envelope is None else envelope.misfit,
-        damaged=damaged,
+        **from_body,
     )
 
 

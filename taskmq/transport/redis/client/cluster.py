@@ -43,6 +43,7 @@ from redis.exceptions import (
     TryAgainError,
 )
 
+from taskmq._utils.backoff import exponential
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import OutcomeUnknown, TransportError, TransportUnavailable
 from taskmq.transport.base import Finding
@@ -95,7 +96,7 @@ class Backoff:
         """Count an attempt and sleep. Skip the sleep after a redirection, but never twice in a row."""
         self._sent_on = not wait and not self._sent_on
         if not self._sent_on:
-            longest = min(LONGEST_PAUSE, FIRST_PAUSE * 2**self._tries)
+            longest = exponential(self._tries + 1, FIRST_PAUSE, LONGEST_PAUSE)
             time.sleep(max(0.0, min(random.uniform(longest / 2, longest), self._end - time.monotonic())))
             self._tries += 1
 

@@ -28,6 +28,7 @@ from functools import partial
 from typing import Any
 from weakref import WeakSet
 
+from taskmq._utils.backoff import exponential
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskMQError, TransportUnavailable
@@ -150,7 +151,7 @@ class Engine:
             self._ahead[topic] = transaction.steady(len(start))
             if done:
                 return [b"1", *reply[1:]] if reduced else reply  # a reduced claim must report ``more``
-            time.sleep(random.random() * min(LONGEST_PAUSE, FIRST_PAUSE * 2**attempt))
+            time.sleep(random.random() * exponential(attempt + 1, FIRST_PAUSE, LONGEST_PAUSE))
         raise TransportUnavailable(
             f"{server.settings.shown}: a transaction conflicted {TRIES} times in a row; nothing was changed"
         )

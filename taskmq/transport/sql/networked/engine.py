@@ -19,6 +19,7 @@ from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
+from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import Clock
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
 from taskmq.transport.base import Capabilities, Finding
@@ -248,7 +249,7 @@ class ServerEngine(ABC, Generic[C]):
             except _RetryableError as again:
                 if attempt == MAX_ATTEMPTS - 1 or time.monotonic() > end:
                     raise self._translate(again.error) from again.error
-            time.sleep(RETRY_DELAY * 2**attempt * random.uniform(0.5, 1.5))
+            time.sleep(exponential(attempt + 1, RETRY_DELAY) * random.uniform(0.5, 1.5))
         raise AssertionError("unreachable")
 
     def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:

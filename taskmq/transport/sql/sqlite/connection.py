@@ -311,7 +311,7 @@ def prepare_schema(connection: sqlite3.Connection, turnstile: Turnstile, path: s
     """Create the schema or add missing tables. Raise ConfigError for an unsupported schema version."""
     if _has_schema(connection, path) and _has_tables(connection, (*ADDED_TABLES, *ADDED_TO_FILES, *ADDED_INDEXES)):
         return
-    from taskmq.transport.sql.sqlite.migrate import make_tables
+    from taskmq.transport.sql.sqlite.schema import make_tables
 
     try:
         make_tables(connection, turnstile)

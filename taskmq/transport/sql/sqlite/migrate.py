@@ -1,63 +1,16 @@
-"""Create and migrate the schema of a SQLite file."""
+"""Open the migrator of a SQLite file."""
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import Any
 
-from taskmq.transport.sql.schema.migrations import Fill, MakePlan, Migrator, others_tasks
+from taskmq.transport.sql.schema.migrations import MakePlan, Migrator
 from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.sqlite.connection import Settings, connect, explained
+from taskmq.transport.sql.sqlite.schema import SqliteBackend
 from taskmq.transport.sql.sqlite.writer import Turnstile
-
-
-class SqliteBackend:
-    """Runs a migration as one transaction, which is atomic and excludes other writers."""
-
-    def __init__(self, connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], None]) -> None:
-        self._connection = connection
-        self._begin = begin
-
-    def lock(self) -> None:
-        self._begin(self._connection)
-        columns = {row[1] for row in self._connection.execute("PRAGMA table_info(taskmq_tasks)")}
-        if columns and "lane" not in columns:
-            raise others_tasks(["taskmq_tasks"])
-
-    def query(self, question: str) -> Any:
-        row = self._connection.execute(question).fetchone()
-        return row[0] if row else None
-
-    def lacks(self, names: Iterable[str]) -> list[str]:
-        there = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
-        return [name for name in names if name not in there]
-
-    def together(self, statements: Sequence[str]) -> None:
-        for statement in statements:
-            try:
-                self._connection.execute(statement)
-            except sqlite3.OperationalError as error:
-                if "duplicate column name" not in str(error):
-                    raise
-
-    def alone(self, statement: str) -> None:
-        self.together([statement])
-
-    def fill(self, fill: Fill) -> None:
-        self.together([f"UPDATE {fill.table} SET {fill.assignments} WHERE {fill.missing}"])
-
-
-def make_tables(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
-    """Create the store's tables on an open connection."""
-
-    @contextmanager
-    def backend() -> Iterator[SqliteBackend]:
-        with connection:  # commits
-            yield SqliteBackend(connection, turnstile.begin)
-
-    Migrator(backend, store_plan("sqlite")).up()
 
 
 def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
