@@ -10,7 +10,7 @@ import grimp
 def test_modules_have_no_import_cycles() -> None:
     """Imports inside functions and under TYPE_CHECKING count too."""
     graph = grimp.build_graph("taskmq", cache_dir=None)
-    graph.remove_module("taskmq")  # it only re-exports names, on first use
     graph.remove_import(importer="taskmq.app", imported="taskmq.worker.worker")  # App.worker() creates Worker(app)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    imports["taskmq"] = set()  # it only re-exports names, on first use
     assert len([*TopologicalSorter(imports).static_order()]) == len(imports)  # CycleError names the modules
