@@ -120,4 +120,4 @@ class Threads:
 
 def _time_out(future: asyncio.Future[Any]) -> None:
     if not future.done():
-        future.set_exception(TimeoutError())
+        future.set_exception(TimeoutError("the database did not respond within the store timeout"))

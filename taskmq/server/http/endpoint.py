@@ -13,7 +13,7 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ParamSpec, Protocol, TypeVar
 from weakref import WeakValueDictionary
@@ -29,6 +29,7 @@ from taskmq.errors import TaskMQError
 from taskmq.server.authorization import Authorizer
 from taskmq.server.database import tenants
 from taskmq.server.errors import ApiError, Conflict, as_api_error, denied, invalid, not_found, too_large
+from taskmq.server.garbage import full_collections
 from taskmq.server.http.pagination import Cursors
 from taskmq.server.http.params import Param, read_query
 from taskmq.server.http.requests import check_batch_length, decode_body, decode_typed
@@ -268,7 +269,7 @@ class Endpoint:
         _check_once(scope)
         query = read_query(scope["query_string"], route.query)
         size = len(data or b"")
-        async with self._memory_for(identity.environment_id, size):
+        async with self._large_body(identity.environment_id) if size > MAX_MESSAGE else contextlib.nullcontext():
             fields, body = await self._node.by_size(identity.environment_id, size, _decode, route, data)
             self._node.check_open()
             path = scope["path_params"]
@@ -281,11 +282,12 @@ class Endpoint:
                     await call.by_size(_free, [*fields.values(), *msgspec.structs.astuple(body)])
             return reply
 
-    def _memory_for(self, environment_id: str, size: int) -> contextlib.AbstractAsyncContextManager[Any]:
+    @contextlib.asynccontextmanager
+    async def _large_body(self, environment_id: str) -> AsyncIterator[None]:
         """Limit how many large bodies of one environment are in memory: each can take 25 times its size."""
-        if size <= MAX_MESSAGE:
-            return contextlib.nullcontext()
-        return self._large_bodies.setdefault(environment_id, asyncio.Semaphore(MAX_LARGE_BODIES))
+        async with self._large_bodies.setdefault(environment_id, asyncio.Semaphore(MAX_LARGE_BODIES)):
+            with full_collections.postponed():
+                yield
 
     async def _read_body(self, route: Route, headers: Mapping[bytes, bytes], receive: Receive) -> bytes | None:
         if route.body is None:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from taskmq._protocol import store_api, strict_json
@@ -59,10 +60,15 @@ async def exchange(call: Call) -> Reply:
         if not settled:
             raise
         reserved = Reserved(deliveries=[], more=True)  # the worker must learn what was settled; it claims again
-    size = 0 if reserved is None else sum(len(delivery.body) for delivery in reserved.deliveries)
-    if size > ENCODE_ON_LOOP:
-        return await call.on_thread(answer, store_api.Exchanged(settled, reserved))
+    if reserved is not None and sum(len(delivery.body) for delivery in reserved.deliveries) > ENCODE_ON_LOOP:
+        return await call.on_thread(_large_response, settled, reserved)
     return answer(store_api.Exchanged(settled, reserved))
+
+
+def _large_response(settled: list[bool], reserved: Reserved) -> Reply:
+    """Encode the deliveries one at a time, because the encoder holds the GIL until it returns."""
+    encoded = [Raw(strict_json.pack(delivery)) for delivery in reserved.deliveries]
+    return answer(store_api.Exchanged(settled, replace(reserved, deliveries=encoded)))
 
 
 async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
