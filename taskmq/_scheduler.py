@@ -354,22 +354,3 @@ def note_run(store: Store, message: Message) -> None:
         change(store, tick.schedule, wanted)
     except TaskMQError as error:
         log.warning("task %s is not in the history of schedule %s: %s", message.id, tick.schedule, error)
-
-
-__all__ = [
-    "BATCH",
-    "PollResult",
-    "Stored",
-    "change",
-    "decide_due",
-    "declare",
-    "declared_by",
-    "delete",
-    "made_by_hand",
-    "mark_created_on_import",
-    "note_run",
-    "read",
-    "read_all",
-    "task_of",
-    "writing",
-]

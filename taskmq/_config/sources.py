@@ -210,6 +210,3 @@ def _section(path: Path, _changed: int, _size: int) -> Mapping[str, Any]:
         raise ConfigError(f"{path} cannot be read: {error}") from error
     refuse_unknown(f"setting of {SECTION} in {path} called", keys, SETTINGS, ConfigError)
     return section  # type: ignore[no-any-return]
-
-
-__all__ = ["APP", "COMMANDS", "DEFAULT_URL", "SETTINGS", "WORKER", "complete", "find", "named"]

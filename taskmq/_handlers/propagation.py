@@ -42,6 +42,3 @@ def with_headers(message: Message, headers: Mapping[str, str]) -> Message:
     except PayloadTooLarge:
         return message
     return replace(message, body=codec.encode(replace(envelope, headers=merged)))
-
-
-__all__ = ["Carrier", "carried", "with_headers"]

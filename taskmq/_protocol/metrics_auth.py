@@ -17,6 +17,3 @@ def may_scrape(client: str | None, header: Callable[[str], str | None], token: s
         return True
     given = (header("authorization") or "").removeprefix("Bearer ").strip()
     return token is not None and hmac.compare_digest(given.encode(), token.encode())
-
-
-__all__ = ["may_scrape"]

@@ -25,5 +25,3 @@ def _renew_all() -> None:
 
 
 system.register_at_fork(after_in_child=_renew_all)
-
-__all__ = ["renew_in_forks"]

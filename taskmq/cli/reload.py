@@ -101,6 +101,3 @@ class Reloader:
 
 def _echo(text: str) -> None:
     echo(f"taskmq dev: {text}", err=True)
-
-
-__all__ = ["Changes", "Reloader"]

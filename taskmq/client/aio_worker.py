@@ -96,6 +96,3 @@ async def _awaited(value: Awaitable[Any]) -> tuple[Any, BaseException | None]:
         return await value, None
     except (SystemExit, KeyboardInterrupt) as error:
         return None, error
-
-
-__all__ = ["AsyncWorker"]

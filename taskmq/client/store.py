@@ -506,6 +506,3 @@ def _stats(found: dict[str, Any]) -> QueueStats:
         if name in values
     }
     return QueueStats(**{**values, **by_priority, "config": stored_config(values["config"])})
-
-
-__all__ = ["ServerStore", "open_url"]

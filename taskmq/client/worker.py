@@ -344,6 +344,3 @@ class Worker:
         if function is None:
             raise LookupError(f"this worker has no handler {execution.task.handler}")
         return function(execution)
-
-
-__all__ = ["Worker"]

@@ -111,6 +111,3 @@ def ticks(expression: str, place: tzinfo, after: datetime) -> Iterator[datetime]
 def _exists(wall: datetime, place: tzinfo) -> bool:
     """Return whether this wall time exists in the zone, that is, whether no clock change skips it."""
     return wall.replace(tzinfo=place).astimezone(UTC).astimezone(place).replace(tzinfo=None) == wall
-
-
-__all__ = ["check_cron", "check_zone", "ticks", "zone"]

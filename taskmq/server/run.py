@@ -128,6 +128,3 @@ def serve(settings: Settings, listening: socket.socket) -> None:
     server = Server(configured(application, settings), application)
     gc.freeze()  # otherwise each full collection scans all imported objects and delays requests by 40 ms
     server.run(sockets=[listening])
-
-
-__all__ = ["Server", "bind", "configured", "serve"]

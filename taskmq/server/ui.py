@@ -168,6 +168,3 @@ def _close(opened: Iterable[tuple[App, Dashboard]]) -> None:
     for app, dashboard in opened:
         dashboard.close()
         app.close()
-
-
-__all__ = ["Ui"]

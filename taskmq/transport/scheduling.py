@@ -103,14 +103,3 @@ def scheduling(store: Transport) -> Scheduling:
         why = store.limitations.get("schedules", "upgrade it, or use another one for them")
         raise ConfigError(f"the store {store.name} keeps no schedules: {why}")
     return cast(Scheduling, store)
-
-
-__all__ = [
-    "DueSchedules",
-    "LookForDue",
-    "ScheduleRow",
-    "Scheduling",
-    "WriteSchedule",
-    "keeps_schedules",
-    "scheduling",
-]

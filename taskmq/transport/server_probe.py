@@ -113,16 +113,3 @@ class ServerProbe:
             raise
         self.known = True
         return connection
-
-
-__all__ = [
-    "MYSQL",
-    "POSTGRESQL",
-    "REDIS",
-    "TLS",
-    "WEB",
-    "ServerProbe",
-    "identify_server",
-    "is_silent",
-    "reject_wrong_server",
-]

@@ -273,27 +273,3 @@ class Serving(Protocol):
 
 class ServingStore(Store, Serving, Protocol):
     """A store that supports everything the server needs."""
-
-
-__all__ = [
-    "Begin",
-    "Begun",
-    "End",
-    "Ended",
-    "Exchanged",
-    "Forfeit",
-    "HandBack",
-    "HeldDelivery",
-    "Keep",
-    "Kept",
-    "Keyed",
-    "NamespaceSteps",
-    "QuotaReached",
-    "Refusal",
-    "Revival",
-    "Search",
-    "Serving",
-    "ServingStore",
-    "Step",
-    "StepResult",
-]

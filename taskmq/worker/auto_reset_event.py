@@ -28,6 +28,3 @@ class AutoResetEvent:
     def wait(self, timeout: float | None = None) -> bool:
         """Wait for ``signal``. Return False if the timeout, in seconds, passes first."""
         return self._lock.acquire(timeout=-1 if timeout is None else max(0.0, timeout))
-
-
-__all__ = ["AutoResetEvent"]

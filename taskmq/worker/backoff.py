@@ -115,6 +115,3 @@ class Outage:
         tries = self._trouble.ends(self._what)
         if tries:
             log.info("%s answers again after %d failed tries", self._what, tries)
-
-
-__all__ = ["FAILURES", "Outage", "SharedFailures", "pause"]

@@ -55,6 +55,3 @@ class BlockingGuard:
             "while it waits, so the worker deadlocks if all slots wait. Give such tasks their own queue and worker",
             *wait,
         )
-
-
-__all__ = ["BlockingGuard"]

@@ -93,9 +93,3 @@ class Meter:
             queue: Totals(succeeded=counts[SUCCEEDED], failed=counts[FAILED], dead=counts[DEAD], waits=waits[queue])
             for queue, counts in ends.items()
         }
-
-
-__all__ = [
-    *("BOUNDS", "ENDS", "OTHERS", "SUCCEEDED", "FAILED", "DEAD", "DEFERRED", "HANDED_BACK", "LOST"),
-    *("Counts", "Meter", "WaitHistogram"),
-]

@@ -347,6 +347,3 @@ def _heads(jobs: list[Job]) -> tuple[list[Job], list[Job]]:
                 early[job] = None
             partitions.add(partition)
     return [job for job in jobs if job not in early] if early else jobs, list(reversed(early))
-
-
-__all__ = ["Fetch"]

@@ -132,6 +132,3 @@ def _names(label: str | None = None) -> str:
     """Return the prefix of this container's socket names. Raises OSError outside Linux."""
     kind = "" if label is None else "-" + hashlib.blake2b(os.fsencode(label), digest_size=12).hexdigest()
     return f"\0taskmq{kind}/{Path('/proc/self/ns/mnt').stat().st_ino}/"
-
-
-__all__ = ["ALIVE", "PROBE_TIMEOUT", "READY", "Health", "app_label", "ask", "find_workers", "name_label"]

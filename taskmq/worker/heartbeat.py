@@ -169,6 +169,3 @@ class Heartbeat:
         log.warning("task %s (%s, epoch %d): LeaseLost %s", delivery.id, delivery.handler, delivery.epoch, what)
         if job.started:
             self._pool.cancel(job)
-
-
-__all__ = ["Heartbeat"]

@@ -32,6 +32,3 @@ def print_by_line() -> None:
     if reconfigure is not None:
         with suppress(OSError, ValueError):  # stdout is closed
             reconfigure(line_buffering=True)
-
-
-__all__ = ["SWITCH_INTERVAL", "print_by_line", "switching"]

@@ -97,6 +97,3 @@ def settlements(jobs: Iterable[Job], now: float) -> list[Settlement]:
         Settlement(job.delivery, job.outcome or Yield(), floor((now - job.started) * 1e6) if job.started else None)
         for job in jobs
     ]
-
-
-__all__ = ["NEVER", "Job", "Wakeable", "jobs_of", "settlements"]

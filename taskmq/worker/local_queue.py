@@ -293,6 +293,3 @@ def _newest_first(jobs: deque[Job]) -> Iterator[Job]:
             yield jobs.pop()
     except IndexError:
         return
-
-
-__all__ = ["OUT_OF_REACH", "LocalQueue"]

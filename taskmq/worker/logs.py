@@ -55,6 +55,3 @@ def _text() -> logging.Formatter:
     formatter = TextFormatter("%(asctime)s.%(msecs)03dZ %(levelname)-7s %(name)s: %(message)s", "%Y-%m-%dT%H:%M:%S")
     formatter.converter = time.gmtime
     return formatter
-
-
-__all__ = ["format_in_use", "log_to_stderr"]

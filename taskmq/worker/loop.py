@@ -124,6 +124,3 @@ def _new_loop() -> AbstractEventLoop:
         return asyncio.new_event_loop()
     loop: AbstractEventLoop = uvloop.new_event_loop()
     return loop
-
-
-__all__ = ["LoopThread"]

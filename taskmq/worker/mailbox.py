@@ -76,6 +76,3 @@ class _Gate(Generic[Letter]):
 
     def release(self) -> None:
         self._mailbox.put(self._letter)
-
-
-__all__ = ["Mailbox"]

@@ -91,6 +91,3 @@ class Maintenance:
 
 def _period() -> float:
     return PERIOD * random.uniform(0.8, 1.2)
-
-
-__all__ = ["Maintenance", "MaintenanceLease"]

@@ -149,6 +149,3 @@ def _prefetch(given: Any) -> int | None:
 def _default_name() -> str:
     host = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in socket.gethostname())
     return f"{host[:80]}-{os.getpid()}-{secrets.token_hex(3)}"
-
-
-__all__ = ["Options", "check_options", "unenforced_timeouts"]

@@ -156,6 +156,3 @@ class SignalWaiter:
         (self._first if self._seen == 1 else self._again)()
         if self._waker is not None:  # on Windows, an event loop made in this thread takes over the wake-up socket
             self._waker.set()
-
-
-__all__ = ["SIGNALS", "SignalWaiter", "ignore_signals", "shutdown_signals", "signals_of_this_process"]

@@ -160,6 +160,3 @@ class OutcomeBuffer:
             job.delivery.handler,
             job.delivery.epoch,
         )
-
-
-__all__ = ["YIELD", "OutcomeBuffer"]

@@ -112,19 +112,3 @@ def threads_to_wake(jobs: int, brisk: float | None) -> int:
     2 ms later.
     """
     return jobs if brisk is None or brisk < NON_BLOCKING_SHARE else min(jobs, 1)
-
-
-__all__ = [
-    "BATCH_WINDOW",
-    "FILL",
-    "MAX_GAP",
-    "MAX_HOLD",
-    "MAX_PREFETCHED",
-    "NON_BLOCKING_RUN_TIME",
-    "first_held_too_long",
-    "max_in_flight",
-    "outcomes_to_await",
-    "room",
-    "smooth",
-    "threads_to_wake",
-]

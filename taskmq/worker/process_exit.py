@@ -37,6 +37,3 @@ def _leave(deadline: float, code: int) -> None:
             process.terminate()
     time.sleep(TERMINATE_DELAY)
     os._exit(code)
-
-
-__all__ = ["leave_by"]

@@ -48,6 +48,3 @@ class ProgressBuffer:
                 store.extend(Extend(items=[Renewal(delivery, True, progress) for delivery, progress in last]))
                 for delivery, progress in last:
                     self.drop(id(delivery), progress)
-
-
-__all__ = ["ProgressBuffer"]

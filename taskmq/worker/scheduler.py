@@ -115,6 +115,3 @@ class SchedulerThread:
         if self._declared:
             declare(self._store, self._declared)
         self._is_declared = True
-
-
-__all__ = ["SchedulePoller", "SchedulerThread"]

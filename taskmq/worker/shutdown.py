@@ -109,6 +109,3 @@ class Shutdown:
                 log.error("task %s (%s) still runs and has no attempt left: it is dead (max_attempts)", *task)
             else:
                 log.warning("task %s (%s) still runs: given back", *task)
-
-
-__all__ = ["STOP_DELAY", "Shutdown"]

@@ -60,6 +60,3 @@ def _ask(ask: Callable[[], T], future: Future[T], over: Event) -> None:
                 log.info("the store answers after %d tries", failures + 1)
             future.set_result(found)
             return
-
-
-__all__ = ["wait_for"]

@@ -27,6 +27,3 @@ class Stats:
     dead: int = 0
     handed_back: int = 0
     lost: int = 0
-
-
-__all__ = ["Stats"]

@@ -64,6 +64,3 @@ class Subscription:
                 "above %s, split them among workers, or use partitions of one queue",
                 *(f"{len(self.queues):,}", f"{QUEUE_WARNING_THRESHOLD:,}"),
             )
-
-
-__all__ = ["Subscription"]

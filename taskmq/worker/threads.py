@@ -42,6 +42,3 @@ class ThreadSupervisor:
             self.failure = error
         self._on_failure()  # before logging, because formatting the error may also fail
         log.critical("worker %s: its thread %r died; the worker stops\n%s", self._worker, name, trace(error))
-
-
-__all__ = ["ThreadSupervisor"]

@@ -128,6 +128,3 @@ def version_for_others(version: str, mark: str) -> str | None:
         return None
     marks = sorted({*version[1:].split(","), mark} - {""})
     return "!" + ",".join(marks[:MAX_MARKS])
-
-
-__all__ = ["UnhandledTasks", "version_for_others"]

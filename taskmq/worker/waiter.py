@@ -109,6 +109,3 @@ def pause_before(false_alarms: int) -> float:
     if false_alarms >= FALSE_ALARMS:
         return exponential(false_alarms - FALSE_ALARMS + 1, MIN_PAUSE, MAX_PAUSE)
     return 0.0
-
-
-__all__ = ["Waiter", "pause_before"]

@@ -548,6 +548,3 @@ class Worker:
             misfits=self._left.misfits,
             totals=self.meter.totals(),
         )
-
-
-__all__ = ["Worker"]

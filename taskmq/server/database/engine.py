@@ -23,6 +23,3 @@ class Database(database.Database):
                 yield connection
         except IntegrityError as error:
             raise Conflict("a concurrent request made a conflicting change") from error
-
-
-__all__ = ["Database"]

@@ -236,6 +236,3 @@ async def forget(call: Call) -> Reply:
     for name in call.body.names:
         await call.on_thread(store.forget, owner(call, name))
     return answer(None)
-
-
-__all__ = ["exchange", "extend", "forget", "heartbeat", "wait"]

@@ -221,6 +221,3 @@ async def workers(call: Call) -> Reply:
 async def now(call: Call) -> Reply:
     """Return the store's time."""
     return answer(await call.on_thread(call.node.store_of(call.identity).now))
-
-
-__all__ = ["cancel", "find", "get", "limits", "line", "now", "partitions", "replay", "stats", "workers"]

@@ -60,6 +60,3 @@ class AckTracker:
         """Reject a delivery without requeueing it, so that its queue's dead-letter settings apply."""
         self._tags.pop(tag, None)
         self._channel.basic_reject(tag, requeue=False)
-
-
-__all__ = ["AckTracker"]

@@ -137,6 +137,3 @@ def replay(
 
     _scan_and_renew(link, queue, see, lambda: len(done) == len(wanted))
     return done
-
-
-__all__ = ["browse", "copy_of", "count_crashes", "replay", "scan"]

@@ -592,6 +592,3 @@ class Claims:
         if not self._idle:
             self._idle = True
             self.link.do(self._consume, self._lines, 1)
-
-
-__all__ = ["Claims", "ReceivedMessage", "by_channel"]

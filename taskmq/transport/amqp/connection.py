@@ -556,6 +556,3 @@ def _rejection(ticket: _PendingBatch) -> TaskMQError:
 def drop(connection: Any) -> None:
     """Close the socket without the AMQP closing handshake. pika has no public method for this."""
     connection._terminate_stream(ConnectionAbortedError("given up"))
-
-
-__all__ = ["REPLY_TIMEOUT", "BrokerConnection", "OutgoingMessage", "drop", "has_alarm", "message"]

@@ -128,6 +128,3 @@ class CrashGuards:
         with self._changed:
             self._arrived[str(properties.message_id)] = method.delivery_tag
             self._changed.notify_all()
-
-
-__all__ = ["CrashGuards"]

@@ -103,6 +103,3 @@ def _write_steps(steps: int, contents: RegistryContents) -> bool:
     more = steps > contents.steps
     contents.steps = max(steps, contents.steps)
     return more
-
-
-__all__ = ["MAX_DELAY", "DelayQueues", "remaining_delay"]

@@ -66,6 +66,3 @@ class QuickConnection(SelectConnection):
         properties = BasicProperties(message_id=data[header + _HEADER.size : body - 1].decode(errors="replace"))
         receive(channel, tags, properties, data[body + _FRAME.size : end - 1])
         return end
-
-
-__all__ = ["QuickConnection"]

@@ -416,6 +416,3 @@ def _matches(task: TaskInfo, wanted: Find) -> bool:
         and wanted.partition in (None, task.partition)
         and (wanted.tag is None or wanted.tag in task.tags)
     )
-
-
-__all__ = ["AmqpInspect"]

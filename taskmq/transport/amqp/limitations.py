@@ -131,5 +131,3 @@ WITH_STATE_DB = {
     name: why for name, why in BROKER_ONLY.items() if name not in _STATEFUL_SUPPORTED.split()
 } | _limitations(_STATEFUL_EXCEPTIONS)
 """The limitations with a state database."""
-
-__all__ = ["BROKER_ONLY", "CLOCK", "OTHERS", "STATE", "WITH_STATE_DB"]

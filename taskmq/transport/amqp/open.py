@@ -24,6 +24,3 @@ def _store(settings: Settings, namespace: str, clock: Clock | None) -> AmqpTrans
     from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport  # it needs SQLAlchemy
 
     return StatefulAmqpTransport(settings, settings.state, namespace, clock)
-
-
-__all__ = ["open_url"]

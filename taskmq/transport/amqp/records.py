@@ -167,18 +167,3 @@ def info(task: StoredTask, state: TaskState, **known: Any) -> TaskInfo:
         **envelope_fields(task.body),
     }
     return TaskInfo(**(fields | known))
-
-
-__all__ = [
-    "EVICTED",
-    "MILLISECOND",
-    "UNREADABLE",
-    "StoredTask",
-    "decode",
-    "delivery",
-    "encode",
-    "info",
-    "outgoing_message",
-    "received",
-    "stored",
-]

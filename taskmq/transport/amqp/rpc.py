@@ -166,6 +166,3 @@ def publishing(channel: Channel) -> Callable[..., BrokerRequest]:
         return question
 
     return publish
-
-
-__all__ = ["FULL", "BrokerCall", "BrokerRequest", "Steps", "getting", "publishing"]

@@ -113,6 +113,3 @@ class Settings:
         if verify == "verify_none":
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
-
-
-__all__ = ["Settings"]

@@ -109,6 +109,3 @@ def expired(held: ReceivedMessage, now: int) -> SettleResult:
 def holds(held: ReceivedMessage, delivery: Delivery) -> bool:
     """Return whether this is the latest delivery of an unsettled message."""
     return held.open and held.epoch == delivery.epoch
-
-
-__all__ = ["SettleResult", "dead", "end", "expired", "holds"]

@@ -464,6 +464,3 @@ def _enroll(consumers: ConsumerChannel, name: str) -> None:
         channel.basic_consume(name, lambda *_: None)
 
     channel.queue_declare(name, durable=True, arguments=QUORUM, callback=consume)
-
-
-__all__ = ["CrashNotice", "ShardMessage", "Shards"]

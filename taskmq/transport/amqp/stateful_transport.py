@@ -277,6 +277,3 @@ class StatefulAmqpTransport(AmqpTransport):
     def flush(self) -> None:
         super().flush()
         self._state_db.flush()
-
-
-__all__ = ["StatefulAmqpTransport"]

@@ -77,5 +77,3 @@ schedules = Table(
     comment="schedules whose tasks go to RabbitMQ",
     **_MYSQL,
 )
-
-__all__ = ["metadata", "schedules", "tasks"]

@@ -617,6 +617,3 @@ class AmqpTransport(AmqpInspect):
         self._working.close()
         self._sending.close()
         self.wake()
-
-
-__all__ = ["AmqpTransport"]

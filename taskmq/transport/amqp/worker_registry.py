@@ -112,6 +112,3 @@ class WorkerRegistry:
             yield
         finally:
             release_lock(self._link, lock)
-
-
-__all__ = ["Row", "Waiting", "WorkerRegistry"]

@@ -530,6 +530,3 @@ class QueueRecord:
                 flow.blocked_until = None
                 self.update_eligibility(flow)
         return done
-
-
-__all__ = ["PartitionRecord", "QueueRecord", "TaskRecord"]

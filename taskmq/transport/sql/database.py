@@ -144,6 +144,3 @@ def map_errors() -> Iterator[None]:
         if error.connection_invalidated:
             raise TransportUnavailable(f"the connection to the database was lost: {error.orig}") from error
         raise TransportError(f"the database rejected a statement: {error.orig}") from error
-
-
-__all__ = ["Database", "map_errors"]

@@ -458,6 +458,3 @@ def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead:
     queue_state.count(handler_id, dead.priority, into=COUNT_RETRYING)
     session.revive(task_id, seq, queue_state.row, Position(queue_state.lane_of(flow, handler_id), DUE, handler_id), at)
     session.update_tasks([TaskUpdate(DUE, at, None, at, None, 0, 0, 0, None, seq)])
-
-
-__all__ = ["SqlServing"]

@@ -203,6 +203,3 @@ class _SyncThreads:
         while (found := self._jobs.get()) is not None:
             self._target(*found)
             self._idle.release()
-
-
-__all__ = ["AsyncioPool"]

@@ -79,6 +79,3 @@ class Pool:
 
 def _never_ready() -> bool:
     return False
-
-
-__all__ = ["FetchLoop", "Pool"]

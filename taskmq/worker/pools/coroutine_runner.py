@@ -182,6 +182,3 @@ class _Rest:
 
 async def _awaited(what: Awaitable[Any]) -> Any:
     return await what
-
-
-__all__ = ["Drive"]

@@ -118,6 +118,3 @@ class SoloPool(Pool):
         with fetch.turn:
             while not has_ended() and not fetch.over:
                 fetch.step(has_ended)
-
-
-__all__ = ["SoloPool"]

@@ -49,6 +49,3 @@ def run(job: Job, queue: LocalQueue, executor: Executor, place: int) -> None:
     job.ended = monotonic()
     queue.running[place] = None
     queue.done(job, outcome)
-
-
-__all__ = ["ThreadsPool", "run"]

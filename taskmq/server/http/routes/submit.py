@@ -122,6 +122,3 @@ def conflict(message: Message, holder: str, task: TaskInfo | Message | None) -> 
     error = idempotency.refusal([(message, holder)])
     idempotency.explain(error, message, holder, task)
     return error
-
-
-__all__ = ["accepted", "conflict", "handlers_of", "queue_of", "same_content", "submit"]

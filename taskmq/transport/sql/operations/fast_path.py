@@ -167,6 +167,3 @@ def _success(item: Settlement) -> PlainSuccess:
         item.delivery.id,
         item.delivery.epoch,
     )
-
-
-__all__ = ["FastPath"]

@@ -251,6 +251,3 @@ def is_pooled(connection: psycopg.Connection[Any]) -> bool:
     """Return whether the connection goes through a pooler, which shows as a different backend PID."""
     row = connection.execute("SELECT pg_backend_pid()").fetchone()
     return row is not None and row[0] != connection.info.backend_pid
-
-
-__all__ = ["Exchanger", "Parameters", "PipelineConnection", "Sent", "is_pooled"]

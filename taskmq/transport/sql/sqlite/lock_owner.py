@@ -55,6 +55,3 @@ def _process(pid: int) -> Holder | None:
     except OSError:
         return None
     return Holder(pid, command if len(command) <= 80 else f"{command[:80]}…", state in "Tt")
-
-
-__all__ = ["Holder", "holder"]

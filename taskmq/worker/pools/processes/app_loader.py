@@ -130,6 +130,3 @@ def _import_script(name: str, path: str) -> ModuleType:
     sys.modules[name] = module
     spec.loader.exec_module(module)
     return module
-
-
-__all__ = ["AppLocation", "import_app", "locate_app", "reject_in_child"]

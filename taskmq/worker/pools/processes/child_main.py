@@ -268,6 +268,3 @@ class ChildMain:
                 self._exit_orphaned()
             for encoded in cut.feed(data):
                 yield protocol.to_child.decode(encoded)
-
-
-__all__ = ["ChildWorker", "main"]

@@ -140,6 +140,3 @@ def _flags() -> list[str]:
     options += [f"-W{option}" for option in sys.warnoptions]
     options += [f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items()]
     return options
-
-
-__all__ = ["Process"]

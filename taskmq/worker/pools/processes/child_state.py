@@ -71,6 +71,3 @@ class Slot:
         self.next: ChildState | None = None
         self.failures = 0
         self.not_before = 0.0
-
-
-__all__ = ["ChildState", "Flight", "KillReason", "ProcessDied", "Slot"]

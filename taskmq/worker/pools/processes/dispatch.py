@@ -146,6 +146,3 @@ class Dispatch:
             self._queue.put_back([job])
         else:
             self._send(slot, child, [self._work(child, job, now)])
-
-
-__all__ = ["Dispatch", "room"]

@@ -432,6 +432,3 @@ class ProcessesPool(Pool):
             self._enforcement.abandoned = self._withdrawing = True
             with suppress(Exception):
                 self._dead(slot, child)
-
-
-__all__ = ["ProcessesPool"]

@@ -206,25 +206,3 @@ def delivery(work: Work) -> Delivery:
         created_at=work.created_at,
         version=work.version,
     )
-
-
-__all__ = [
-    "Batch",
-    "BlockAcknowledged",
-    "Cancel",
-    "Ended",
-    "Failed",
-    "Flush",
-    "Frames",
-    "Hello",
-    "Leave",
-    "Ready",
-    "Returned",
-    "TakeBack",
-    "Work",
-    "delivery",
-    "frame",
-    "to_child",
-    "to_worker",
-    "work",
-]

@@ -107,6 +107,3 @@ class SharedStatus:
         if zlib.crc32(data, number) != check:
             return None
         return ProgressReport(number, _progress.decode(data))
-
-
-__all__ = ["ROOM", "ProgressReport", "SharedStatus"]

@@ -201,6 +201,3 @@ class Supervisor:
 
 def _mib(child: ChildState) -> int:
     return child.process.box.memory() >> 20
-
-
-__all__ = ["Supervisor"]

@@ -94,6 +94,3 @@ class Enforcement:
         if verdict.stop is not Stop.SHUTDOWN:
             log.error("child %d %s in task %s (%s)", child.process.pid, how, job.delivery.id, job.delivery.handler)
         return self._executor.on_child_died(job.delivery, verdict.error, verdict.stop, job.started)
-
-
-__all__ = ["Enforcement"]
