@@ -49,7 +49,7 @@ MAX_PARKED = 100
 """The maximum number of tasks that one claim parks, and that it returns to the ready lists of one queue."""
 
 
-class ParkedLine:
+class ParkedCounters:
     """The counters of the parked tasks for one key, handler and limit.
 
     ``parked`` is their number, and ``owed`` how many are due to return. ``v`` and ``j`` are the virtual time and join
@@ -81,14 +81,14 @@ class LimitedKey(Generic[L]):
     sliding-window rates, and ``now`` is the caller's current time.
     """
 
-    __slots__ = ("booked", "lines", "now", "running", "windows")
+    __slots__ = ("booked", "now", "parked_lists", "running", "windows")
 
     def __init__(self, running: int = 0, booked: int = 0, now: int = 0) -> None:
         self.running = running
         self.booked = booked
         self.windows: list[Window] = []
         self.now = now
-        self.lines: dict[tuple[L, Limit], ParkedLine] = {}
+        self.parked_lists: dict[tuple[L, Limit], ParkedCounters] = {}
 
     def free(self, limit: Limit) -> int:
         """Return how many tasks with this limit may start. The result may be negative."""
@@ -105,7 +105,7 @@ class LimitedKey(Generic[L]):
 
     def empty(self) -> bool:
         """Return whether the key has no state left and can be deleted."""
-        return not self.running and not self.lines and self.kept_until <= self.now
+        return not self.running and not self.parked_lists and self.kept_until <= self.now
 
     def start(self, limit: Limit) -> None:
         """Take a slot and, if the limit has a rate, a token."""
@@ -114,62 +114,62 @@ class LimitedKey(Generic[L]):
             self.booked = key_rate.book(limit.pace, self.booked, self.now)
             if limit.pace.is_window:
                 # parked lists still count from earlier times
-                needed = [one for one in self.windows if self.lines or one.end > self.now]
+                needed = [one for one in self.windows if self.parked_lists or one.end > self.now]
                 self.windows = key_rate.count_start(limit.pace, needed, self.now)
 
     def release(self) -> None:
         """Free a slot. Every parked list that can use it is owed a return."""
         self.running -= 1
-        for handler, limit in self.lines:
+        for handler, limit in self.parked_lists:
             self.missed(handler, limit)
 
     def missed(self, handler: L, limit: Limit) -> None:
         """Owe this list another return, if a slot is free, because the task that could have used it cannot start."""
-        line = self.lines.get((handler, limit))
-        if line is not None and line.owed < _max_starts(limit) and self.free(limit) > 0:
-            line.owed += 1
+        parked_list = self.parked_lists.get((handler, limit))
+        if parked_list is not None and parked_list.owed < _max_starts(limit) and self.free(limit) > 0:
+            parked_list.owed += 1
 
     def opens_at(self, handler: L, limit: Limit) -> int | None:
         """Return when the next token for this list arrives, or None if none is pending or no slot is free."""
         if limit.pace is None or (limit.n is not None and self.running >= limit.n):
             return None
-        return key_rate.next_token_at(limit.pace, self.booked, self.lines[handler, limit].seen, self.windows)
+        return key_rate.next_token_at(limit.pace, self.booked, self.parked_lists[handler, limit].seen, self.windows)
 
     def open(self, handler: L, limit: Limit) -> None:
         """Add one owed return to this list for each token that has arrived since it was last checked."""
-        line = self.lines.get((handler, limit))
-        if line is not None and limit.pace is not None:
-            came = key_rate.came(limit.pace, self.booked, line.seen, self.now, self.windows)
-            line.owed = min(_max_starts(limit), line.owed + came)
-            line.seen = self.now
+        parked_list = self.parked_lists.get((handler, limit))
+        if parked_list is not None and limit.pace is not None:
+            came = key_rate.came(limit.pace, self.booked, parked_list.seen, self.now, self.windows)
+            parked_list.owed = min(_max_starts(limit), parked_list.owed + came)
+            parked_list.seen = self.now
 
-    def park(self, handler: L, limit: Limit) -> ParkedLine:
+    def park(self, handler: L, limit: Limit) -> ParkedCounters:
         """Count a newly parked task and return its list."""
-        line = self.lines.setdefault((handler, limit), ParkedLine(seen=self.now))
-        line.parked += 1
-        return line
+        parked_list = self.parked_lists.setdefault((handler, limit), ParkedCounters(seen=self.now))
+        parked_list.parked += 1
+        return parked_list
 
     def unpark(self, handler: L, limit: Limit, tag: int) -> None:
         """Remove a parked task from the counters, because it has returned or finished."""
-        line = self.lines[handler, limit]
-        line.parked -= 1
-        line.v = max(line.v, tag)
-        if not line.parked:
-            del self.lines[handler, limit]
+        parked_list = self.parked_lists[handler, limit]
+        parked_list.parked -= 1
+        parked_list.v = max(parked_list.v, tag)
+        if not parked_list.parked:
+            del self.parked_lists[handler, limit]
 
     def owed(self, handler: L, limit: Limit) -> int:
         """Return how many of this list's tasks should return to their queue now."""
-        line = self.lines.get((handler, limit))
-        if line is None:
+        parked_list = self.parked_lists.get((handler, limit))
+        if parked_list is None:
             return 0
-        line.owed = max(0, min(line.owed, self.free(limit)))
-        return min(line.owed, line.parked)
+        parked_list.owed = max(0, min(parked_list.owed, self.free(limit)))
+        return min(parked_list.owed, parked_list.parked)
 
     def returned(self, handler: L, limit: Limit) -> None:
         """Record that an owed task is back in its ready list and can start."""
-        line = self.lines.get((handler, limit))
-        if line is not None:
-            line.owed -= 1
+        parked_list = self.parked_lists.get((handler, limit))
+        if parked_list is not None:
+            parked_list.owed -= 1
 
 
 def _max_starts(limit: Limit) -> int:

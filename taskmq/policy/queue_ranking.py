@@ -49,10 +49,10 @@ class QueueRank(NamedTuple):
         return floor, ""
 
 
-def in_turn(lines: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
+def in_turn(ranks: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
     """Sort queues, given as (priority level, service, name), by their next turn."""
-    given, tops = [*lines], dict[int, float]()
+    given, tops = [*ranks], dict[int, float]()
     for band, service, _ in given:
         tops[band] = max(service, tops.get(band, 0.0))
     found = [QueueRank(band, service, name, tops[band]) for band, service, name in given]
-    return sorted(found, key=lambda line: (-line.band, max(line.service, line.top - CATCH_UP), line.name))
+    return sorted(found, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))

@@ -37,12 +37,12 @@ def aging_ignores_priority(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("order", "partitions")
 def retry_goes_to_the_tail(patch: pytest.MonkeyPatch) -> None:
-    def carry_out(original: Any, store: Any, task: TaskRecord, flow: PartitionRecord, end: End, now: int) -> None:
+    def carry_out(original: Any, store: Any, task: TaskRecord, partition: PartitionRecord, end: End, now: int) -> None:
         if end.state is None:
             del task.queue.tasks[task.seq]
             task.seq = next(store._seq)
             task.queue.tasks[task.seq] = task
-        original(store, task, flow, end, now)
+        original(store, task, partition, end, now)
 
     wrap(patch, MemoryTransport, "_carry_out", carry_out)
 
@@ -50,12 +50,12 @@ def retry_goes_to_the_tail(patch: pytest.MonkeyPatch) -> None:
 @mutant("order")
 def aging_retry_keeps_its_time(patch: pytest.MonkeyPatch) -> None:
     def settle(original: Any, store: Any, task: TaskRecord, *rest: Any) -> bool:
-        before, flow = task.available_at, task.flow
+        before, partition = task.available_at, task.partition
         settled: bool = original(store, task, *rest)
-        if flow is not None and not flow.ordered and task.place == task.WAITING:
-            flow.line.remove(task.key(), task.spec)
+        if partition is not None and not partition.ordered and task.place == task.WAITING:
+            partition.ready.remove(task.key(), task.spec)
             task.available_at = before
-            flow.line.add(task.key(), task.spec)
+            partition.ready.add(task.key(), task.spec)
         return settled
 
     wrap(patch, MemoryTransport, "_settle", settle)
@@ -144,24 +144,24 @@ def partition_weights_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("turns")
 def partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(partition_fairness, "join", lambda queue, flow: None)
+    patch.setattr(partition_fairness, "join", lambda queue, partition: None)
 
 
 @mutant("turns")
 def partitions_catch_up_on_missed_turns(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(partition_fairness, "join", lambda queue, flow: None)
+    patch.setattr(partition_fairness, "join", lambda queue, partition: None)
     patch.setattr(claim, "after_turn", lambda v, tag, weight: (v, tag + round(partition_fairness.U / weight)))
 
 
 @mutant("partitions")
 def ordered_partition_not_exclusive(patch: pytest.MonkeyPatch) -> None:
-    free = lambda flow: bool(flow.line) and flow.blocked_until is None and flow.held_by is None  # noqa: E731
+    free = lambda partition: bool(partition.ready) and partition.blocked_until is None and partition.held_by is None  # noqa: E731
     patch.setattr(PartitionRecord, "eligible", free)
 
 
 @mutant("partitions")
 def delayed_head_overtaken(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(QueueRecord, "block", lambda queue, flow, until, seq: None)
+    patch.setattr(QueueRecord, "block", lambda queue, partition, until, seq: None)
 
 
 @mutant("partitions")
@@ -176,19 +176,19 @@ def partition_retry_blocks_only_its_task(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("partitions")
 def empty_partitions_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(PartitionRecord, "empty", lambda flow: False)
+    patch.setattr(PartitionRecord, "empty", lambda partition: False)
 
 
 @mutant("runs")
 def follower_may_settle_before_its_head(patch: pytest.MonkeyPatch) -> None:
     def settle(original: Any, store: Any, task: TaskRecord, item: Settlement, now: int) -> bool:
-        flow = task.flow
-        assert flow is not None
-        ordered, flow.ordered = flow.ordered, flow.ordered and not isinstance(item.outcome, Ack)
+        partition = task.partition
+        assert partition is not None
+        ordered, partition.ordered = partition.ordered, partition.ordered and not isinstance(item.outcome, Ack)
         try:
             return bool(original(store, task, item, now))
         finally:
-            flow.ordered = ordered
+            partition.ordered = ordered
 
     wrap(patch, MemoryTransport, "_settle", settle)
 

@@ -44,17 +44,17 @@ def capability_for_keys_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("capabilities")
 def hidden_head_blocks_the_unpartitioned(patch: pytest.MonkeyPatch) -> None:
-    def walk(original: Any, line: ReadyLists[Any], runs: Any = None) -> Any:
+    def walk(original: Any, ready_lists: ReadyLists[Any], runs: Any = None) -> Any:
         if runs is None:
-            return original(line)
-        return _until_hidden(original(line), line, runs)
+            return original(ready_lists)
+        return _until_hidden(original(ready_lists), ready_lists, runs)
 
     wrap(patch, ReadyLists, "walk", walk)
 
 
-def _until_hidden(entries: Iterable[Any], line: ReadyLists[Any], runs: Any) -> Any:
+def _until_hidden(entries: Iterable[Any], ready_lists: ReadyLists[Any], runs: Any) -> Any:
     for entry in entries:
-        if not any(entry in of_spec and runs(spec) for spec, of_spec in line._lines.items()):
+        if not any(entry in of_spec and runs(spec) for spec, of_spec in ready_lists._by_spec.items()):
             return
         yield entry
 
@@ -63,8 +63,14 @@ def _until_hidden(entries: Iterable[Any], line: ReadyLists[Any], runs: Any) -> A
 def hidden_head_of_a_parallel_partition_is_passed_over(patch: pytest.MonkeyPatch) -> None:
     def candidate(original: Any, store: Any, queue: QueueRecord, gate: MemoryGate, now: int) -> claim.Queue:
         view: claim.Queue = original(store, queue, gate, now)
-        flows = iter([store._claim_flow(flow, gate.runs) for flow in queue.flows.values() if flow.eligible()])
-        view.read = lambda k: [flow for flow in flows if flow.head() is not None]
+        flows = iter(
+            [
+                store._partition_view(partition, gate.runs)
+                for partition in queue.partitions.values()
+                if partition.eligible()
+            ]
+        )
+        view.read = lambda k: [partition for partition in flows if partition.head() is not None]
         view._last_read = None
         return view
 
@@ -90,7 +96,11 @@ def hidden_queue_takes_a_turn(patch: pytest.MonkeyPatch) -> None:
 @mutant("capabilities")
 def hidden_heads_make_the_band(patch: pytest.MonkeyPatch) -> None:
     def band(original: Any, view: claim.Queue) -> int:
-        heads = [9 - key[0] for flow in (view.ref.plain, *view.ref.flows.values()) for key in flow.line.walk()]
+        heads = [
+            9 - key[0]
+            for partition in (view.ref.plain, *view.ref.partitions.values())
+            for key in partition.ready.walk()
+        ]
         return 0 if view.aging else max(heads, default=int(original(view)))
 
     wrap(patch, claim.Queue, "band", band)
@@ -187,8 +197,8 @@ def dead_counted_where_they_were_published(patch: pytest.MonkeyPatch) -> None:
 @mutant("stats")
 def age_of_what_stands_behind(patch: pytest.MonkeyPatch) -> None:
     def age(store: Any, queue: QueueRecord, told: QueueStats) -> int | None:
-        flows = [queue.plain, *queue.flows.values()]
-        waiting = [queue.tasks[key[2]] for flow in flows for key in flow.line.walk()]
+        flows = [queue.plain, *queue.partitions.values()]
+        waiting = [queue.tasks[key[2]] for partition in flows for key in partition.ready.walk()]
         return max((store._clock.now() - task.ready_at() for task in waiting), default=None)
 
     _stats(patch, oldest_ready_age=age)

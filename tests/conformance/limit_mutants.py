@@ -9,7 +9,7 @@ from sortedcontainers import SortedList
 
 from taskmq.message import Message
 from taskmq.policy import claim, key_rate
-from taskmq.policy.limits import LimitedKey, ParkedLine, Parking
+from taskmq.policy.limits import LimitedKey, ParkedCounters, Parking
 from taskmq.policy.order import Key
 from taskmq.queue import Limit, Rate
 from taskmq.transport.memory import MemoryTransport
@@ -67,9 +67,9 @@ def _without_limits(queue: QueueRecord, name: str, value: Any) -> None:
 
 
 def _release_own(store: Any, task: TaskRecord) -> None:
-    assert task.flow is not None
+    assert task.partition is not None
     task.queue.leases.remove((task.lease_until, task.seq))
-    task.flow.running.remove(task.key())
+    task.partition.running.remove(task.key())
     task.queue.running -= 1
     if task.limit is not None:
         task.queue.limits.release(task.limit)
@@ -95,11 +95,11 @@ def limit_slot_kept_by_the_rest_of_a_run(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("limits")
 def limit_of_a_follower_ignored(patch: pytest.MonkeyPatch) -> None:
-    def follow(original: Any, queue: claim.Queue, flow: claim.Flow) -> Key | None:
+    def follow(original: Any, queue: claim.Queue, partition: claim.Flow) -> Key | None:
         key: Key | None
         gate, queue.gate = queue.gate, None
         try:
-            key = original(queue, flow)
+            key = original(queue, partition)
         finally:
             queue.gate = gate
         if key is not None and gate is not None:
@@ -119,12 +119,12 @@ def limits_of_ended_keys_stay(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parked_return_at_the_end_of_the_line(patch: pytest.MonkeyPatch) -> None:
-    def make_ready(original: Any, queue: QueueRecord, task: TaskRecord, flow: PartitionRecord) -> None:
+    def make_ready(original: Any, queue: QueueRecord, task: TaskRecord, partition: PartitionRecord) -> None:
         if was_parked.pop(task.id, False):
             del queue.tasks[task.seq]
             task.seq += 10**6
             queue.tasks[task.seq] = task
-        original(queue, task, flow)
+        original(queue, task, partition)
 
     def unpark(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         original(queue, task)
@@ -147,12 +147,12 @@ def parked_return_last_in_first_out(patch: pytest.MonkeyPatch) -> None:
 @mutant("parking")
 def parked_return_first_in_first_out(patch: pytest.MonkeyPatch) -> None:
     """Whoever was parked first returns first, whatever partition it is of."""
-    patch.setattr(ParkedLine, "tag", lambda line, last, weight: 0)
+    patch.setattr(ParkedCounters, "tag", lambda parked_list, last, weight: 0)
 
 
 @mutant("parking")
 def parked_return_without_weights(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, ParkedLine, "tag", lambda original, line, last, weight: original(line, last, 1))
+    wrap(patch, ParkedCounters, "tag", lambda original, parked_list, last, weight: original(parked_list, last, 1))
 
 
 @mutant("parking")
@@ -160,9 +160,9 @@ def parked_partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
     """A partition that comes late to a full key has its whole past to catch up."""
     wrap(
         patch,
-        ParkedLine,
+        ParkedCounters,
         "tag",
-        lambda original, line, last, weight: 0 if last is None else original(line, last, weight),
+        lambda original, parked_list, last, weight: 0 if last is None else original(parked_list, last, weight),
     )
 
 
@@ -186,12 +186,12 @@ def parked_never_return(patch: pytest.MonkeyPatch) -> None:
 def parked_return_all_at_once(patch: pytest.MonkeyPatch) -> None:
     def release(original: Any, key: Any) -> None:
         original(key)
-        for line in key.lines.values():
-            line.owed = line.parked
+        for parked_list in key.parked_lists.values():
+            parked_list.owed = parked_list.parked
 
     def owed(key: Any, queue: str, n: int) -> int:
-        line = key.lines.get((queue, n))
-        return min(line.owed, line.parked) if line is not None else 0
+        parked_list = key.parked_lists.get((queue, n))
+        return min(parked_list.owed, parked_list.parked) if parked_list is not None else 0
 
     wrap(patch, LimitedKey, "release", release)
     patch.setattr(LimitedKey, "owed", owed)
@@ -201,7 +201,7 @@ def parked_return_all_at_once(patch: pytest.MonkeyPatch) -> None:
 def parked_return_to_one_queue_only(patch: pytest.MonkeyPatch) -> None:
     def release(key: Any) -> None:
         key.running -= 1
-        for queue, n in list(key.lines)[:1]:
+        for queue, n in list(key.parked_lists)[:1]:
             key.missed(queue, n)
 
     patch.setattr(LimitedKey, "release", release)
@@ -209,19 +209,19 @@ def parked_return_to_one_queue_only(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parking_takes_a_turn_between_queues(patch: pytest.MonkeyPatch) -> None:
-    def park(original: Any, queue: claim.Queue, flow: claim.Flow) -> None:
+    def park(original: Any, queue: claim.Queue, partition: claim.Flow) -> None:
         queue.served += 1
-        original(queue, flow)
+        original(queue, partition)
 
     wrap(patch, claim.Queue, "_park", park)
 
 
 @mutant("parking")
 def parking_takes_a_turn_between_partitions(patch: pytest.MonkeyPatch) -> None:
-    def park(original: Any, queue: claim.Queue, flow: claim.Flow) -> None:
+    def park(original: Any, queue: claim.Queue, partition: claim.Flow) -> None:
         if queue.turns:
-            queue.v, flow.tag = claim.after_turn(queue.v, flow.tag, flow.weight)
-        original(queue, flow)
+            queue.v, partition.tag = claim.after_turn(queue.v, partition.tag, partition.weight)
+        original(queue, partition)
 
     wrap(patch, claim.Queue, "_park", park)
 
@@ -260,9 +260,9 @@ def full_keys_fill_the_line(patch: pytest.MonkeyPatch) -> None:
 @mutant("parking")
 def full_keys_park_behind_ordered_heads(patch: pytest.MonkeyPatch) -> None:
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
-        flow = queue.flow(task.code)
-        if task.limit is not None and flow.ordered and queue.limits.free(task.limit) <= 0:
-            task.flow = flow
+        partition = queue.partition_for(task.code)
+        if task.limit is not None and partition.ordered and queue.limits.free(task.limit) <= 0:
+            task.partition = partition
             queue.park(task)
         else:
             original(queue, task)
@@ -274,8 +274,8 @@ def full_keys_park_behind_ordered_heads(patch: pytest.MonkeyPatch) -> None:
 def ordered_partition_does_not_wait_for_its_parked_head(patch: pytest.MonkeyPatch) -> None:
     def park(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         original(queue, task)
-        if task.flow is not None:
-            task.flow.parked = Forgetful()
+        if task.partition is not None:
+            task.partition.parked = Forgetful()
 
     wrap(patch, QueueRecord, "park", park)
 
@@ -284,13 +284,13 @@ def ordered_partition_does_not_wait_for_its_parked_head(patch: pytest.MonkeyPatc
 def parallel_partition_waits_for_its_parked_task(patch: pytest.MonkeyPatch) -> None:
     def park(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         original(queue, task)
-        if task.flow is not None and task.flow is not queue.plain and not task.flow.ordered:
-            task.flow.parked.add(task.key())
+        if task.partition is not None and task.partition is not queue.plain and not task.partition.ordered:
+            task.partition.parked.add(task.key())
 
     def unpark(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         original(queue, task)
-        if task.flow is not None and task.flow is not queue.plain and not task.flow.ordered:
-            task.flow.parked.remove(task.key())
+        if task.partition is not None and task.partition is not queue.plain and not task.partition.ordered:
+            task.partition.parked.remove(task.key())
 
     wrap(patch, QueueRecord, "park", park)
     wrap(patch, QueueRecord, "unpark", unpark)
@@ -376,7 +376,7 @@ def key_rate_next_token_untold(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("missed")
 def missed_slot_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Limits, "missed", lambda limits, line: None)
+    patch.setattr(Limits, "missed", lambda limits, parked_list: None)
 
 
 @mutant("missed")
@@ -405,14 +405,14 @@ def slot_of_an_overtaken_head_owed_to_nobody(patch: pytest.MonkeyPatch) -> None:
 def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
     """A task that returns to a partition which cannot give it counts as the return that was owed."""
 
-    def first_owed(original: Any, limits: Limits, line: ParkedList) -> Key | None:
-        key: Key | None = original(limits, line)
+    def first_owed(original: Any, limits: Limits, parked_list: ParkedList) -> Key | None:
+        key: Key | None = original(limits, parked_list)
         if key is not None:
-            limits._keys[line.key].returned(line.place, line.limit)
+            limits._keys[parked_list.key].returned(parked_list.place, parked_list.limit)
         return key
 
     wrap(patch, Limits, "first_owed", first_owed)
-    patch.setattr(Limits, "returned", lambda limits, line: None)
+    patch.setattr(Limits, "returned", lambda limits, parked_list: None)
 
 
 # ── partition limits ──
@@ -420,17 +420,17 @@ def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("partition_limits")
 def partition_max_running_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(PartitionRecord, "room", lambda flow: None)
+    patch.setattr(PartitionRecord, "room", lambda partition: None)
 
 
 @mutant("partition_limits")
 def partition_max_running_set_by_the_first_task_only(patch: pytest.MonkeyPatch) -> None:
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
-        most = queue.flow(task.code).max_running
+        most = queue.partition_for(task.code).max_running
         original(queue, task)
-        if most is not None and task.flow is not None and task.flow is not queue.plain:
-            task.flow.max_running = most
-            queue.update_eligibility(task.flow)
+        if most is not None and task.partition is not None and task.partition is not queue.plain:
+            task.partition.max_running = most
+            queue.update_eligibility(task.partition)
 
     wrap(patch, QueueRecord, "enter", enter)
 
@@ -440,7 +440,7 @@ def partition_max_running_lost_with_a_task_that_names_none(patch: pytest.MonkeyP
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         partition = task.message.partition
         if partition is not None and partition.max_running is None:
-            queue.flow(task.code).max_running = None
+            queue.partition_for(task.code).max_running = None
         original(queue, task)
 
     wrap(patch, QueueRecord, "enter", enter)
@@ -449,10 +449,10 @@ def partition_max_running_lost_with_a_task_that_names_none(patch: pytest.MonkeyP
 @mutant("partition_limits")
 def partition_max_running_set_before_the_task_is_due(patch: pytest.MonkeyPatch) -> None:
     def accept(original: Any, store: Any, message: Message, now: int) -> None:
-        flow = store._queue(message.queue).flows.get(message.partition.code if message.partition else "")
-        if flow is not None and message.partition is not None and message.partition.max_running is not None:
-            flow.max_running = message.partition.max_running
-            store._queue(message.queue).update_eligibility(flow)
+        partition = store._queue(message.queue).partitions.get(message.partition.code if message.partition else "")
+        if partition is not None and message.partition is not None and message.partition.max_running is not None:
+            partition.max_running = message.partition.max_running
+            store._queue(message.queue).update_eligibility(partition)
         original(store, message, now)
 
     wrap(patch, MemoryTransport, "_accept", accept)

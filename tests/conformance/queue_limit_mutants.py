@@ -54,7 +54,7 @@ def max_queued_counts_only_what_is_in_line(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("queued")
 def max_queued_counts_no_parked_ones(patch: pytest.MonkeyPatch) -> None:
-    _room(patch, lambda queue: -sum(flow.aside for flow in (queue.plain, *queue.flows.values())))
+    _room(patch, lambda queue: -sum(partition.aside for partition in (queue.plain, *queue.partitions.values())))
 
 
 @mutant("queued")
@@ -162,7 +162,7 @@ def operators_leave_no_mark(patch: pytest.MonkeyPatch) -> None:
 @mutant("rates")
 def rate_takes_no_token_of_followers(patch: pytest.MonkeyPatch) -> None:
     def write_back(candidate: claim.Queue, now: int) -> None:
-        candidate.taken -= sum(max(0, flow.taken - 1) for flow in candidate.flows if flow.ordered)
+        candidate.taken -= sum(max(0, partition.taken - 1) for partition in candidate.flows if partition.ordered)
         original(candidate, now)
 
     original = MemoryTransport._write_back

@@ -184,9 +184,9 @@ def steps_run_before_their_task_waits(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("workflows")
 def await_lets_the_partition_go_on(patch: pytest.MonkeyPatch) -> None:
-    def block(original: Any, queue: Any, flow: Any, until: int, seq: int) -> None:
+    def block(original: Any, queue: Any, partition: Any, until: int, seq: int) -> None:
         if until < memory.UNKNOWN:
-            original(queue, flow, until, seq)
+            original(queue, partition, until, seq)
 
     wrap(patch, QueueRecord, "block", block)
 

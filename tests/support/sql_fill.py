@@ -50,7 +50,7 @@ SELECT {{first}}+n, md5(concat('{{queue}}', {{first}}+n)), q.queue_id, {READY}, 
 FROM {{numbers}} JOIN taskmq_queues q ON q.name='{{queue}}'
   JOIN taskmq_handlers h ON h.queue_id=q.queue_id AND h.name={{handler}} AND h.keyed=0
 """
-_FLOWS = """
+_WORKFLOWS = """
 INSERT INTO taskmq_flows(flow_id, queue_id, code, h1, h2, hseq, hhandler, k2, k3, tag, elig)
 SELECT seq, queue_id, code, s1, s2, seq, handler_id, seq, 0, seq, 1 FROM taskmq_tasks
 WHERE code IS NOT NULL AND seq>{first} AND seq<={last}
@@ -120,7 +120,7 @@ def fill_tasks(
     )
     server.execute(tasks, place)
     if partitioned:
-        server.execute(_FLOWS.format(**at), place)
+        server.execute(_WORKFLOWS.format(**at), place)
         server.execute(_KNOWN.format(**at), place)
     server.execute(_COUNTS.format(**at), place)
     _go_on_behind(server, place, first + count)

@@ -32,7 +32,7 @@ def _flows(kit: Kit) -> Workflows:
     return kit.store
 
 
-class _Flow:
+class _Workflow:
     """A stored workflow whose steps are addressed by name. The root is named ``root``."""
 
     def __init__(self, kit: Kit, graph: Graph, *, gated: str | None = None, **options: Mapping[str, Any]) -> None:
@@ -59,7 +59,7 @@ class _Flow:
             root_options = dict(options.get("root", {}))
             self.messages.insert(0, kit.message("root", task_id=root, run_after=LATER, **root_options))
 
-    def start(self) -> _Flow:
+    def start(self) -> _Workflow:
         receipts = _flows(self.kit).start_steps(Start(workflow=self.id, messages=self.messages, stages=self.stages))
         assert [receipt.id for receipt in receipts] == [message.id for message in self.messages]
         return self
@@ -84,7 +84,7 @@ def _chain(*steps: str) -> Graph:
 
 def step_runs_when_all_that_it_waits_for_have_succeeded(kit: Kit) -> None:
     """A step can be claimed only after all its dependencies have succeeded (§13)."""
-    _Flow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
+    _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
     assert kit.claim(5) == ["a", "b"]
     kit.ack("b")
     assert kit.claim(5) == []
@@ -94,7 +94,7 @@ def step_runs_when_all_that_it_waits_for_have_succeeded(kit: Kit) -> None:
 
 def step_after_the_end_of_others_runs_however_they_end(kit: Kit) -> None:
     """A step that only needs its dependencies to finish also runs after a failure or cancellation (§13)."""
-    _Flow(kit, {"a": [], "b": [], "c": [], "d": [("ended", name) for name in "abc"]}).start()
+    _Workflow(kit, {"a": [], "b": [], "c": [], "d": [("ended", name) for name in "abc"]}).start()
     assert kit.claim(2) == ["a", "b"]
     kit.ack("a")
     kit.die("b")
@@ -105,7 +105,7 @@ def step_after_the_end_of_others_runs_however_they_end(kit: Kit) -> None:
 
 def step_after_a_failure_runs_only_if_there_is_one(kit: Kit) -> None:
     """A step that depends on a failure runs if that dependency fails, and never if it succeeds (§13)."""
-    _Flow(kit, {"a": [], "b": [], "x": [("failed", "a")], "y": [("failed", "b")]}).start()
+    _Workflow(kit, {"a": [], "b": [], "x": [("failed", "a")], "y": [("failed", "b")]}).start()
     assert kit.claim(2) == ["a", "b"]
     kit.ack("a")
     kit.die("b")
@@ -115,7 +115,7 @@ def step_after_a_failure_runs_only_if_there_is_one(kit: Kit) -> None:
 
 def step_is_ready_with_the_settle(kit: Kit) -> None:
     """A call that settles the last dependency can also claim the dependent step (§13)."""
-    _Flow(kit, _chain("a", "b")).start()
+    _Workflow(kit, _chain("a", "b")).start()
     kit.claim()
     settle = Settle(items=[Settlement(kit.delivery("a"), Ack())])
     _, reserved = kit.store.settle_and_reserve(settle, Reserve(queues=["q"], limit=1, worker="w"))
@@ -124,7 +124,7 @@ def step_is_ready_with_the_settle(kit: Kit) -> None:
 
 def step_of_another_queue_is_opened_as_well(kit: Kit) -> None:
     """Settling a step releases dependent steps in other queues, without the worker naming them (§13)."""
-    _Flow(kit, _chain("a", "b", "c"), b={"queue": "p"}, root={"queue": "p"}).start()
+    _Workflow(kit, _chain("a", "b", "c"), b={"queue": "p"}, root={"queue": "p"}).start()
     assert kit.work_off("q") == ["a"]
     assert kit.work_off("p") == ["b"]
     assert kit.work_off("q") == ["c"]
@@ -133,7 +133,7 @@ def step_of_another_queue_is_opened_as_well(kit: Kit) -> None:
 
 def step_waits_although_its_end_is_told_twice(kit: Kit) -> None:
     """A repeated settle counts once towards a step's dependencies (§13)."""
-    _Flow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
+    _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
     kit.claim(2)
     assert [kit.settle("a", Ack()) for _ in range(3)] == [True, False, False]
     assert kit.claim(5) == []
@@ -141,7 +141,7 @@ def step_waits_although_its_end_is_told_twice(kit: Kit) -> None:
 
 def step_after_a_lost_lease_waits_for_the_end(kit: Kit) -> None:
     """An expired lease releases no dependent step unless it was the task's last attempt (§13)."""
-    _Flow(kit, {"a": [], "b": [("ended", "a")]}, a={"max_attempts": 1}).start()
+    _Workflow(kit, {"a": [], "b": [("ended", "a")]}, a={"max_attempts": 1}).start()
     kit.claim()
     kit.start("a")
     kit.lose_leases()
@@ -153,7 +153,7 @@ def step_that_ends_in_a_claim_from_several_queues_is_counted(kit: Kit) -> None:
     """A lost last attempt or an expiry releases the next step, even when found by a multi-queue claim (§13)."""
     kit.configure("p")
     graph: Graph = {"a": [], "b": [], "c": [("failed", "a"), ("failed", "b")]}
-    _Flow(kit, graph, a={"max_attempts": 1}, b={"expires": 5}).start()
+    _Workflow(kit, graph, a={"max_attempts": 1}, b={"expires": 5}).start()
     assert kit.claim() == ["a"]
     kit.start("a")
     kit.advance(LEASE + 1)
@@ -167,7 +167,7 @@ def step_runs_once_after_a_crowd(kit: Kit) -> None:
     batch = names("m", 100)
     queues = {name: {"queue": "p"} for name in batch[::2]}
     graph: Graph = {name: [] for name in batch} | {"callback": [("ok", name) for name in batch]}
-    _Flow(kit, graph, gated=None, **queues).start()
+    _Workflow(kit, graph, gated=None, **queues).start()
     holds = [hold for mine in run_claimers(kit, claim_and_settle("q", "p")) for hold in mine]
     ended = {kit.name(task_id): hold for task_id, hold in zip(each_once(holds), holds, strict=True)}
     left = kit.work_off("q", "p", n=9)
@@ -183,7 +183,7 @@ def step_outlives_workers_that_are_killed(kit: Kit) -> None:
     batch = names("m", 90)
     options: dict[str, Any] = {name: {"max_attempts": 100} for name in batch} | {"callback": {"queue": "last"}}
     graph: Graph = {name: [] for name in batch} | {"callback": [("ok", name) for name in batch]}
-    _Flow(kit, graph, gated=None, **options).start()
+    _Workflow(kit, graph, gated=None, **options).start()
 
     def job(store: Store, pipe: Connection, number: int) -> None:
         request = Reserve(queues=["q"], limit=2, worker=f"w{number}")
@@ -220,7 +220,7 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
             for name, parents in zip(steps, edges, strict=True)
         }
         queues = {name: {"queue": rng.choice(["q", "p"])} for name in steps}
-        flow, model = _Flow(kit, graph, gated=None, **queues).start(), GraphModel(edges)
+        workflow, model = _Workflow(kit, graph, gated=None, **queues).start(), GraphModel(edges)
         held = set(kit.claim(20, "q", "p"))
         for _ in range(25):
             assert held - {"root"} == {steps[number - 1] for number in model.steps("open")}, f"program {program}"
@@ -242,7 +242,7 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
             held.discard(name)
             held |= set(kit.claim(20, "q", "p"))
             if "root" in held and model.steps("open"):
-                flow.wait_for("root")
+                workflow.wait_for("root")
                 held.remove("root")
         kit.ack(*held)
         kit.work_off("q", "p")
@@ -253,7 +253,7 @@ def workflow_counts_like_a_model_that_looks_at_all_states(kit: Kit) -> None:
 
 def step_that_waits_shows_as_waiting(kit: Kit) -> None:
     """A step with pending dependencies is shown and listed as WAITING, not SCHEDULED (§13)."""
-    _Flow(kit, _chain("a", "b")).start()
+    _Workflow(kit, _chain("a", "b")).start()
     kit.publish("later", delay=60)
     assert kit.states("a", "b", "root", "later") == ["QUEUED", "WAITING", "WAITING", "SCHEDULED"]
     assert sorted(kit.find(states=[TaskState.WAITING])) == ["b", "root"]
@@ -263,7 +263,7 @@ def step_that_waits_shows_as_waiting(kit: Kit) -> None:
 
 def step_counts_its_delay_from_its_turn(kit: Kit) -> None:
     """A step's delay starts when its dependencies have finished (§13)."""
-    _Flow(kit, _chain("a", "b"), b={"delay": 10}).start()
+    _Workflow(kit, _chain("a", "b"), b={"delay": 10}).start()
     kit.advance(100)
     assert kit.claim(5) == ["a"]
     kit.ack("a")
@@ -276,10 +276,12 @@ def step_counts_its_delay_from_its_turn(kit: Kit) -> None:
 
 def step_counts_its_expiry_from_its_turn(kit: Kit) -> None:
     """A step's expiry period does not start until its dependencies have finished (§13)."""
-    _Flow(kit, _chain("a", "b")).start()
-    flow = _Flow(kit, {"c": [], "d": [("ok", "c")]})
-    flow.messages[-1] = msgspec.structs.replace(flow.messages[-1], expires=Moment(UNKNOWN + 10_000_000, relative=False))
-    flow.start()
+    _Workflow(kit, _chain("a", "b")).start()
+    workflow = _Workflow(kit, {"c": [], "d": [("ok", "c")]})
+    workflow.messages[-1] = msgspec.structs.replace(
+        workflow.messages[-1], expires=Moment(UNKNOWN + 10_000_000, relative=False)
+    )
+    workflow.start()
     kit.advance(100)
     assert sorted(kit.claim(5)) == ["a", "c"]
     kit.ack("c")
@@ -293,7 +295,7 @@ def step_counts_its_expiry_from_its_turn(kit: Kit) -> None:
 
 def root_is_due_when_nothing_can_run_any_more(kit: Kit) -> None:
     """The root becomes due when the last runnable step finishes, even if other steps can never run (§13)."""
-    _Flow(kit, {"a": [], "b": [], "c": [("ok", "a")]}).start()
+    _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a")]}).start()
     kit.claim(2)
     kit.die("a")
     assert kit.claim(5) == []
@@ -304,18 +306,18 @@ def root_is_due_when_nothing_can_run_any_more(kit: Kit) -> None:
 
 def replay_of_a_step_lets_the_rest_go_on(kit: Kit) -> None:
     """When a replayed step succeeds, its dependent steps run, followed by the root (§13)."""
-    flow = _Flow(kit, _chain("a", "b")).start()
+    workflow = _Workflow(kit, _chain("a", "b")).start()
     kit.claim()
     kit.die("a")
     assert kit.claim() == ["root"]
     assert kit.replay("a") == [True]
-    flow.wait_for("root")
+    workflow.wait_for("root")
     assert kit.work_off() == ["a", "b", "root"]
 
 
 def cancel_from_the_last_step_makes_nothing_ready(kit: Kit) -> None:
     """Cancelling steps from last to first releases none of them (§13)."""
-    _Flow(kit, {"a": [], "b": [("ended", "a")], "c": [("failed", "b")]}).start()
+    _Workflow(kit, {"a": [], "b": [("ended", "a")], "c": [("failed", "b")]}).start()
     assert kit.cancel("root", "c", "b", "a") == [TaskState.CANCELLED] * 4
     assert kit.claim(5) == []
 
@@ -327,9 +329,9 @@ def await_lets_go_the_steps_that_were_returned(kit: Kit) -> None:
     """Returned steps run once their task awaits them; afterwards the task is due, with a new body (§13)."""
     kit.publish("t")
     kit.claim()
-    flow = _Flow(kit, {"a": [], "b": [], "c": [("ok", "a")]}, gated="t").start()
+    workflow = _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a")]}, gated="t").start()
     assert kit.claim(5) == []
-    flow.wait_for("t", body=b'{"headers":{"new":"body"}}')
+    workflow.wait_for("t", body=b'{"headers":{"new":"body"}}')
     assert kit.state("t") is TaskState.WAITING
     assert kit.work_off() == ["a", "b", "c", "t"]
     assert b"new" in kit.delivery("t").body
@@ -340,7 +342,7 @@ def await_keeps_an_ordered_partition_waiting(kit: Kit) -> None:
     """An ordered partition is blocked while its first task awaits steps in another queue (§13)."""
     kit.publish("t", "behind", partition="!x")
     kit.claim()
-    _Flow(kit, {"a": []}, gated="t", a={"queue": "p"}).start().wait_for("t")
+    _Workflow(kit, {"a": []}, gated="t", a={"queue": "p"}).start().wait_for("t")
     assert kit.claim(5) == []
     assert kit.work_off("p") == ["a"]
     while _flows(kit).open_steps(workflow=_workflow(kit, "a")):
@@ -350,11 +352,11 @@ def await_keeps_an_ordered_partition_waiting(kit: Kit) -> None:
 
 def await_of_what_has_ended_is_due_at_once(kit: Kit) -> None:
     """A task that awaits steps that have already finished is due immediately (§13)."""
-    flow = _Flow(kit, {"a": []}).start()
+    workflow = _Workflow(kit, {"a": []}).start()
     assert kit.claim() == ["a"]
     kit.ack("a")
     assert kit.claim() == ["root"]
-    flow.wait_for("root")
+    workflow.wait_for("root")
     assert kit.claim() == ["root"]
 
 
@@ -367,8 +369,8 @@ def _workflow(kit: Kit, name: str) -> str:
 
 def start_of_a_taken_key_stores_nothing(kit: Kit) -> None:
     """Starting a workflow with the same key and content returns the first root and stores no steps (§13)."""
-    first = _Flow(kit, {"a": []}, root={"key": "k"}).start()
-    again = _Flow(kit, {"b": []}, root={"key": "k"})
+    first = _Workflow(kit, {"a": []}, root={"key": "k"}).start()
+    again = _Workflow(kit, {"b": []}, root={"key": "k"})
     receipts = _flows(kit).start_steps(Start(workflow=again.id, messages=again.messages, stages=again.stages))
     assert (receipts[0].id, receipts[0].duplicate) == (step_id(first.id, 0), True)
     assert kit.state("b") is None
@@ -378,48 +380,48 @@ def start_of_a_taken_key_stores_nothing(kit: Kit) -> None:
 def start_that_is_refused_stores_nothing(kit: Kit) -> None:
     """If a key conflict or a full queue rejects a workflow, no steps or stages are stored (§13)."""
     kit.configure("full", max_queued=1)
-    _Flow(kit, {"a": []}, root={"key": "k"}).start()
+    _Workflow(kit, {"a": []}, root={"key": "k"}).start()
     for refused, options in (
         (IdempotencyConflict, {"root": {"key": "k", "priority": 3}}),
         (QueueFull, {"c": {"queue": "full"}, "b": {"queue": "full"}}),
     ):
-        flow = _Flow(kit, {"b": [], "c": []}, **options)
+        workflow = _Workflow(kit, {"b": [], "c": []}, **options)
         try:
-            flow.start()
+            workflow.start()
         except refused:
             pass
         else:
             raise AssertionError(f"{refused.__name__} was expected")
         assert kit.states("b", "c") == [None, None]
-        assert _flows(kit).stages(flow.id) == []
+        assert _flows(kit).stages(workflow.id) == []
 
 
 def start_that_is_sent_again_changes_nothing(kit: Kit) -> None:
     """Steps whose ids are already in the store are not stored or counted again (§13)."""
-    flow = _Flow(kit, _chain("a", "b")).start()
+    workflow = _Workflow(kit, _chain("a", "b")).start()
     kit.claim()
     kit.ack("a")
-    flow.start()
+    workflow.start()
     assert kit.work_off() == ["b", "root"]
 
 
 def stages_tell_how_a_workflow_stands(kit: Kit) -> None:
     """Until they are deleted, a workflow's stages show how many dependencies each step waits for (§13)."""
-    flow = _Flow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
-    assert _flows(kit).stages(flow.id) == flow.stages
+    workflow = _Workflow(kit, {"a": [], "b": [], "c": [("ok", "a"), ("ok", "b")]}).start()
+    assert _flows(kit).stages(workflow.id) == workflow.stages
     kit.claim()
     kit.ack("a")
-    assert [stage.waits for stage in _flows(kit).stages(flow.id)] == [1, 0, 1]
-    _flows(kit).forget_workflow(flow.id)
-    assert _flows(kit).stages(flow.id) == []
+    assert [stage.waits for stage in _flows(kit).stages(workflow.id)] == [1, 0, 1]
+    _flows(kit).forget_workflow(workflow.id)
+    assert _flows(kit).stages(workflow.id) == []
 
 
 def stale_workflows_are_named_once(kit: Kit) -> None:
     """A workflow is reported to one caller as stale after an interval, and when its root finishes (§13)."""
-    flow = _Flow(kit, _chain("a", "b")).start()
+    workflow = _Workflow(kit, _chain("a", "b")).start()
     assert _flows(kit).stale_workflows(10) == []
     kit.advance(3601)
-    assert _flows(kit).stale_workflows(10) == [flow.id]
+    assert _flows(kit).stale_workflows(10) == [workflow.id]
     assert _flows(kit).stale_workflows(10) == []
     kit.cancel("root")
-    assert _flows(kit).stale_workflows(10) == [flow.id]
+    assert _flows(kit).stale_workflows(10) == [workflow.id]

@@ -140,10 +140,10 @@ class ReadyListBuffer:
 
     """
 
-    __slots__ = ("credit", "empty", "line", "name", "out", "ready", "tag")
+    __slots__ = ("credit", "empty", "name", "out", "ready", "ready_list", "tag")
 
-    def __init__(self, line: ReadyList, name: str) -> None:
-        self.line = line
+    def __init__(self, ready_list: ReadyList, name: str) -> None:
+        self.ready_list = ready_list
         self.name = name
         self.tag: str | None = None
         self.credit = self.out = 0
@@ -173,13 +173,20 @@ class QueueSelector:
         self.weights: dict[str, int] = {}
         self._served: dict[str, float] = {}
 
-    def next(self, lines: Sequence[ReadyListBuffer]) -> ReadyListBuffer:
+    def next(self, buffers: Sequence[ReadyListBuffer]) -> ReadyListBuffer:
         """Return the ready list whose turn it is."""
-        if len(lines) == 1:
-            return lines[0]
-        shares = {one.line.queue: self._share(one.line.queue) for one in lines}
+        if len(buffers) == 1:
+            return buffers[0]
+        shares = {one.ready_list.queue: self._share(one.ready_list.queue) for one in buffers}
         floor = max(shares.values()) - CATCH_UP
-        return min(lines, key=lambda one: (max(shares[one.line.queue], floor), one.line.queue, one.line.pair or ("",)))
+        return min(
+            buffers,
+            key=lambda one: (
+                max(shares[one.ready_list.queue], floor),
+                one.ready_list.queue,
+                one.ready_list.pair or ("",),
+            ),
+        )
 
     def _share(self, queue: str) -> float:
         return self._served.get(queue, 0.0) / self.weights.get(queue, 1)
@@ -210,8 +217,8 @@ class Claims:
         self.lock = threading.Lock()
         self.changed = threading.Condition(self.lock)
         self._scan_lock = threading.Lock()
-        self._lines: list[ReadyListBuffer] = []
-        self._reads: Callable[[ReadyList], bool] = lambda line: line.pair is None
+        self._buffers: list[ReadyListBuffer] = []
+        self._reads: Callable[[ReadyList], bool] = lambda ready_list: ready_list.pair is None
         self._idle = False
         """Whether the last claim found fewer tasks than it requested."""
         self._numbers = itertools.count()
@@ -244,9 +251,13 @@ class Claims:
             yield partial(channel.queue_bind, notifications, self._names.notifications)
             contents = yield from self._directory.reading(channel)
             entries = [(queue, contents.queues[queue]) for queue in self._queues if queue in contents.queues]
-            lines = {self._names.line(line): line for queue, entry in entries for line in entry.lines(queue)}
-            if self._missing in lines:
-                yield from self._directory.restoring(channel, [lines[self._missing]])
+            ready_lists = {
+                self._names.ready_list(ready_list): ready_list
+                for queue, entry in entries
+                for ready_list in entry.ready_lists(queue)
+            }
+            if self._missing in ready_lists:
+                yield from self._directory.restoring(channel, [ready_lists[self._missing]])
             self._missing = None
             return contents
 
@@ -269,9 +280,9 @@ class Claims:
         self._unanswered.clear()
         self._missing = missing(self.link.why)
         with self.lock:
-            for line in self._lines:
-                line.ready.clear()
-                line.tag, line.credit = None, 0
+            for buffer in self._buffers:
+                buffer.ready.clear()
+                buffer.tag, buffer.credit = None, 0
             self._fast_claims = 0
             self.changed.notify_all()
 
@@ -289,8 +300,8 @@ class Claims:
     def arrange(self) -> None:
         """Sort the ready lists of the subscribed queues by priority, and drop those of paused or deleted queues."""
         self._on_contents(self._contents, self._queues)
-        old = {one.line: one for one in self._lines}
-        lines: list[ReadyListBuffer] = []
+        old = {one.ready_list: one for one in self._buffers}
+        buffers: list[ReadyListBuffer] = []
         configs: dict[str, QueueConfig] = {}
         for queue in sorted(self._queues):
             entry = self._contents.queues.get(queue)
@@ -299,44 +310,44 @@ class Claims:
             configs[queue] = config = entry.settings().config
             self._turns.weights[queue] = config.weight
             if not config.paused:
-                lines += [
-                    old.pop(one) if one in old else ReadyListBuffer(one, self._names.line(one))
-                    for one in entry.lines(queue)
+                buffers += [
+                    old.pop(one) if one in old else ReadyListBuffer(one, self._names.ready_list(one))
+                    for one in entry.ready_lists(queue)
                 ]
         self._configs = configs
         for gone in old.values():
             self._stop([gone])
             self.link.consumers.release(gone.name)
         with self.lock:
-            self._lines = sorted(lines, key=lambda one: -one.line.priority)
+            self._buffers = sorted(buffers, key=lambda one: -one.ready_list.priority)
         if self._idle:
-            self._consume(self._lines, 1)
+            self._consume(self._buffers, 1)
 
     # ── consumers, on the I/O thread ──
 
-    def _consume(self, lines: Collection[ReadyListBuffer], credit: int) -> None:
+    def _consume(self, buffers: Collection[ReadyListBuffer], credit: int) -> None:
         """Consume these ready lists, each with a prefetch limit of at least ``credit``."""
         credit = min(max(credit, 1), MAX_PREFETCH)
         if self.link.channel is None:
             return
         opening: set[ConsumerChannel] = set()
-        for line in lines:
-            if line.credit >= credit or not self._reads(line.line) or self._is_silent(line):
+        for buffer in buffers:
+            if buffer.credit >= credit or not self._reads(buffer.ready_list) or self._is_silent(buffer):
                 continue
-            consumers = self.link.consumers.of(line.name)
+            consumers = self.link.consumers.of(buffer.name)
             channel = consumers.channel
             if not channel.is_open:
                 opening.add(consumers)
                 continue
-            before, line.credit, line.out, line.empty = line.tag, credit, 0, False
+            before, buffer.credit, buffer.out, buffer.empty = buffer.tag, credit, 0, False
             channel.basic_qos(prefetch_count=credit)
-            line.tag = f"{line.name}#{next(self._numbers)}"
-            self._unanswered[line.name] = None
+            buffer.tag = f"{buffer.name}#{next(self._numbers)}"
+            self._unanswered[buffer.name] = None
             channel.basic_consume(
-                line.name,
-                self._receiver(line, line.tag, consumers.acks),
-                consumer_tag=line.tag,
-                callback=partial(self._answers, line.name),
+                buffer.name,
+                self._receiver(buffer, buffer.tag, consumers.acks),
+                consumer_tag=buffer.tag,
+                callback=partial(self._answers, buffer.name),
             )
             if before is not None:
                 channel.basic_cancel(before)
@@ -345,28 +356,28 @@ class Claims:
 
     def cancelled(self, frame: Any) -> None:
         """Restore a consumer that the broker cancelled because its queue was deleted or a task timed out."""
-        ended = [line for line in self._lines if line.tag == frame.method.consumer_tag]
-        for line in ended:
-            line.tag, line.credit = None, 0
+        ended = [buffer for buffer in self._buffers if buffer.tag == frame.method.consumer_tag]
+        for buffer in ended:
+            buffer.tag, buffer.credit = None, 0
         if ended:
-            lines = [line.line for line in ended]
-            self.link.start(lambda channel: self._directory.restoring(channel, lines), lambda *_: self.arrange())
+            deleted = [buffer.ready_list for buffer in ended]
+            self.link.start(lambda channel: self._directory.restoring(channel, deleted), lambda *_: self.arrange())
 
-    def _receiver(self, line: ReadyListBuffer, consumer: str, acks: AckTracker) -> Callable[..., None]:
+    def _receiver(self, buffer: ReadyListBuffer, consumer: str, acks: AckTracker) -> Callable[..., None]:
         generation = self.link.generation
 
         def receive(_channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
             acks.take(method.delivery_tag)
             held = ReceivedMessage(
-                generation, method.delivery_tag, properties, received(body, line.line.queue), line.name
+                generation, method.delivery_tag, properties, received(body, buffer.ready_list.queue), buffer.name
             )
-            held.acks, held.pushed = acks, (line, consumer)
-            if line.tag == consumer:
-                line.out += 1
-                line.empty = line.empty and line.out < line.credit
+            held.acks, held.pushed = acks, (buffer, consumer)
+            if buffer.tag == consumer:
+                buffer.out += 1
+                buffer.empty = buffer.empty and buffer.out < buffer.credit
             with self.lock:
-                line.ready.append(held)
-                if len(line.ready) == 1:  # otherwise the waiters were already notified
+                buffer.ready.append(held)
+                if len(buffer.ready) == 1:  # otherwise the waiters were already notified
                     self.changed.notify_all()
             self._tick_later()
 
@@ -385,25 +396,25 @@ class Claims:
     def _tick(self) -> None:
         """Requeue the buffered messages if no claim has been made recently."""
         self._ticking = False
-        if not any(line.ready for line in self._lines):
+        if not any(buffer.ready for buffer in self._buffers):
             return
         if time.monotonic() - self._asked > BUFFER_TIMEOUT and not self._scan_lock.locked():
             self._fast_claims = 0
-            self._stop(self._lines)
+            self._stop(self._buffers)
         else:
             self._tick_later()
 
-    def _stop(self, lines: Collection[ReadyListBuffer]) -> None:
+    def _stop(self, buffers: Collection[ReadyListBuffer]) -> None:
         """Cancel the consumers of these ready lists and requeue their buffered messages."""
         channel = self.link.channel
         with self.lock:
-            held = [one for line in lines for one in line.ready]
-            for line in lines:
-                line.ready.clear()
-        for line in lines:
-            if line.tag is not None and channel is not None:
-                self.link.consumers.of(line.name).channel.basic_cancel(line.tag)
-            line.tag, line.credit = None, 0
+            held = [one for buffer in buffers for one in buffer.ready]
+            for buffer in buffers:
+                buffer.ready.clear()
+        for buffer in buffers:
+            if buffer.tag is not None and channel is not None:
+                self.link.consumers.of(buffer.name).channel.basic_cancel(buffer.tag)
+            buffer.tag, buffer.credit = None, 0
         self._put_back(held)
 
     # ── claims, on the threads of workers ──
@@ -440,11 +451,11 @@ class Claims:
         the lowest priority to consider; the caller already has a task of that priority.
         """
 
-        def reads(line: ReadyList) -> bool:
-            return line.queue in queues and (line.pair is None or can(line.pair))
+        def reads(ready_list: ReadyList) -> bool:
+            return ready_list.queue in queues and (ready_list.pair is None or can(ready_list.pair))
 
-        def mine(line: ReadyList) -> bool:
-            return line.priority >= least and reads(line)
+        def mine(ready_list: ReadyList) -> bool:
+            return ready_list.priority >= least and reads(ready_list)
 
         self._reads = reads
         prefetch = self._should_prefetch(limit)
@@ -452,7 +463,7 @@ class Claims:
         if prefetch:
             with self.lock:
                 found = list(self._take_buffered(mine, limit))
-                if not found and any(line.expects and mine(line.line) for line in self._lines):
+                if not found and any(buffer.expects and mine(buffer.ready_list) for buffer in self._buffers):
                     self.changed.wait(PREFETCH_WAIT)
                     found = list(self._take_buffered(mine, limit))
         if found:
@@ -485,15 +496,15 @@ class Claims:
     def _take_buffered(self, mine: Callable[[ReadyList], bool], limit: int) -> Iterator[ReceivedMessage]:
         """Yield buffered tasks in claim order. The caller must hold the lock."""
         while limit:
-            ready = [line for line in self._lines if line.ready and mine(line.line)]
-            candidates = [line for line in ready if line.line.priority == ready[0].line.priority]
+            ready = [buffer for buffer in self._buffers if buffer.ready and mine(buffer.ready_list)]
+            candidates = [buffer for buffer in ready if buffer.ready_list.priority == ready[0].ready_list.priority]
             if not candidates:
                 return
-            line = self._turns.next(candidates)
+            buffer = self._turns.next(candidates)
             if len(candidates) > 1:
-                self._turns.count_turn(line.line.queue, {one.line.queue for one in candidates})
-            for _ in range(1 if len(candidates) > 1 else min(limit, len(line.ready))):
-                yield line.ready.popleft()
+                self._turns.count_turn(buffer.ready_list.queue, {one.ready_list.queue for one in candidates})
+            for _ in range(1 if len(candidates) > 1 else min(limit, len(buffer.ready))):
+                yield buffer.ready.popleft()
                 limit -= 1
 
     def _walk(
@@ -502,50 +513,52 @@ class Claims:
         """Claim tasks from the ready lists, highest priority first."""
         found: list[ReceivedMessage] = []
         empty: list[ReadyListBuffer] = []
-        lines = [line for line in self._lines if mine(line.line) and not self._is_silent(line)]
-        self._stop([line for line in self._lines if line.tag is not None and not self._reads(line.line)])
-        for consumers in self._channels(lines):
+        buffers = [buffer for buffer in self._buffers if mine(buffer.ready_list) and not self._is_silent(buffer)]
+        self._stop(
+            [buffer for buffer in self._buffers if buffer.tag is not None and not self._reads(buffer.ready_list)]
+        )
+        for consumers in self._channels(buffers):
             if not consumers.channel.is_open:
                 yield consumers.when_open
         if prefetch:
-            self._consume(lines, 3 * limit)
-        for consumers in self._channels(line for line in lines if line.can_receive):
+            self._consume(buffers, 3 * limit)
+        for consumers in self._channels(buffer for buffer in buffers if buffer.can_receive):
             yield consumers.acks.flush
-        while lines and len(found) < limit:
-            candidates = [line for line in lines if line.line.priority == lines[0].line.priority]
-            line = self._turns.next(candidates)
-            held = self._take_ready(line)
-            if held is None and not line.is_fully_buffered:
-                yield from self._look(line)
-                held = self._take_ready(line)
+        while buffers and len(found) < limit:
+            candidates = [buffer for buffer in buffers if buffer.ready_list.priority == buffers[0].ready_list.priority]
+            buffer = self._turns.next(candidates)
+            held = self._take_ready(buffer)
+            if held is None and not buffer.is_fully_buffered:
+                yield from self._look(buffer)
+                held = self._take_ready(buffer)
             if held is None:
-                lines.remove(line)
-                empty.append(line)
+                buffers.remove(buffer)
+                empty.append(buffer)
                 continue
             found.append(held)
-            self._turns.count_turn(line.line.queue, {one.line.queue for one in candidates})
+            self._turns.count_turn(buffer.ready_list.queue, {one.ready_list.queue for one in candidates})
         missing = limit - len(found)
         self._idle = missing > 0
         if not missing and not prefetch:
-            self._stop([line for line in self._lines if line not in empty and self._reads(line.line)])
-        self._consume(self._lines if missing else empty, missing)
+            self._stop([buffer for buffer in self._buffers if buffer not in empty and self._reads(buffer.ready_list)])
+        self._consume(self._buffers if missing else empty, missing)
         return found
 
-    def _look(self, line: ReadyListBuffer) -> Steps[None]:
+    def _look(self, buffer: ReadyListBuffer) -> Steps[None]:
         """Poll a ready list for one task. Messages that its consumer received earlier stay ahead of that task."""
-        consumers = self.link.consumers.of(line.name)
-        self._unanswered[line.name] = None
-        answer = yield consumers.get(line.name)
-        self._answers(line.name)
-        if line.tag is not None:
+        consumers = self.link.consumers.of(buffer.name)
+        self._unanswered[buffer.name] = None
+        answer = yield consumers.get(buffer.name)
+        self._answers(buffer.name)
+        if buffer.tag is not None:
             yield consumers.acks.flush
-        line.empty = answer is None and line.can_receive
+        buffer.empty = answer is None and buffer.can_receive
         if answer is not None:
             with self.lock:
-                line.ready.append(self._got(line, answer, consumers.acks))
+                buffer.ready.append(self._got(buffer, answer, consumers.acks))
 
-    def _channels(self, lines: Iterable[ReadyListBuffer]) -> set[ConsumerChannel]:
-        return {self.link.consumers.of(line.name) for line in lines}
+    def _channels(self, buffers: Iterable[ReadyListBuffer]) -> set[ConsumerChannel]:
+        return {self.link.consumers.of(buffer.name) for buffer in buffers}
 
     # A queue that was declared just before a power failure may exist after the restart but never respond. A request to
     # such a queue also blocks its channel.
@@ -553,8 +566,8 @@ class Claims:
     def _answers(self, name: str, _: object = None) -> None:
         self._unanswered.pop(name, None)
 
-    def _is_silent(self, line: ReadyListBuffer) -> bool:
-        return self._unresponsive.get(line.name, 0.0) > time.monotonic()
+    def _is_silent(self, buffer: ReadyListBuffer) -> bool:
+        return self._unresponsive.get(buffer.name, 0.0) > time.monotonic()
 
     def _skip_unresponsive(self) -> None:
         """Skip the unresponsive broker queue for a while, and reconnect."""
@@ -564,10 +577,10 @@ class Claims:
             log.warning("RabbitMQ queue %s is unresponsive, so its tasks cannot run: restart the broker", name)
             self.link.renew()
 
-    def _got(self, line: ReadyListBuffer, answer: tuple[Any, Any, bytes], acks: AckTracker) -> ReceivedMessage:
+    def _got(self, buffer: ReadyListBuffer, answer: tuple[Any, Any, bytes], acks: AckTracker) -> ReceivedMessage:
         method, properties, body = answer
         held = ReceivedMessage(
-            self.link.generation, method.delivery_tag, properties, received(body, line.line.queue), line.name
+            self.link.generation, method.delivery_tag, properties, received(body, buffer.ready_list.queue), buffer.name
         )
         held.acks = acks
         return held
@@ -578,17 +591,17 @@ class Claims:
             for acks, tags in by_channel(found):
                 acks.give_back(tags)
 
-    def _take_ready(self, line: ReadyListBuffer) -> ReceivedMessage | None:
+    def _take_ready(self, buffer: ReadyListBuffer) -> ReceivedMessage | None:
         with self.lock:
-            return line.ready.popleft() if line.ready else None
+            return buffer.ready.popleft() if buffer.ready else None
 
     def has_buffered(self, queues: Sequence[str]) -> bool:
         """Return whether any task of these queues is buffered. The caller must hold the lock."""
-        return any(line.ready and line.line.queue in queues for line in self._lines)
+        return any(buffer.ready and buffer.ready_list.queue in queues for buffer in self._buffers)
 
     def listen(self) -> None:
         """Start consumers on all ready lists, because a worker is waiting for tasks."""
         self._asked = time.monotonic()
         if not self._idle:
             self._idle = True
-            self.link.do(self._consume, self._lines, 1)
+            self.link.do(self._consume, self._buffers, 1)

@@ -45,8 +45,10 @@ class DelayQueues:
         """Declare the delay queues again on next use, because they may have been deleted."""
         self._made = 0
 
-    def outgoing_message(self, task: StoredTask, line: str, delay: int) -> OutgoingMessage:
-        """Return a message that reaches the ready list ``line`` no earlier than ``delay`` microseconds from now."""
+    def outgoing_message(self, task: StoredTask, ready_list: str, delay: int) -> OutgoingMessage:
+        """Return a message that reaches the ready list ``ready_list`` no earlier than ``delay`` microseconds from
+        now.
+        """
         if delay > MAX_DELAY:
             task, delay = msgspec.structs.replace(task, later=delay - MAX_DELAY), MAX_DELAY
         if not task.released_early:
@@ -56,7 +58,7 @@ class DelayQueues:
         top = units.bit_length()
         self._create(top)
         bits = {f"b{step + 1}": True for step in range(top) if units >> step & 1}
-        return outgoing_message(task, line, self._names.later(top), headers=bits)
+        return outgoing_message(task, ready_list, self._names.later(top), headers=bits)
 
     def detour(self, message: OutgoingMessage) -> OutgoingMessage:
         """Return a message routed through the shortest delay queue, which holds it until its full target has room."""

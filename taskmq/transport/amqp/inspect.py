@@ -78,11 +78,11 @@ class AmqpInspect:
         dead = waiting.pop(self._names.dead(queue), 0)
         by_priority: dict[int, int] = {}
         by_handler = dict(Counter(one.handler for one in held_up if one.queue == queue))
-        for line in entry.lines(queue):
-            count = waiting.get(self._names.line(line), 0)
-            by_priority[line.priority] = by_priority.get(line.priority, 0) + count
-            if line.pair is not None:
-                by_handler[line.pair[0]] = by_handler.get(line.pair[0], 0) + count
+        for ready_list in entry.ready_lists(queue):
+            count = waiting.get(self._names.ready_list(ready_list), 0)
+            by_priority[ready_list.priority] = by_priority.get(ready_list.priority, 0) + count
+            if ready_list.pair is not None:
+                by_handler[ready_list.pair[0]] = by_handler.get(ready_list.pair[0], 0) + count
         ordered = sum(waiting.values()) - sum(by_priority.values())  # their priorities are unknown
         oldest = self._ages.update(queue, {**by_priority, 0: by_priority.get(0, 0) + ordered}, workers, self.now())
         return QueueStats(
@@ -183,7 +183,7 @@ class AmqpInspect:
         if any(counts(self._working, shards, consumers=True).values()):
             raise ConfigError(f"{unsure} while workers hold its ordered partitions: pause the queue first")
         # A delayed task whose ready list was deleted would also block the delay queues for every other queue.
-        if entry.lines(queue) and any(counts(self._working, map(self._names.later, range(steps))).values()):
+        if entry.ready_lists(queue) and any(counts(self._working, map(self._names.later, range(steps))).values()):
             raise ConfigError(f"{unsure} while tasks of any queue are delayed: delete it when no task is delayed")
 
     def _queues_of(self, queue: str, entry: QueueEntry) -> list[str]:
@@ -271,8 +271,8 @@ class AmqpInspect:
     def _declare_for_replay(self, queue: str, tasks: Sequence[StoredTask]) -> None:
         """Declare the broker queues that ``queue`` needs for these tasks."""
         self._directory.forget()  # the queue may have been deleted
-        lines = {ReadyList(queue, task.priority) for task in tasks if task.partition is None}
-        self._directory.have(lines, {queue for task in tasks if task.partition is not None})
+        ready_lists = {ReadyList(queue, task.priority) for task in tasks if task.partition is None}
+        self._directory.have(ready_lists, {queue for task in tasks if task.partition is not None})
 
     def _replay_message(self, queue: str | None, task: StoredTask) -> OutgoingMessage:
         task = self._renewed(msgspec.structs.replace(task, queue=queue or task.queue))
@@ -363,7 +363,7 @@ class AmqpInspect:
     def _check_policies(self, contents: RegistryContents) -> list[Finding]:
         """Look for policies that would lose tasks, on the existing broker queues and on typical new ones."""
         names = self._names
-        queues = [names.directory, names.later(0), names.line(ReadyList("default", 0)), names.dead("default")]
+        queues = [names.directory, names.later(0), names.ready_list(ReadyList("default", 0)), names.dead("default")]
         queues += [name for queue, entry in contents.queues.items() for name in self._queues_of(queue, entry)]
         found = policies.check_management(self._settings, queues)
         return found + (policies.check_canary(self._sending, names) if self._directory.layout == LAYOUT else [])

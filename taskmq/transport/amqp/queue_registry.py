@@ -83,7 +83,7 @@ class QueueEntry(msgspec.Struct):
     shards: bool = False
     dead: bool = False
 
-    def lines(self, queue: str) -> list[ReadyList]:
+    def ready_lists(self, queue: str) -> list[ReadyList]:
         """Return the queue's ready lists."""
         plain = [ReadyList(queue, priority) for priority in self.priorities]
         return plain + [ReadyList(queue, priority, (handler, version)) for priority, handler, version in self.pairs]
@@ -91,7 +91,7 @@ class QueueEntry(msgspec.Struct):
     def task_queues(self, names: Names, queue: str) -> list[str]:
         """Return the broker queues in which its tasks wait."""
         shards = [names.shard(queue, number) for number in range(SHARDS)] if self.shards else []
-        return [*map(names.line, self.lines(queue)), *shards]
+        return [*map(names.ready_list, self.ready_lists(queue)), *shards]
 
     def settings(self) -> StoredConfig:
         """Return the queue's settings, ignoring fields that this version does not know."""
@@ -289,9 +289,12 @@ class QueueRegistry:
 
     # ── broker queues ──
 
-    def have(self, lines: Iterable[ReadyList] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
+    def have(self, ready_lists: Iterable[ReadyList] = (), shards: Iterable[str] = (), dead: Iterable[str] = ()) -> None:
         """Ensure that these ready lists exist, as well as the shards and dead-letter queues of the named queues."""
-        writes = {self._names.line(line): (line.queue, partial(_write_line, line)) for line in lines}
+        writes = {
+            self._names.ready_list(ready_list): (ready_list.queue, partial(_write_ready_list, ready_list))
+            for ready_list in ready_lists
+        }
         for queue in shards:
             for number in range(SHARDS):
                 writes[self._names.shard(queue, number)] = (queue, partial(_write_flag, queue, "shards"))
@@ -320,9 +323,11 @@ class QueueRegistry:
         new = not self._link.ask(partial(_all_exist, Channel.queue_declare, queues))
         self._change(partial(self._work, edit=write, declare=declare, new=new))
 
-    def restoring(self, channel: Channel, lines: Iterable[ReadyList]) -> Steps[None]:
+    def restoring(self, channel: Channel, ready_lists: Iterable[ReadyList]) -> Steps[None]:
         """Declare deleted ready lists again, from within another generator."""
-        yield from self._declaring({self._names.line(line): line.queue for line in lines}, channel)
+        yield from self._declaring(
+            {self._names.ready_list(ready_list): ready_list.queue for ready_list in ready_lists}, channel
+        )
         yield from persist_declarations(channel, self._names)
 
     def _declaring(self, queues: Mapping[str, str | None], channel: Channel) -> Steps[None]:
@@ -336,13 +341,13 @@ class QueueRegistry:
         self._known = set() if names is None else self._known - set(names)
 
 
-def _write_line(line: ReadyList, contents: RegistryContents) -> bool:
-    entry = contents.entry(line.queue)
-    if line.pair is None:
+def _write_ready_list(ready_list: ReadyList, contents: RegistryContents) -> bool:
+    entry = contents.entry(ready_list.queue)
+    if ready_list.pair is None:
         values: list[Any] = entry.priorities
-        value: Any = line.priority
+        value: Any = ready_list.priority
     else:
-        values, value = entry.pairs, (line.priority, *line.pair)
+        values, value = entry.pairs, (ready_list.priority, *ready_list.pair)
     if value in values:
         return False
     values.append(value)

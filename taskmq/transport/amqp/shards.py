@@ -88,12 +88,12 @@ class ShardMessage(ReceivedMessage):
 class PartitionBuffer:
     """The buffered tasks of one partition, whether the first is running, and until when (monotonic) it is blocked."""
 
-    __slots__ = ("busy", "line", "turn", "until")
+    __slots__ = ("busy", "messages", "turn", "until")
     turns: ClassVar[int] = 0
     """Counts the tasks taken from all lanes. A new lane waits behind the lanes that were served before it arrived."""
 
     def __init__(self) -> None:
-        self.line: deque[ShardMessage] = deque()
+        self.messages: deque[ShardMessage] = deque()
         self.busy = False
         self.turn = PartitionBuffer.turns
         """Among partitions of equal priority, the lowest number goes next, regardless of queue and shard."""
@@ -179,7 +179,7 @@ class Shard:
             return
         held = ShardMessage(self, method.delivery_tag, properties, body)
         with self._changed:
-            self.lanes.setdefault(held.task.partition or "", PartitionBuffer()).line.append(held)
+            self.lanes.setdefault(held.task.partition or "", PartitionBuffer()).messages.append(held)
             self._changed.notify_all()
 
     def _forget(self) -> None:
@@ -188,7 +188,7 @@ class Shard:
         self._ready = False
         with self._changed:
             self.life += 1
-            held = [one for lane in self.lanes.values() for one in lane.line]
+            held = [one for lane in self.lanes.values() for one in lane.messages]
             self.lanes.clear()
             self.deaths = None
             notices = [one.notice for one in held if one.notice is not None]
@@ -242,23 +242,25 @@ class Shard:
 
     def is_bound(self) -> bool:
         """Return whether a waiting task has a crash guard. Releasing the shard would make that task a dead letter."""
-        return any(lane.line[0].guard is not None for lane in self.lanes.values() if lane.line and not lane.busy)
+        return any(
+            lane.messages[0].guard is not None for lane in self.lanes.values() if lane.messages and not lane.busy
+        )
 
     def most_returns(self) -> int:
         """Return the highest delivery count among the messages held here."""
-        return max((held.returns for lane in self.lanes.values() for held in lane.line), default=0)
+        return max((held.returns for lane in self.lanes.values() for held in lane.messages), default=0)
 
     def heads(self, now: float) -> Iterator[PartitionBuffer]:
         """Yield the partitions whose first task may start."""
         if not self.leaving and not self.paused:
             for lane in self.lanes.values():
-                if lane.line and not lane.busy and lane.until <= now:
+                if lane.messages and not lane.busy and lane.until <= now:
                     yield lane
 
     def owns(self, held: ShardMessage) -> bool:
         """Return whether this process still holds the message and its task is claimed."""
         lane = self.lanes.get(held.task.partition or "")
-        return held.life == self.life and lane is not None and lane.busy and lane.line[0] is held
+        return held.life == self.life and lane is not None and lane.busy and lane.messages[0] is held
 
     def release(self, held: ShardMessage, delay: int) -> None:
         """Keep a task at the head of its partition, and block the partition for ``delay`` microseconds."""
@@ -270,9 +272,9 @@ class Shard:
     def _finish(self, held: ShardMessage) -> None:
         """Remove a finished task, so that the next task of its partition may start."""
         lane = self.lanes[held.task.partition or ""]
-        lane.line.popleft()
+        lane.messages.popleft()
         lane.busy, lane.until = False, 0.0
-        if not lane.line:
+        if not lane.messages:
             del self.lanes[held.task.partition or ""]
 
 
@@ -411,7 +413,7 @@ class Shards:
         """Return the highest priority among the tasks that may start, or None if there are none."""
         now = time.monotonic()
         shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
-        heads = (lane.line[0].task for shard in shards for lane in shard.heads(now))
+        heads = (lane.messages[0].task for shard in shards for lane in shard.heads(now))
         return max((task.priority for task in heads if can((task.handler, task.version))), default=None)
 
     def take(self, queues: Collection[str], limit: int, can: Callable[[HandlerVersion], bool]) -> list[ShardMessage]:
@@ -421,19 +423,21 @@ class Shards:
         for queue in queues:
             for shard in self._queues.get(queue, ()):
                 heads = list(shard.heads(now))
-                runnable = [lane for lane in heads if can((lane.line[0].task.handler, lane.line[0].task.version))]
+                runnable = [
+                    lane for lane in heads if can((lane.messages[0].task.handler, lane.messages[0].task.version))
+                ]
                 found += runnable
                 if runnable or not heads:
                     shard.foreign_since = None
                     shard.foreign_for = UNRUNNABLE_TIMEOUT if runnable else shard.foreign_for
                 elif shard.foreign_since is None:
                     shard.foreign_since = now
-        found.sort(key=lambda lane: (-lane.line[0].task.priority, lane.turn))
+        found.sort(key=lambda lane: (-lane.messages[0].task.priority, lane.turn))
         taken = []
         for lane in found[:limit]:
             PartitionBuffer.turns += 1
             lane.busy, lane.turn = True, PartitionBuffer.turns
-            held = lane.line[0]
+            held = lane.messages[0]
             held.claims += 1
             taken.append(held)
         return taken
@@ -442,17 +446,19 @@ class Shards:
         """Return the ordered partitions whose next task no worker in this process can run."""
         shards = [(queue, shard) for queue, shards in self._queues.items() for shard in shards]
         return [
-            Waiting(queue, code, lane.line[0].task.handler)
+            Waiting(queue, code, lane.messages[0].task.handler)
             for queue, shard in shards
             if shard.foreign_since is not None
             for code, lane in shard.lanes.items()
-            if lane.line and not lane.busy
+            if lane.messages and not lane.busy
         ][:MAX_REPORTED_PARTITIONS]
 
     def due(self) -> float | None:
         """Return the monotonic time at which the next blocked partition becomes ready, if any."""
         now = time.monotonic()
-        times = (lane.until for shard in self._all() for lane in shard.lanes.values() if lane.line and not lane.busy)
+        times = (
+            lane.until for shard in self._all() for lane in shard.lanes.values() if lane.messages and not lane.busy
+        )
         return min((until for until in times if until > now), default=None)
 
 

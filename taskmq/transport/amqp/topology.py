@@ -71,12 +71,12 @@ class Names:
             return TASK_QUEUE | shard
         return BOUNDED | shard | ({} if queue is None else dead_lettering(self.dead(queue)))
 
-    def line(self, line: ReadyList) -> str:
+    def ready_list(self, ready_list: ReadyList) -> str:
         """Return the broker queue of a ready list."""
-        name = f"{self.prefix}.q.{line.queue}.{line.priority}"
-        if line.pair is None:
+        name = f"{self.prefix}.q.{ready_list.queue}.{ready_list.priority}"
+        if ready_list.pair is None:
             return name
-        digest = hashlib.blake2b("\0".join(line.pair).encode(), digest_size=6).hexdigest()
+        digest = hashlib.blake2b("\0".join(ready_list.pair).encode(), digest_size=6).hexdigest()
         return f"{name}@{digest}"
 
     def shard(self, queue: str, number: int) -> str:

@@ -167,9 +167,11 @@ class AmqpTransport(AmqpInspect):
         """
         with self._translated_errors():
             for _ in range(MAX_SEND_ATTEMPTS):
-                lines = {ReadyList(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None}
+                ready_lists = {
+                    ReadyList(task.queue, task.priority, pair) for task, pair in tasks if task.partition is None
+                }
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
-                self._directory.have(lines, shards)
+                self._directory.have(ready_lists, shards)
                 messages = [self._outgoing_message(task, pair, now) for task, pair in tasks]
                 returned = self._sending.publish([*messages, *more], rejected)
                 if not returned:
@@ -182,9 +184,13 @@ class AmqpTransport(AmqpInspect):
     def _outgoing_message(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
         if task.partition is not None:
             return outgoing_message(task, self._names.shard(task.queue, shard_of(task.partition)))
-        line = self._names.line(ReadyList(task.queue, task.priority, pair))
+        ready_list = self._names.ready_list(ReadyList(task.queue, task.priority, pair))
         delay = task.available_at - now
-        return self._delay_queues.outgoing_message(task, line, delay) if delay > 0 else outgoing_message(task, line)
+        return (
+            self._delay_queues.outgoing_message(task, ready_list, delay)
+            if delay > 0
+            else outgoing_message(task, ready_list)
+        )
 
     # ── reserve ──
 
@@ -330,7 +336,9 @@ class AmqpTransport(AmqpInspect):
                 guards.append((held, endings.dead(held, now, POISON, DIED).task, self._names.dead(task.queue)))
             else:
                 after = msgspec.structs.replace(task, watched=True, deaths=died, epoch=task.epoch + held.returns + 1)
-                guards.append((held, after, self._names.line(ReadyList(task.queue, task.priority, self._pair(held)))))
+                guards.append(
+                    (held, after, self._names.ready_list(ReadyList(task.queue, task.priority, self._pair(held))))
+                )
             held.task = msgspec.structs.replace(task, watched=True)
         self._leave(guards)
 
@@ -591,7 +599,7 @@ class AmqpTransport(AmqpInspect):
         with self._claims.lock:
             waiting = self._shards.foreign()
         self._sending.connect()
-        claimed = [(*line, ready_at) for line, ready_at in self._last_claimed.copy().items()]
+        claimed = [(*ready_list, ready_at) for ready_list, ready_at in self._last_claimed.copy().items()]
         self._roster.write(worker, ttl, waiting, claimed)
         if before is None or before.handlers != worker.handlers:
             self._working.do(self._claims.arrange)

@@ -98,8 +98,8 @@ class MemoryInspect(MemoryWorkflows):
         """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
         start = decode_cursor(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
-            flow = queue.flows.get(params.partition)
-            for key in () if flow is None else flow.line.walk():
+            partition = queue.partitions.get(params.partition)
+            for key in () if partition is None else partition.ready.walk():
                 if start.plain is None or key > start.plain:
                     yield Place((key[0], key[1], key[2])), queue.tasks[key[2]]
         elif start.due is None:
@@ -108,23 +108,25 @@ class MemoryInspect(MemoryWorkflows):
         for due, seq, code in queue.due:
             if due > now:
                 return
-            flow = None if code is None else queue.flows[code]
-            if (start.due is None or (due, seq) > (start.due.at, start.due.tie)) and (flow is None or flow.head()):
-                task = queue.tasks[seq] if flow is None else queue.head(flow)
+            partition = None if code is None else queue.partitions[code]
+            if (start.due is None or (due, seq) > (start.due.at, start.due.tie)) and (
+                partition is None or partition.head()
+            ):
+                task = queue.tasks[seq] if partition is None else queue.head(partition)
                 yield Place(due=Moment(due, seq)), task
 
     @staticmethod
     def _in_turn(queue: QueueRecord, start: Place) -> Iterator[tuple[Place, Key]]:
         aging = bool(queue.aging_us)
         turns = (Turn(*turn) for turn in queue.turns.walk())
-        line = (key for key in queue.plain.line.walk() if start.plain is None or key > start.plain)
-        flows = (
-            head_of(turn, queue.head(queue.flows[turn.code]).key(), aging)
+        line = (key for key in queue.plain.ready.walk() if start.plain is None or key > start.plain)
+        partitions = (
+            head_of(turn, queue.head(queue.partitions[turn.code]).key(), aging)
             for turn in turns
             if start.turn is None or astuple(turn) > astuple(start.turn)
         )
-        partitioned = bool(queue.flows)
-        return in_turn(start, flows, line, v=queue.v, tag=queue.plain.tag, aging=aging, partitioned=partitioned)
+        partitioned = bool(queue.partitions)
+        return in_turn(start, partitions, line, v=queue.v, tag=queue.plain.tag, aging=aging, partitioned=partitioned)
 
     def _by_time(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Moment, TaskRecord]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
@@ -201,8 +203,8 @@ class MemoryInspect(MemoryWorkflows):
         elif task.place != task.ENDED:
             task.queue.drop(task)
             self._finish(task, TaskState.CANCELLED, now)
-            if task.flow is not None:
-                task.queue.update_eligibility(task.flow)
+            if task.partition is not None:
+                task.queue.update_eligibility(task.partition)
             task.queue.release_missed_slots()
         return task.visible_state(now)
 
@@ -242,14 +244,14 @@ class MemoryInspect(MemoryWorkflows):
     @staticmethod
     def _holds(task: TaskRecord) -> bool:
         """Return whether this dead task is holding its partition."""
-        flow = task.queue.flows.get(task.code)
-        return flow is not None and flow.held_by == task.id
+        partition = task.queue.partitions.get(task.code)
+        return partition is not None and partition.held_by == task.id
 
     @staticmethod
     def _lift_hold(task: TaskRecord) -> None:
-        flow = task.queue.flows[task.code]
-        flow.held_by = None
-        task.queue.update_eligibility(flow)
+        partition = task.queue.partitions[task.code]
+        partition.held_by = None
+        task.queue.update_eligibility(partition)
 
     def _revive(self, task: TaskRecord, seq: int, available_at: int) -> None:
         """Move a dead letter back to its ready list with a new retry budget."""
@@ -257,7 +259,7 @@ class MemoryInspect(MemoryWorkflows):
         self._ended.remove((task.delete_at or 0, task.id))
         task.seq = seq
         task.state = task.reason = task.error = task.traceback = task.finished_at = task.delete_at = None
-        task.flow = task.retry_at = task.started_at = task.expires_at = task.deadline_at = task.progress = None
+        task.partition = task.retry_at = task.started_at = task.expires_at = task.deadline_at = task.progress = None
         task.attempts = task.blamed = task.expiries = 0
         task.replays += 1
         task.available_at = available_at
@@ -310,7 +312,7 @@ class MemoryInspect(MemoryWorkflows):
             dead=dead,
             by_priority=dict(sorted(Counter(task.message.priority for task in ready).items(), reverse=True)),
             by_handler=dict(sorted(Counter(task.message.handler for task in tasks).items())),
-            partitions=len(queue.flows),
+            partitions=len(queue.partitions),
             oldest_ready_age=max(oldest.values(), default=None),
             oldest=oldest,
             served=queue.served,
@@ -337,36 +339,40 @@ class MemoryInspect(MemoryWorkflows):
                 start = decode_cursor(after, Turn)
                 turns = (Turn(*turn) for turn in record.turns.walk())
                 behind = (turn.code for turn in turns if start is None or astuple(turn) > astuple(start))
-                flows = [record.flows[code] for code in islice(behind, limit)]
+                partitions = [record.partitions[code] for code in islice(behind, limit)]
             else:
-                known = sorted(codes or record.flows, key=str.encode)
+                known = sorted(codes or record.partitions, key=str.encode)
                 behind = (code for code in known if after is None or code.encode() > after.encode())
-                some = (record.flows[code] for code in behind if code in record.flows)
-                flows = list(islice((flow for flow in some if flow.stopped() or not stopped), limit))
-            infos = [self._partition(record, flow) for flow in flows]
+                some = (record.partitions[code] for code in behind if code in record.partitions)
+                partitions = list(
+                    islice((partition for partition in some if partition.stopped() or not stopped), limit)
+                )
+            infos = [self._partition(record, partition) for partition in partitions]
             if by == "turn":
-                infos = [replace(info, turn=_turn(flow)) for info, flow in zip(infos, flows, strict=True)]
+                infos = [
+                    replace(info, turn=_turn(partition)) for info, partition in zip(infos, partitions, strict=True)
+                ]
             return infos
 
-    def _partition(self, queue: QueueRecord, flow: PartitionRecord) -> PartitionInfo:
-        heads = [*flow.parked[:1], *islice(flow.line.walk(), 1)]
-        if flow.ordered and flow.running:
-            heads = flow.running[:1]
+    def _partition(self, queue: QueueRecord, partition: PartitionRecord) -> PartitionInfo:
+        heads = [*partition.parked[:1], *islice(partition.ready.walk(), 1)]
+        if partition.ordered and partition.running:
+            heads = partition.running[:1]
         head = queue.tasks[min(heads)[2]] if heads else None
-        if flow.held_by is not None:
-            head = self._tasks.get(flow.held_by)
+        if partition.held_by is not None:
+            head = self._tasks.get(partition.held_by)
         return PartitionInfo(
             queue=queue.name,
-            code=flow.code,
-            ordered=flow.ordered,
-            weight=flow.weight,
-            waiting=len(flow.line) + flow.aside,
-            running=len(flow.running),
-            max_running=flow.max_running,
-            blocked_until=flow.blocked_until,
-            paused=flow.paused,
-            held_by=flow.held_by,
-            worker=queue.tasks[flow.running[0][2]].worker if flow.ordered and flow.running else None,
+            code=partition.code,
+            ordered=partition.ordered,
+            weight=partition.weight,
+            waiting=len(partition.ready) + partition.aside,
+            running=len(partition.running),
+            max_running=partition.max_running,
+            blocked_until=partition.blocked_until,
+            paused=partition.paused,
+            held_by=partition.held_by,
+            worker=queue.tasks[partition.running[0][2]].worker if partition.ordered and partition.running else None,
             head=None if head is None else head.id,
             since=None if head is None else head.finished_at or head.available_at,
         )
@@ -443,25 +449,25 @@ class MemoryInspect(MemoryWorkflows):
         with self._lock:
             record = self._queue(queue)
             self._promote(record, self._now())
-            flow = record.flow(code)
-            flow.paused = paused
-            record.update_eligibility(flow)
+            partition = record.partition_for(code)
+            partition.paused = paused
+            record.update_eligibility(partition)
             record.release_missed_slots()
             self._work.notify_all()
 
     def release_partition(self, queue: str, code: str) -> bool:
         with self._lock:
             now = self._now()
-            record, flow = self._stopped(queue, code, now)
-            if flow is None or flow.held_by is None:
+            record, partition = self._stopped(queue, code, now)
+            if partition is None or partition.held_by is None:
                 return False
-            task = self._tasks.get(flow.held_by)
-            flow.held_by = None
+            task = self._tasks.get(partition.held_by)
+            partition.held_by = None
             if task is not None:
                 self._revive(task, task.seq, task.available_at)
                 self._take_key(task, now)
             else:
-                record.update_eligibility(flow)
+                record.update_eligibility(partition)
             record.release_missed_slots()
             self._work.notify_all()
             return True
@@ -469,18 +475,22 @@ class MemoryInspect(MemoryWorkflows):
     def skip_head(self, queue: str, code: str) -> bool:
         with self._lock:
             now = self._now()
-            record, flow = self._stopped(queue, code, now)
-            heads = [] if flow is None else [key for key in (flow.head(), *flow.parked[:1]) if key is not None]
-            if flow is None or flow.running or not (flow.held_by or heads):
+            record, partition = self._stopped(queue, code, now)
+            heads = (
+                []
+                if partition is None
+                else [key for key in (partition.head(), *partition.parked[:1]) if key is not None]
+            )
+            if partition is None or partition.running or not (partition.held_by or heads):
                 return False
-            if flow.held_by is None:
+            if partition.held_by is None:
                 task = record.tasks[min(heads)[2]]
                 record.drop(task)
-                record.unblock(flow)
+                record.unblock(partition)
                 task.reason, task.error = "skipped", "an operator skipped it"
                 self._finish(task, TaskState.FAILED, now)
-            flow.held_by = None
-            record.update_eligibility(flow)
+            partition.held_by = None
+            record.update_eligibility(partition)
             self._count_ends(now)
             record.release_missed_slots()
             self._work.notify_all()
@@ -489,7 +499,7 @@ class MemoryInspect(MemoryWorkflows):
     def _stopped(self, queue: str, code: str, now: int) -> tuple[QueueRecord, PartitionRecord | None]:
         record = self._queue(queue)
         self._promote(record, now)
-        return record, record.flows.get(code)
+        return record, record.partitions.get(code)
 
     def flush(self) -> None:
         with self._lock:
@@ -498,5 +508,5 @@ class MemoryInspect(MemoryWorkflows):
             self._work.notify_all()
 
 
-def _turn(flow: PartitionRecord) -> str | None:
-    return None if flow.turn is None else cursor(Turn(*flow.turn[0]))
+def _turn(partition: PartitionRecord) -> str | None:
+    return None if partition.turn is None else cursor(Turn(*partition.turn[0]))

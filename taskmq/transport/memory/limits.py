@@ -130,43 +130,45 @@ class Limits:
         self._key(limit.key).release()
         self._reindex(limit.key)
 
-    def missed(self, line: ParkedList) -> None:
+    def missed(self, parked_list: ParkedList) -> None:
         """Record that a ready task cannot use the free slot that it was counted for."""
-        if line.key in self._keys:
-            self._key(line.key).missed(line.place, line.limit)
-            self._reindex(line.key)
+        if parked_list.key in self._keys:
+            self._key(parked_list.key).missed(parked_list.place, parked_list.limit)
+            self._reindex(parked_list.key)
 
-    def park(self, line: ParkedList, key: Key, code: str, weight: int, *, turns: bool) -> None:
+    def park(self, parked_list: ParkedList, key: Key, code: str, weight: int, *, turns: bool) -> None:
         """Park a task until a slot is free. With ``turns``, partitions take turns at the slots."""
-        parked = self._key(line.key).park(line.place, line.limit)
-        waiting = self._waiting.setdefault(line, ParkedTasks())
+        parked = self._key(parked_list.key).park(parked_list.place, parked_list.limit)
+        waiting = self._waiting.setdefault(parked_list, ParkedTasks())
         waiting.add(key, parked.tag(waiting.last(code), weight) if turns else 0, code)
-        self._reindex(line.key)
+        self._reindex(parked_list.key)
 
-    def unpark(self, line: ParkedList, seq: int) -> None:
+    def unpark(self, parked_list: ParkedList, seq: int) -> None:
         """Remove a parked task that returns to its ready list or has finished."""
-        waiting = self._waiting[line]
+        waiting = self._waiting[parked_list]
         tag = waiting.remove(seq)
-        self._key(line.key).unpark(line.place, line.limit, tag)
+        self._key(parked_list.key).unpark(parked_list.place, parked_list.limit, tag)
         if not waiting:
-            del self._waiting[line]
-            self._settled(line)
-            self._expect(line, None)
-        self._reindex(line.key)
+            del self._waiting[parked_list]
+            self._settled(parked_list)
+            self._expect(parked_list, None)
+        self._reindex(parked_list.key)
 
-    def reorder(self, line: ParkedList, key: Key, code: str) -> None:
+    def reorder(self, parked_list: ParkedList, key: Key, code: str) -> None:
         """Give a parked task its new key, and reset its turn."""
-        self._waiting[line].remove(key[2])
-        self._waiting[line].add(key, 0, code)
+        self._waiting[parked_list].remove(key[2])
+        self._waiting[parked_list].add(key, 0, code)
 
     def open(self, queue: str, most: int) -> int:
         """Credit newly available tokens to at most ``most`` lists of this queue, and return the number of lists."""
         opening = self._opening.get(queue, ())
-        lines = [line for _, line in takewhile(lambda entry: entry[0] <= self.now, islice(opening, most))]
-        for line in lines:
-            self._key(line.key).open(line.place, line.limit)
-            self._reindex(line.key)
-        return len(lines)
+        parked_lists = [
+            parked_list for _, parked_list in takewhile(lambda entry: entry[0] <= self.now, islice(opening, most))
+        ]
+        for parked_list in parked_lists:
+            self._key(parked_list.key).open(parked_list.place, parked_list.limit)
+            self._reindex(parked_list.key)
+        return len(parked_lists)
 
     def opens_at(self, queue: str) -> int | None:
         """Return when the next token becomes available for a parked task of this queue."""
@@ -176,41 +178,43 @@ class Limits:
         """Return the lists that are owed an unparking, ordered by terms, key, n and handler."""
         return list(self._owing.get(queue, ()))
 
-    def first_owed(self, line: ParkedList) -> Key | None:
+    def first_owed(self, parked_list: ParkedList) -> Key | None:
         """Return the next task to unpark from this list, or None if none is owed."""
-        if line.key not in self._keys or not self._key(line.key).owed(line.place, line.limit):
-            self._settled(line)
+        if parked_list.key not in self._keys or not self._key(parked_list.key).owed(
+            parked_list.place, parked_list.limit
+        ):
+            self._settled(parked_list)
             return None
-        return self._waiting[line].first()
+        return self._waiting[parked_list].first()
 
-    def returned(self, line: ParkedList) -> None:
+    def returned(self, parked_list: ParkedList) -> None:
         """Record that an unparked task is back in its ready list and can start."""
-        if line.key in self._keys:
-            self._key(line.key).returned(line.place, line.limit)
+        if parked_list.key in self._keys:
+            self._key(parked_list.key).returned(parked_list.place, parked_list.limit)
 
-    def _settled(self, line: ParkedList) -> None:
-        if line.queue in self._owing:
-            self._owing[line.queue].pop(line, None)
+    def _settled(self, parked_list: ParkedList) -> None:
+        if parked_list.queue in self._owing:
+            self._owing[parked_list.queue].pop(parked_list, None)
 
-    def _expect(self, line: ParkedList, at: int | None) -> None:
+    def _expect(self, parked_list: ParkedList, at: int | None) -> None:
         """Set or clear the time of this list's next token."""
-        known = self._opens.pop(line, None)
+        known = self._opens.pop(parked_list, None)
         if known is not None:
-            self._opening[line.queue].remove((known, line))
+            self._opening[parked_list.queue].remove((known, parked_list))
         if at is not None:
-            self._opens[line] = at
-            self._opening.setdefault(line.queue, SortedList()).add((at, line))
+            self._opens[parked_list] = at
+            self._opening.setdefault(parked_list.queue, SortedList()).add((at, parked_list))
 
     def _reindex(self, key: str) -> None:
         """Update the indexes after a change to a key, and delete the key if it is unused."""
         known = self._key(key)
-        for ((queue, spec), limit), parked in known.lines.items():
-            line = ParkedList.of(limit, queue, spec)
+        for ((queue, spec), limit), parked in known.parked_lists.items():
+            parked_list = ParkedList.of(limit, queue, spec)
             if parked.owed:
-                self._owing.setdefault(queue, SortedDict())[line] = None
+                self._owing.setdefault(queue, SortedDict())[parked_list] = None
             if limit.rate is not None:
-                self._expect(line, known.opens_at((queue, spec), limit))
-        if known.kept_until > self.now and not (known.running or known.lines):
+                self._expect(parked_list, known.opens_at((queue, spec), limit))
+        if known.kept_until > self.now and not (known.running or known.parked_lists):
             self._booked[known.kept_until, key] = None
         if known.empty():
             del self._keys[key]
@@ -229,7 +233,7 @@ class Limits:
             LimitInfo(
                 key=key,
                 running=known.running,
-                parked=sum(line.parked for line in known.lines.values()),
+                parked=sum(parked_list.parked for parked_list in known.parked_lists.values()),
                 booked_until=known.booked if known.booked > self.now else None,
                 windows=tuple(sorted(window for window in known.windows if window.end > self.now)),
             )

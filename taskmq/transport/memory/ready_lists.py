@@ -25,33 +25,33 @@ class ReadyLists(Generic[E]):
     """One sorted list for each spec, so that the first entry of some specs is found without scanning the others."""
 
     def __init__(self) -> None:
-        self._lines: dict[Spec, SortedList[E]] = {}
+        self._by_spec: dict[Spec, SortedList[E]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._lines)
+        return bool(self._by_spec)
 
     def __len__(self) -> int:
-        return sum(map(len, self._lines.values()))
+        return sum(map(len, self._by_spec.values()))
 
     def add(self, entry: E, spec: Spec) -> None:
         """Insert an entry in sort order."""
-        line = self._lines.get(spec)
-        if line is None:
-            line = self._lines[spec] = SortedList()
-        line.add(entry)
+        ready_list = self._by_spec.get(spec)
+        if ready_list is None:
+            ready_list = self._by_spec[spec] = SortedList()
+        ready_list.add(entry)
 
     def remove(self, entry: E, spec: Spec) -> None:
         """Remove an entry."""
-        line = self._lines[spec]
-        line.remove(entry)
-        if not line:
-            del self._lines[spec]
+        ready_list = self._by_spec[spec]
+        ready_list.remove(entry)
+        if not ready_list:
+            del self._by_spec[spec]
 
     def walk(self, runs: Runs | None = None) -> Iterator[E]:
         """Iterate over the entries in order, limited to the specs that ``runs`` accepts if it is given."""
-        lines = [line for spec, line in self._lines.items() if runs is None or runs(spec)]
-        return iter(lines[0]) if len(lines) == 1 else merge(*lines)  # type: ignore[type-var]
+        ready_lists = [ready_list for spec, ready_list in self._by_spec.items() if runs is None or runs(spec)]
+        return iter(ready_lists[0]) if len(ready_lists) == 1 else merge(*ready_lists)  # type: ignore[type-var]
 
     def each(self) -> Iterator[Iterator[E]]:
         """Return an iterator over each spec's list."""
-        return map(iter, self._lines.values())
+        return map(iter, self._by_spec.values())

@@ -50,11 +50,11 @@ class TaskRecord:
         "expires_at",
         "expiries",
         "finished_at",
-        "flow",
         "id",
         "lease_until",
         "limit",
         "message",
+        "partition",
         "place",
         "position",
         "progress",
@@ -90,7 +90,7 @@ class TaskRecord:
             (moment.at(now) for moment in (message.expires, message.deadline) if moment is not None), default=None
         )
         self.deadline_at = message.deadline.at(now) if message.deadline else None
-        self.flow: PartitionRecord | None = None
+        self.partition: PartitionRecord | None = None
         self.place = self.DUE
         self.state: TaskState | None = None
         self.epoch, self.attempts = origin.epoch, origin.attempts
@@ -149,12 +149,12 @@ class PartitionRecord:
         "blocked_until",
         "code",
         "held_by",
-        "line",
         "live",
         "max_running",
         "ordered",
         "parked",
         "paused",
+        "ready",
         "running",
         "tag",
         "turn",
@@ -167,7 +167,7 @@ class PartitionRecord:
         self.weight = 1
         self.tag = 0
         self.max_running: int | None = None
-        self.line: ReadyLists[Key] = ReadyLists()
+        self.ready: ReadyLists[Key] = ReadyLists()
         self.running: SortedList[Key] = SortedList()
         self.aside = 0
         """The number of tasks that are outside the ready list because they await a retry or are parked."""
@@ -191,7 +191,7 @@ class PartitionRecord:
 
     def head(self) -> Key | None:
         """Return the key of the first ready task, if any."""
-        return next(self.line.walk(), None)
+        return next(self.ready.walk(), None)
 
     def room(self) -> int | None:
         """Return how many more tasks may run, or None if there is no limit."""
@@ -199,7 +199,7 @@ class PartitionRecord:
 
     def empty(self) -> bool:
         """Return whether the partition is unused and can be deleted, including its tag."""
-        return not (self.line or self.running or self.aside or self.stopped())
+        return not (self.ready or self.running or self.aside or self.stopped())
 
     def stopped(self) -> bool:
         """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
@@ -227,7 +227,7 @@ class QueueRecord:
         """The level of the rate's bucket (policy/queue_rate.py) at ``level_at``, or None if it is full."""
         self.level_at = 0
         self.plain = PartitionRecord(claim.UNPARTITIONED)
-        self.flows: dict[str, PartitionRecord] = {}
+        self.partitions: dict[str, PartitionRecord] = {}
         self.turns: ReadyLists[Turn] = ReadyLists()
         self._stopped: list[PartitionRecord] = []
         self.tasks: dict[int, TaskRecord] = {}
@@ -252,22 +252,25 @@ class QueueRecord:
 
     def _reorder(self, aging_us: int) -> None:
         """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
-        flows = [self.plain, *self.flows.values()]
-        heads = [(flow, self.head(flow)) for flow in flows if flow.ordered and flow.live]
+        partitions = [self.plain, *self.partitions.values()]
+        heads = [(partition, self.head(partition)) for partition in partitions if partition.ordered and partition.live]
         self.aging_us = aging_us
-        for flow in flows:
-            line, flow.line = flow.line, ReadyLists()
+        for partition in partitions:
+            line, partition.ready = partition.ready, ReadyLists()
             for task in (self.tasks[key[2]] for key in line.walk()):
-                flow.line.add(task.key(), task.spec)
-            flow.running = SortedList(self.tasks[key[2]].key() for key in flow.running)
-            flow.parked = SortedList(self.tasks[key[2]].key() for key in flow.parked)
-            flow.tag, flow.live = 0, flow.live or flow.eligible()  # all partitions restart with the same tag
-            self.update_eligibility(flow)
+                partition.ready.add(task.key(), task.spec)
+            partition.running = SortedList(self.tasks[key[2]].key() for key in partition.running)
+            partition.parked = SortedList(self.tasks[key[2]].key() for key in partition.parked)
+            partition.tag, partition.live = (
+                0,
+                partition.live or partition.eligible(),
+            )  # all partitions restart with the same tag
+            self.update_eligibility(partition)
         for task in self.tasks.values():
             if task.place == task.PARKED:
                 self.limits.reorder(self._parked_line(task), task.key(), task.code)
-        for flow, head in heads:
-            if self.head(flow) is not head:
+        for partition, head in heads:
+            if self.head(partition) is not head:
                 self._missed(head)
         self.release_missed_slots()
 
@@ -313,10 +316,10 @@ class QueueRecord:
 
         An aging queue has one order for all priorities.
         """
-        for line in self.plain.line.each():
+        for line in self.plain.ready.each():
             yield from (self.tasks[key[2]] for key in self._first_of_each_rank(line))
         for turn in self._first_of_each_rank(self.turns.walk()):
-            yield self.head(self.flows[turn[-1]])
+            yield self.head(self.partitions[turn[-1]])
 
     def overdue(self, now: int) -> Iterator[tuple[TaskRecord, int]]:
         """Yield tasks that the next claim would make ready, each with the time since when.
@@ -326,7 +329,7 @@ class QueueRecord:
         due = list(takewhile(lambda entry: entry[0] <= now, self.due))
         yield from islice(((self.tasks[seq], at) for at, seq, code in due if code is None), 1)
         for at, code in islice(((at, code) for at, _, code in due if code is not None), 1):
-            if (head := self.flows[code].head()) is not None:
+            if (head := self.partitions[code].head()) is not None:
                 yield self.tasks[head[2]], at
         yield from ((self.tasks[seq], at) for at, seq in takewhile(lambda entry: entry[0] <= now, self.leases))
 
@@ -338,50 +341,55 @@ class QueueRecord:
                 ranks.add(rank)
                 yield entry
 
-    def flow(self, code: str) -> PartitionRecord:
+    def partition_for(self, code: str) -> PartitionRecord:
         """Get or create a partition. Once a queue has one, its unpartitioned tasks take turns like a partition."""
         if code == claim.UNPARTITIONED:
             return self.plain
-        flow = self.flows.get(code)
-        if flow is None:
-            if not self.flows:
-                self.plain.live = bool(self.plain.line)
-            flow = self.flows[code] = PartitionRecord(code)
-        return flow
+        partition = self.partitions.get(code)
+        if partition is None:
+            if not self.partitions:
+                self.plain.live = bool(self.plain.ready)
+            partition = self.partitions[code] = PartitionRecord(code)
+        return partition
 
-    def update_eligibility(self, flow: PartitionRecord) -> None:
+    def update_eligibility(self, partition: PartitionRecord) -> None:
         """After a change to a partition, add, move or remove its entry in the serving order, or delete it if empty."""
-        eligible = flow.eligible()
-        if eligible and not flow.live and self.flows and not self.aging_us:
-            partition_fairness.join(self, flow)
-        if flow.live and not eligible and not (flow.ordered and flow.running):
-            self._stopped.append(flow)
-        flow.live = eligible
-        if flow is self.plain:
+        eligible = partition.eligible()
+        if eligible and not partition.live and self.partitions and not self.aging_us:
+            partition_fairness.join(self, partition)
+        if partition.live and not eligible and not (partition.ordered and partition.running):
+            self._stopped.append(partition)
+        partition.live = eligible
+        if partition is self.plain:
             return
-        if flow.turn is not None:
-            self.turns.remove(*flow.turn)
-            flow.turn = None
+        if partition.turn is not None:
+            self.turns.remove(*partition.turn)
+            partition.turn = None
         if eligible:
-            flow.turn = self._turn(flow)
-            self.turns.add(*flow.turn)
-        elif flow.empty():
-            del self.flows[flow.code]
+            partition.turn = self._turn(partition)
+            self.turns.add(*partition.turn)
+        elif partition.empty():
+            del self.partitions[partition.code]
 
-    def _turn(self, flow: PartitionRecord) -> tuple[Turn, Spec]:
-        head = self.head(flow)
+    def _turn(self, partition: PartitionRecord) -> tuple[Turn, Spec]:
+        head = self.head(partition)
         first, second, third = head.key()
-        return (first, second, third, flow.code) if self.aging_us else (first, flow.tag, 0, flow.code), head.spec
+        return (first, second, third, partition.code) if self.aging_us else (
+            first,
+            partition.tag,
+            0,
+            partition.code,
+        ), head.spec
 
-    def head(self, flow: PartitionRecord) -> TaskRecord:
+    def head(self, partition: PartitionRecord) -> TaskRecord:
         """Return the first task of a partition's ready list, which must not be empty."""
-        return self.tasks[next(flow.line.walk())[2]]
+        return self.tasks[next(partition.ready.walk())[2]]
 
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
-        for flow in stopped:
-            for key in islice(flow.line.walk(), MAX_SCANNED if self.limited and not flow.live else 0):
+        for partition in stopped:
+            for key in islice(partition.ready.walk(), MAX_SCANNED if self.limited and not partition.live else 0):
                 self._missed(self.tasks[key[2]])
 
     def _missed(self, task: TaskRecord) -> None:
@@ -397,26 +405,26 @@ class QueueRecord:
 
     def enter(self, task: TaskRecord) -> None:
         """Make a task claimable by inserting it in its ready list, or park it if its limit is full."""
-        flow = task.flow = self.flow(task.code)
-        partition = task.message.partition
-        if partition is not None:
-            flow.weight = flow.weight if partition.weight is None else partition.weight
-            flow.max_running = flow.max_running if partition.max_running is None else partition.max_running
+        partition = task.partition = self.partition_for(task.code)
+        options = task.message.partition
+        if options is not None:
+            partition.weight = partition.weight if options.weight is None else options.weight
+            partition.max_running = partition.max_running if options.max_running is None else options.max_running
         self.limited |= task.limit is not None
-        if task.limit is not None and not flow.ordered and self.limits.free(task.limit) <= 0:
+        if task.limit is not None and not partition.ordered and self.limits.free(task.limit) <= 0:
             self.park(task)
         else:
-            if flow.ordered and flow.live and task.key() < (head := self.head(flow)).key():
+            if partition.ordered and partition.live and task.key() < (head := self.head(partition)).key():
                 self._missed(head)  # the more urgent task displaces the head, whose slot goes to other tasks
-            self.make_ready(task, flow)
-        self.update_eligibility(flow)
+            self.make_ready(task, partition)
+        self.update_eligibility(partition)
 
-    def make_ready(self, task: TaskRecord, flow: PartitionRecord) -> None:
+    def make_ready(self, task: TaskRecord, partition: PartitionRecord) -> None:
         """Insert a task in its ready list without updating the partition's eligibility."""
-        task.flow = flow
+        task.partition = partition
         task.place = task.WAITING
         task.worker = task.started_at = None
-        flow.line.add(task.key(), task.spec)
+        partition.ready.add(task.key(), task.spec)
         self._watch_expiry(task)
 
     def wait_until(self, task: TaskRecord, due: int) -> None:
@@ -428,23 +436,23 @@ class QueueRecord:
 
     def park(self, task: TaskRecord) -> None:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
-        flow = task.flow
-        assert flow is not None
+        partition = task.partition
+        assert partition is not None
         task.place = task.PARKED
         task.worker = task.started_at = None
-        flow.aside += 1
-        if flow.ordered:
-            flow.parked.add(task.key())
-        self.limits.park(self._parked_line(task), task.key(), flow.code, flow.weight, turns=not self.aging_us)
+        partition.aside += 1
+        if partition.ordered:
+            partition.parked.add(task.key())
+        self.limits.park(self._parked_line(task), task.key(), partition.code, partition.weight, turns=not self.aging_us)
         self._watch_expiry(task)
 
     def unpark(self, task: TaskRecord) -> None:
         """Remove a task from the parked tasks."""
-        flow = task.flow
-        assert flow is not None
-        flow.aside -= 1
-        if flow.ordered:
-            flow.parked.remove(task.key())
+        partition = task.partition
+        assert partition is not None
+        partition.aside -= 1
+        if partition.ordered:
+            partition.parked.remove(task.key())
         self.limits.unpark(self._parked_line(task), task.seq)
 
     def return_parked(self, limit: int) -> int:
@@ -453,53 +461,58 @@ class QueueRecord:
         for line in self.limits.owing(self.name):
             while moved < limit and (key := self.limits.first_owed(line)) is not None:
                 task = self.tasks[key[2]]
-                flow = task.flow
-                assert flow is not None
+                partition = task.partition
+                assert partition is not None
                 self.leave(task)
-                self.make_ready(task, flow)
-                self.update_eligibility(flow)
+                self.make_ready(task, partition)
+                self.update_eligibility(partition)
                 moved += 1
                 # If this task cannot use the slot, the next one is unparked as well.
-                if flow.live and not (flow.ordered and flow.head() != key):
+                if partition.live and not (partition.ordered and partition.head() != key):
                     self.limits.returned(line)
         return max(moved, opened)
 
-    def block(self, flow: PartitionRecord, until: int, seq: int) -> None:
+    def block(self, partition: PartitionRecord, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
-        if flow.blocked_until is not None and flow.blocked_until >= until:
+        if partition.blocked_until is not None and partition.blocked_until >= until:
             return
-        self.unblock(flow)
-        flow.blocked_until, flow.blocked_seq = until, seq
-        self.due.add((until, seq, flow.code))
+        self.unblock(partition)
+        partition.blocked_until, partition.blocked_seq = until, seq
+        self.due.add((until, seq, partition.code))
 
-    def unblock(self, flow: PartitionRecord) -> None:
+    def unblock(self, partition: PartitionRecord) -> None:
         """Unblock a partition early."""
-        if flow.blocked_until is not None:
-            self.due.remove((flow.blocked_until, flow.blocked_seq, flow.code))
-            flow.blocked_until = None
+        if partition.blocked_until is not None:
+            self.due.remove((partition.blocked_until, partition.blocked_seq, partition.code))
+            partition.blocked_until = None
 
     def leave(self, task: TaskRecord) -> None:
         """Remove a waiting task from whichever list holds it."""
         if task.expires_at is not None:
             self.expiring.remove((task.expires_at, task.seq))
-        flow = task.flow
-        if task.place == task.WAITING and flow is not None:
-            flow.line.remove(task.key(), task.spec)
+        partition = task.partition
+        if task.place == task.WAITING and partition is not None:
+            partition.ready.remove(task.key(), task.spec)
         elif task.place == task.PARKED:
             self.unpark(task)
         else:
             self.due.remove((task.retry_at if task.retry_at is not None else task.available_at, task.seq, None))
-            if flow is not None:
-                flow.aside -= 1
+            if partition is not None:
+                partition.aside -= 1
 
     def drop(self, task: TaskRecord) -> None:
         """Permanently remove a waiting task that is cancelled, expired or skipped."""
-        was_ready, flow = task.place == task.WAITING, task.flow
+        was_ready, partition = task.place == task.WAITING, task.partition
         self.leave(task)
         if was_ready:
             self._missed(task)
-        if flow is not None and flow.ordered and flow.blocked_until is not None and flow.blocked_seq == task.seq:
-            self.unblock(flow)  # the block was this task's delay
+        if (
+            partition is not None
+            and partition.ordered
+            and partition.blocked_until is not None
+            and partition.blocked_seq == task.seq
+        ):
+            self.unblock(partition)  # the block was this task's delay
 
     def _watch_expiry(self, task: TaskRecord) -> None:
         if task.expires_at is not None:
@@ -507,9 +520,9 @@ class QueueRecord:
 
     def runs_behind(self, task: TaskRecord) -> Iterator[TaskRecord]:
         """Yield the running tasks behind this one in an ordered partition, last first."""
-        flow = task.flow
-        if flow is not None and flow.ordered:
-            for key in reversed(list(flow.running.irange(task.key(), inclusive=(False, False)))):
+        partition = task.partition
+        if partition is not None and partition.ordered:
+            for key in reversed(list(partition.running.irange(task.key(), inclusive=(False, False)))):
                 yield self.tasks[key[2]]
 
     def promote(self, now: int, limit: int) -> int:
@@ -522,11 +535,11 @@ class QueueRecord:
                 task = self.tasks[seq]
                 if task.expires_at is not None:
                     self.expiring.remove((task.expires_at, seq))
-                if task.flow is not None:
-                    task.flow.aside -= 1
+                if task.partition is not None:
+                    task.partition.aside -= 1
                 self.enter(task)
             else:
-                flow = self.flows[code]
-                flow.blocked_until = None
-                self.update_eligibility(flow)
+                partition = self.partitions[code]
+                partition.blocked_until = None
+                self.update_eligibility(partition)
         return done

@@ -227,53 +227,53 @@ class MemoryTransport(MemorySettle, MemoryMoving):
 
         def read(k: int) -> list[claim.Flow]:
             codes = [turn[-1] for turn in islice(turns, k)]
-            return [self._claim_flow(queue.flows[code], None) for code in codes]
+            return [self._partition_view(queue.partitions[code], None) for code in codes]
 
         return claim.Queue(
             queue.name,
             flows=[],
             read=read,
-            plain=self._claim_flow(queue.plain, gate.runs),
+            plain=self._partition_view(queue.plain, gate.runs),
             weight=queue.config.weight,
             served=queue.served,
             v=queue.v,
             aging=bool(queue.aging_us),
-            turns=bool(queue.flows) and not queue.aging_us,
+            turns=bool(queue.partitions) and not queue.aging_us,
             room=queue.room(now),
             gate=gate if queue.limited or gate.restricted else None,
             ref=queue,
         )
 
     @staticmethod
-    def _claim_flow(flow: PartitionRecord, runs: Runs | None) -> claim.Flow:
-        line = flow.line.walk(runs)
-        if flow.parked:  # no task behind a parked task of an ordered partition may start
-            line = takewhile(lambda key: key < flow.parked[0], line)
+    def _partition_view(partition: PartitionRecord, runs: Runs | None) -> claim.Flow:
+        line = partition.ready.walk(runs)
+        if partition.parked:  # no task behind a parked task of an ordered partition may start
+            line = takewhile(lambda key: key < partition.parked[0], line)
         return claim.Flow(
-            flow.code,
+            partition.code,
             keys=[],
             read=lambda k: list(islice(line, k)),
-            tag=flow.tag,
-            weight=flow.weight,
-            ordered=flow.ordered,
-            room=flow.room(),
-            ref=flow,
+            tag=partition.tag,
+            weight=partition.weight,
+            ordered=partition.ordered,
+            room=partition.room(),
+            ref=partition,
         )
 
     def _deliver(self, picks: list[claim.Pick], params: Reserve, now: int) -> list[Delivery]:
         batch = next(self._batch)
         deliveries = []
-        for position, (candidate, flow, key) in enumerate(picks):
+        for position, (candidate, partition, key) in enumerate(picks):
             queue: QueueRecord = candidate.ref
             task = queue.tasks[key[2]]
             lease = queue.config.lease_us or params.lease
             queue.leave(task)
-            flow.ref.running.add(key)
+            partition.ref.running.add(key)
             queue.running += 1
             task.progress = None
             task.place = task.RUNNING
             task.epoch += 1
-            task.batch, task.position, task.run = batch, position, flow.ordered and flow.taken > 1
+            task.batch, task.position, task.run = batch, position, partition.ordered and partition.taken > 1
             task.started = False
             task.worker = params.worker
             self._lease(task, now + lease)
@@ -336,8 +336,8 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             task = queue.tasks[queue.expiring[0][1]]
             queue.drop(task)
             self._finish(task, TaskState.EXPIRED, now)
-            if task.flow is not None:
-                queue.update_eligibility(task.flow)
+            if task.partition is not None:
+                queue.update_eligibility(task.partition)
             done += 1
         return done
 
@@ -400,7 +400,7 @@ class MemoryTransport(MemorySettle, MemoryMoving):
             opens_at = self._limits.opens_at(queue.name)
             due = any(line and line[0][0] <= now for line in (queue.due, queue.leases))
             due |= opens_at is not None and opens_at <= now
-            lines = queue.plain.line.walk(runs), queue.turns.walk(runs)
+            lines = queue.plain.ready.walk(runs), queue.turns.walk(runs)
             work = any(next(line, None) for line in lines) or self._limits.owing(queue.name)
             if due or (work and not queue.paused and queue.room(now) != 0):
                 return True

@@ -110,16 +110,16 @@ class MemoryWorkflows(MemoryCore):
         task = self._tasks.get(task_id)
         if task is None or task.place == task.ENDED or max(task.available_at, task.retry_at or 0) < UNKNOWN:
             return
-        queue, flow = task.queue, task.flow
+        queue, partition = task.queue, task.partition
         if task.place != task.DUE:  # the task is in the ready list of an ordered partition that it blocks
-            assert flow is not None
+            assert partition is not None
             task.retry_at = now
-            queue.unblock(flow)
-            queue.block(flow, now, task.seq)
+            queue.unblock(partition)
+            queue.block(partition, now, task.seq)
             return
         queue.leave(task)
-        if flow is not None:
-            flow.aside += 1
+        if partition is not None:
+            partition.aside += 1
         for name in ("available_at", "retry_at", "expires_at", "deadline_at"):
             time = getattr(task, name)
             if time is not None and time >= UNKNOWN:

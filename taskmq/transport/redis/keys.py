@@ -27,7 +27,7 @@ import re
 DEFAULT_PREFIX = "taskmq:"
 WORKERS = "*workers"
 WAKE = "*wake"
-FLOWS = "*flows"
+WORKFLOWS = "*flows"
 
 ALONE = (
     *("queues", "live", "changed", "limits", "seq", "workers"),
@@ -41,14 +41,14 @@ NAMED = (
 )
 """The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED`` are followed by a name."""
 _IDS = ("t", "log", "moved", "set", "ranked")
-_FLOWS = ("stages", "waits", "seen")
+_WORKFLOWS = ("stages", "waits", "seen")
 _NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
 """On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
 _OWN_KEY = re.compile(
     (
         rf"(?:{'|'.join(ALONE)})\Z|(?:{'|'.join(_IDS)}):[0-9a-f]{{32}}\Z|(?:{'|'.join(_NUMBERED)}):[0-9]+:"
-        rf"|(?:{'|'.join(_FLOWS)}):[0-9a-f]{{26}}\Z"
-        rf"|(?:{'|'.join(word for word in NAMED if word not in (*_IDS, *_FLOWS, *_NUMBERED))}):"
+        rf"|(?:{'|'.join(_WORKFLOWS)}):[0-9a-f]{{26}}\Z"
+        rf"|(?:{'|'.join(word for word in NAMED if word not in (*_IDS, *_WORKFLOWS, *_NUMBERED))}):"
         rf"|\{{.*\}}:(?:{'|'.join((*ALONE, *NAMED))})(?:\Z|:)|\{{\*wake\}}:"
     ).encode(),
     re.DOTALL,
@@ -60,7 +60,7 @@ def lock_home(name: str) -> str:
     return f"*lock:{name}"
 
 
-def flow_home(workflow: str) -> str:
+def workflow_home(workflow: str) -> str:
     """Return the hash tag of a workflow."""
     return f"*flow:{workflow}"
 

@@ -21,10 +21,10 @@ class RedisEmptying(RedisFinding):
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
         last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)
-        in_lines = self._cancel_lines(queue, last) if partition is None else 0
+        in_lines = self._cancel_ready_lists(queue, last) if partition is None else 0
         return in_lines + self._cancel_others(queue, partition, last)
 
-    def _cancel_lines(self, queue: str, last: int) -> int:
+    def _cancel_ready_lists(self, queue: str, last: int) -> int:
         """Cancel ready tasks until the lists are empty or begin mostly with tasks that the script skips."""
         cancelled = 0
         while True:

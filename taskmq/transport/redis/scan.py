@@ -128,8 +128,8 @@ class TaskScan:
         parts: list[tuple[object, Callable[[ScanCursor | None], Iterator[Entry[ScanCursor]]]]] = [
             (waits, self._due_soon),
             (maybe_ready, self._parked),
-            (maybe_ready, self._in_line),
-            (maybe_ready, self._in_aging_line),
+            (maybe_ready, self._in_ready_list),
+            (maybe_ready, self._in_aging_ready_list),
             (maybe_ready, self._in_partitions),
             (TaskState.RUNNING in self._states, self._running),
             (set_of_ended(self._states), self._ended),
@@ -161,7 +161,7 @@ class TaskScan:
         """Scan the tasks that wait for a slot of a limit."""
         return self._one_by_one(self._store._parked([queue.name for queue in self._queues if queue.limited]), start)
 
-    def _in_line(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+    def _in_ready_list(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan the ready lists of strict queues, merging all priorities by acceptance order."""
         ranges = [
             _Range(queue.name, key, rank * PRIORITY, (rank + 1) * PRIORITY - 1, less=rank * PRIORITY)
@@ -170,7 +170,7 @@ class TaskScan:
         ]
         return self._merged(ranges, start)
 
-    def _in_aging_line(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+    def _in_aging_ready_list(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         return self._merged([_Range(queue.name, key) for queue, key in self._lines(aging=True)], start)
 
     def _lines(self, *, aging: bool) -> Iterator[tuple[_Queue, bytes]]:

@@ -15,7 +15,7 @@ from taskmq.transport.reconnect import until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
-from taskmq.transport.redis.keys import FLOWS, flow_home
+from taskmq.transport.redis.keys import WORKFLOWS, workflow_home
 from taskmq.transport.redis.receipts import receipts
 
 START, OPEN, UNBLOCK = script("start"), script("open"), script("unblock")
@@ -49,18 +49,18 @@ class RedisWorkflows(RedisInspect):
 
     def stages(self, workflow: str) -> list[Stage]:
         """Return the stages of a workflow."""
-        keys = self._at(self._other_home(flow_home(workflow)))
+        keys = self._at(self._other_home(workflow_home(workflow)))
         of, counts = (keys.workflow(what, workflow) for what in ("stages", "waits"))
         members, fields = self._runner.commands([("ZRANGE", of, 0, -1), ("HGETALL", counts)])
         return _stages(members, dict(zip(fields[::2], fields[1::2], strict=True)))
 
     def has_workflows(self) -> bool:
         """Return whether any workflow is stored."""
-        return bool(self._runner.command("EXISTS", self._at(self._other_home(FLOWS)).looks))
+        return bool(self._runner.command("EXISTS", self._at(self._other_home(WORKFLOWS)).looks))
 
     def stages_between(self, workflow: str, first: int, last: int) -> list[Stage]:
         """Return the root's stage and the stages in this range of steps."""
-        keys = self._at(self._other_home(flow_home(workflow)))
+        keys = self._at(self._other_home(workflow_home(workflow)))
         found = self._runner.command("ZRANGEBYSCORE", keys.workflow("stages", workflow), first, last)
         members = {number: member for member in found if int(number := member.partition(b":")[0]) >= first}
         fields = [b"root", *(prefix + number for number in (b"0", *members) for prefix in (b"", b"s"))]
@@ -84,16 +84,16 @@ class RedisWorkflows(RedisInspect):
         self._unblock(workflow, ["root"])
 
     def _unblock(self, workflow: str, words: Sequence[int | str]) -> None:
-        self._run(UNBLOCK, workflow, *words, home=self._other_home(flow_home(workflow)), again=True)
+        self._run(UNBLOCK, workflow, *words, home=self._other_home(workflow_home(workflow)), again=True)
 
     def check_workflow_in(self, workflow: str, delay: int) -> None:
         """Move the next check of a workflow forward."""
-        looks = self._at(self._other_home(FLOWS)).looks
+        looks = self._at(self._other_home(WORKFLOWS)).looks
         self._runner.command("ZADD", looks, "XX", "LT", self.now() + delay, workflow)
 
     def stale_workflows(self, limit: int) -> list[str]:
         """Return the workflows that are due for a check, and postpone their next check."""
-        now, key = self.now(), self._at(self._other_home(FLOWS)).looks
+        now, key = self.now(), self._at(self._other_home(WORKFLOWS)).looks
         found = self._runner.command("ZRANGEBYSCORE", key, "-inf", now, "LIMIT", 0, limit)
         stale = [workflow.decode() for workflow in found]
         if stale:
@@ -103,9 +103,9 @@ class RedisWorkflows(RedisInspect):
 
     def forget_workflow(self, workflow: str) -> None:
         """Delete the stages of a workflow."""
-        keys = self._at(self._other_home(flow_home(workflow)))
+        keys = self._at(self._other_home(workflow_home(workflow)))
         own = [keys.workflow(what, workflow) for what in ("stages", "waits", "seen")]
-        self._runner.commands([("UNLINK", *own), ("ZREM", self._at(self._other_home(FLOWS)).looks, workflow)])
+        self._runner.commands([("UNLINK", *own), ("ZREM", self._at(self._other_home(WORKFLOWS)).looks, workflow)])
 
     def _open_rest(self, items: Sequence[Settlement]) -> None:
         """Open the remaining steps after a settle that released more than one script may open."""

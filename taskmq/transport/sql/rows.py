@@ -457,30 +457,30 @@ class PartitionValues(msgspec.Struct):
     pseq: int | None
 
 
-def partition_values(flow: PartitionRow, queue_id: int, aging: bool) -> PartitionValues:
+def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> PartitionValues:
     """Return the stored form of a partition."""
-    h1, h2, hseq, hhandler = flow.head or (None, None, None, None)
-    p1, p2, pseq = (None, None, None) if flow.parked is None else flow.parked[:3]
+    h1, h2, hseq, hhandler = partition.head or (None, None, None, None)
+    p1, p2, pseq = (None, None, None) if partition.parked is None else partition.parked[:3]
     return PartitionValues(
-        flow_id=flow.flow_id,
+        flow_id=partition.flow_id,
         queue_id=queue_id,
-        code=flow.code,
+        code=partition.code,
         h1=h1,
         h2=h2,
         hseq=hseq,
         hhandler=hhandler,
-        k2=h2 if aging else flow.tag,
+        k2=h2 if aging else partition.tag,
         k3=hseq if aging else 0,
-        tag=flow.tag,
-        weight=flow.weight,
-        elig=flow.live,
-        n_run=flow.n_run,
-        n_wait=flow.n_wait,
-        blocked_until=flow.blocked_until,
-        blocked_seq=flow.blocked_seq,
-        held_by=flow.held_by,
-        paused=flow.paused,
-        max_running=flow.max_running,
+        tag=partition.tag,
+        weight=partition.weight,
+        elig=partition.live,
+        n_run=partition.n_run,
+        n_wait=partition.n_wait,
+        blocked_until=partition.blocked_until,
+        blocked_seq=partition.blocked_seq,
+        held_by=partition.held_by,
+        paused=partition.paused,
+        max_running=partition.max_running,
         p1=p1,
         p2=p2,
         pseq=pseq,

@@ -450,11 +450,13 @@ def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead:
         count_again(session, task_id)
     if dead.code is not None:
         queue_state.load_codes([dead.code])
-    flow = queue_state.flow(dead.code or UNPARTITIONED, seq)
+    partition = queue_state.partition_for(dead.code or UNPARTITIONED, seq)
     limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
-    if flow is not queue_state.plain:
-        flow.n_wait, flow.dirty = flow.n_wait + 1, True
+    if partition is not queue_state.plain:
+        partition.n_wait, partition.dirty = partition.n_wait + 1, True
     queue_state.count(handler_id, dead.priority, into=COUNT_RETRYING)
-    session.revive(task_id, seq, queue_state.row, Position(queue_state.lane_of(flow, handler_id), DUE, handler_id), at)
+    session.revive(
+        task_id, seq, queue_state.row, Position(queue_state.lane_of(partition, handler_id), DUE, handler_id), at
+    )
     session.update_tasks([TaskUpdate(DUE, at, None, at, None, 0, 0, 0, None, seq)])

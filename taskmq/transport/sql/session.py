@@ -132,23 +132,25 @@ class Session(Protocol):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
         """Return the existing partitions with these codes."""
         ...
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
+    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
         """Return the partitions with these ids."""
         ...
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
+    def partitions_in_turn(
+        self, queue_id: int, offset: int, limit: int, handler: int | None = None
+    ) -> list[PartitionRow]:
         """Return eligible partitions in serving order, optionally only those whose head has this handler."""
         ...
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
+    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         """Return partitions whose block has ended, ordered by (blocked_until, blocked_seq)."""
         ...
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
+    def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
         """Insert, update or delete by each row's ``new`` and ``gone``."""
         ...
 
@@ -266,7 +268,7 @@ class Session(Protocol):
         """Return the limits of those of these tasks that have one."""
         ...
 
-    def limits_in_line(self, lane: int, first: int) -> list[tuple[int, Limit]]:
+    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
         """Return handler and limit of the limited tasks among the ``first`` tasks of a ready list, in order."""
         ...
 

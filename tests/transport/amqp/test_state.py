@@ -125,7 +125,7 @@ def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
     with ThreadPoolExecutor(1) as other:
         with memory._database.write() as first:
             first.execute(update(tasks).values(copy=1))
-            second = other.submit(memory.twins, {task_id: 2})
+            second = other.submit(memory.duplicates, {task_id: 2})
             with memory._read() as third:
                 until(lambda: third.scalar(waiting))
         assert second.result(20) == {task_id}

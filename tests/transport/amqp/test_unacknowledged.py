@@ -168,7 +168,7 @@ def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | Non
     store = kit.store
     assert isinstance(store, AmqpTransport)
     kit.publish("A", partition=partition)
-    name = store._names.shard("q", shard_of(partition)) if partition else store._names.line(ReadyList("q", 0))
+    name = store._names.shard("q", shard_of(partition)) if partition else store._names.ready_list(ReadyList("q", 0))
     store._sending.publish([message(name, b"hello", "1")])
     kit.publish("B", partition=partition)
     for task in "AB":

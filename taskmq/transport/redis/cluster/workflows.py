@@ -22,7 +22,7 @@ from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, 
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.keys import FLOWS, flow_home
+from taskmq.transport.redis.keys import WORKFLOWS, workflow_home
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.redis.workflows import stage_args
 
@@ -80,7 +80,7 @@ class ClusterWorkflows(RedisTransport):
             self._advance(workflow, ())
 
     def _add_stages(self, params: Start) -> None:
-        keys, workflow = self._at(flow_home(params.workflow)), params.workflow
+        keys, workflow = self._at(workflow_home(params.workflow)), params.workflow
         waits, commands = keys.workflow("waits", workflow), []
         for stage in params.stages:
             first, last, size, ends, opens, root = stage_args(stage)
@@ -89,7 +89,7 @@ class ClusterWorkflows(RedisTransport):
                 commands.append(("HSETNX", waits, "root", root))
             else:
                 commands.append(("ZADD", keys.workflow("stages", workflow), last, f"{first}:{last}:{opens}"))
-        self._runner.command("ZADD", self._at(FLOWS).looks, "NX", next_review(workflow, self.now()), workflow)
+        self._runner.command("ZADD", self._at(WORKFLOWS).looks, "NX", next_review(workflow, self.now()), workflow)
         self._commands(commands)
 
     def open_steps(self, workflow: str) -> bool:
@@ -99,7 +99,7 @@ class ClusterWorkflows(RedisTransport):
 
     def wake_root(self, workflow: str) -> None:
         """Make the task that waits for the workflow due."""
-        root = self._runner.command("HGET", self._at(flow_home(workflow)).workflow("waits", workflow), "root")
+        root = self._runner.command("HGET", self._at(workflow_home(workflow)).workflow("waits", workflow), "root")
         if root:
             self._each_home(LET, (), [root.decode()], 0, again=True)
 
@@ -107,7 +107,7 @@ class ClusterWorkflows(RedisTransport):
         """Deliver events to a workflow, and open the steps that became runnable."""
         done = b""
         while True:
-            left, root, blocks = self._run(COUNT, workflow, done, *events, home=flow_home(workflow), again=True)
+            left, root, blocks = self._run(COUNT, workflow, done, *events, home=workflow_home(workflow), again=True)
             if blocks:
                 self.check_workflow_in(workflow, 0)
             for ids in _pages(workflow, left.decode()):
@@ -154,7 +154,7 @@ class ClusterWorkflows(RedisTransport):
                 workflow = kind[1:] or workflow_of(task_id)
                 number = 0 if kind[1:] else number_of(task_id)
                 if number == 0 and not kind[1:]:  # a root has finished, but some steps may not have
-                    self._runner.command("ZADD", self._at(FLOWS).looks, "XX", self.now(), workflow)
+                    self._runner.command("ZADD", self._at(WORKFLOWS).looks, "XX", self.now(), workflow)
                     continue
                 order = (int(life), "" if kind == "r" else kind)  # a replay precedes the step's next outcome
                 events.setdefault(workflow, []).append((*order, f"{number}:{life}:{kind[0]}"))

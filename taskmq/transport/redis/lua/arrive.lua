@@ -14,7 +14,7 @@ if here and ((here.numbers.replays or 0) >= life or here.state ~= 'F') then retu
 local q = queue(ARGV[3])
 promote(q)
 if here then -- it departed from here in an earlier replay, and may still hold its partition
-  local f = flow(q, code(here))
+  local f = get_partition(q, code(here))
   if f.exists and f.held_by == here.id then
     f.held_by = nil
     touch(q, f)

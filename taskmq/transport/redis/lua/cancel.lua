@@ -16,17 +16,17 @@ for i = 1, #ids do
     local q, state = queue(t.texts.queue), t.state
     if not match(t.state, '[SFCE]') then
       promote(q)
-      local f = flow(q, code(t))
+      local f = get_partition(q, code(t))
       if t.state == 'R' then
         if not outcome then
           t.cancel = true
           change(t)
         end
       else
-        local in_flow = t.state ~= 'D'
+        local in_partition = t.state ~= 'D'
         drop(q, t, f)
         finish(q, t, 'C', outcome)
-        if in_flow then update_eligibility(q, f) end
+        if in_partition then update_eligibility(q, f) end
         release_missed_slots(q)
       end
     end

@@ -24,24 +24,24 @@ local function rescore(q, z)
   z.read_all = true -- all members are now among this call's changes
 end
 
--- Read all partitions of a queue into its `flow_of`.
-local function load_all_flows(q)
-  know_flows(q)
+-- Read all partitions of a queue into its `partition_of`.
+local function load_all_partitions(q)
+  cache_partitions(q)
   local texts, turns = redis.call('HGETALL', K('flows', q.name)), sets_of_specs(q, 'turns')
   for i = 1, #texts, 2 do
     q.read_texts[texts[i]] = texts[i + 1]
-    flow(q, texts[i])
+    get_partition(q, texts[i])
   end
   for i = 1, #turns do
     for _, m in ipairs(redis.call('ZRANGE', turns[i].key, 0, -1)) do
       local name = code_in_turn(q.aging > 0, m)
       q.read_texts[name] = q.read_texts[name] or false
-      flow(q, name)
+      get_partition(q, name)
     end
   end
 end
 
-local function reorder_flow(q, f)
+local function reorder_partition(q, f)
   local head = f.ordered and f.live and zfirst(f.line)
   rescore(q, f.line)
   local displaced = head and head ~= zfirst(f.line) and task(id_in(head))
@@ -66,11 +66,11 @@ end
 -- Sort all tasks by the new order, and reset the turns of partitions. Port of memory/records.py. This is one call for a
 -- queue of any length, because no script could read a queue with scores from both orders.
 local function reorder(q, aging)
-  load_all_flows(q)
+  load_all_partitions(q)
   q.aging, q.plain.tag, q.dirty = aging, 0, true
   for _, line in ipairs(sets_of_specs(q, 'line')) do rescore(q, line) end
-  for _, f in pairs(q.flow_of) do
-    if f.exists then reorder_flow(q, f) end
+  for _, f in pairs(q.partition_of) do
+    if f.exists then reorder_partition(q, f) end
   end
   if q.limited then limits.reorder(q) end
   release_missed_slots(q)

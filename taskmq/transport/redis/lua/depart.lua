@@ -16,7 +16,7 @@ if ARGV[5] == '' then
 elseif not t.texts.moves_to then
   promote(q)
   task_key.free(t, true)
-  local f = flow(q, code(t))
+  local f = get_partition(q, code(t))
   if f.exists and f.held_by == t.id then
     f.held_by = nil
     touch(q, f)

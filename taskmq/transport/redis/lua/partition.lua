@@ -6,10 +6,10 @@
 local q = queue(ARGV[4])
 local done = 1
 promote(q)
-local f = flow(q, ARGV[5])
+local f = get_partition(q, ARGV[5])
 
 if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
-  f = flow_or_new(q, ARGV[5])
+  f = partition_or_new(q, ARGV[5])
   f.paused = ARGV[3] == 'pause'
   touch(q, f)
   update_eligibility(q, f)
@@ -22,7 +22,7 @@ elseif ARGV[3] == 'release' then
   else
     done = 0
   end
-elseif not f.exists or f.running > 0 or not (f.held_by or f.parked or has_line(q, f)) then
+elseif not f.exists or f.running > 0 or not (f.held_by or f.parked or has_ready_tasks(q, f)) then
   done = 0
 else
   if not f.held_by then

@@ -179,7 +179,7 @@ if any_special then
       codes[q][#codes[q] + 1] = partition
     end
   end
-  for q, list in pairs(codes) do load_flows(q, list) end
+  for q, list in pairs(codes) do load_partitions(q, list) end
 end
 
 local as_new = as_text.new_task()
@@ -189,7 +189,7 @@ for i = 1, n do
     if not kind.spec then
       local of, q = kind.of, kind.q
       of.number = of.number or spec_number(q, of.name)
-      kind.spec, kind.spec_letters, kind.line = of.number, two(of.number), line_of_spec(q, of.number)
+      kind.spec, kind.spec_letters, kind.line = of.number, two(of.number), ready_list_of_spec(q, of.number)
       if not any_special and q.flows == 0 then kind.command = {'ZADD', kind.line.key} end
     end
     if kind.special then

@@ -10,7 +10,7 @@ for i = 1, #ids do
   out[i] = 0
   if t and match(t.state, '[SFCE]') then
     local q = queue(t.texts.queue)
-    local f = flow(q, code(t))
+    local f = get_partition(q, code(t))
     if f.exists and f.held_by == t.id then
       promote(q)
       f.held_by = nil

@@ -18,7 +18,7 @@ for i = 1, #ids do
     if target ~= own then promote(own) end
     promote(target)
     if target ~= own then task_key.free(t, true) end
-    local f = flow(own, code(t))
+    local f = get_partition(own, code(t))
     if f.exists and f.held_by == t.id then
       f.held_by = nil
       touch(own, f)

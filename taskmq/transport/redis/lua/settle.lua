@@ -36,7 +36,7 @@ end
 
 -- Hand back the tasks behind this one in its run.
 local function hand_back_rest(q, t, f)
-  local m, rest = line_member(t), {}
+  local m, rest = ready_member(t), {}
   for i = #f.run, 1, -1 do
     if f.run[i][2] == m then break end
     rest[#rest + 1] = task(id_in(f.run[i][2]))
@@ -56,9 +56,9 @@ end
 -- Settle one delivery. The arguments of its kind begin at ARGV[at]. Port of policy/transitions.py.
 local function settle(t, kind, ago, ARGV, at)
   local q = queue(t.texts.queue)
-  local f = flow(q, code(t))
+  local f = get_partition(q, code(t))
   local back = kind == 'y' or kind == 'l'
-  if f.ordered and f.run[1][2] ~= line_member(t) and not back then return '0' end -- a run is settled in order
+  if f.ordered and f.run[1][2] ~= ready_member(t) and not back then return '0' end -- a run is settled in order
   if ago ~= '' then t.started_at = now - ago end
   local acked = kind == 'A' or kind == 'a'
   if kind ~= 'd' and not back and kind ~= 'w' then t.attempts = t.attempts + 1 end
@@ -97,7 +97,7 @@ local function settle(t, kind, ago, ARGV, at)
 end
 
 -- Read the flows of these tasks together. Records without a partition need not be parsed for that.
-local function load_flows_of(ids)
+local function load_partitions_of(ids)
   local codes = {}
   for i = 1, #ids do
     local t = match(raw[ids[i]] or '', pattern.MAYBE_PARTITIONED) and task(ids[i])
@@ -107,7 +107,7 @@ local function load_flows_of(ids)
       codes[name][#codes[name] + 1] = t.texts.partition
     end
   end
-  for name, list in pairs(codes) do load_flows(queue(name), list) end
+  for name, list in pairs(codes) do load_partitions(queue(name), list) end
 end
 
 -- @body
@@ -129,7 +129,7 @@ for i = 1, #names do
   flows = flows or q.flows > 0
 end
 load_tasks(ids)
-if flows then load_flows_of(ids) end
+if flows then load_partitions_of(ids) end
 
 local out = {}
 for i = 1, n do

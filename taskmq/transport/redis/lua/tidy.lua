@@ -10,10 +10,10 @@
 local function turn_back(q)
   local by = q.v - 2 ^ 47
   q.v, q.j, q.plain.tag, q.dirty = 2 ^ 47, max(0, q.j - by), max(0, q.plain.tag - by), true
-  know_flows(q)
+  cache_partitions(q)
   local function reduce(code, text)
     q.read_texts[code] = text
-    local f = flow(q, code)
+    local f = get_partition(q, code)
     f.tag = max(0, tag_of(q, f) - by)
     touch(q, f)
   end
@@ -24,7 +24,7 @@ local function turn_back(q)
     local entries = walk({turns[i]}, 1000, 1000)
     local code = entries()
     while code do
-      if not q.flow_of[code] then reduce(code, false) end
+      if not q.partition_of[code] then reduce(code, false) end
       code = entries()
     end
   end

@@ -244,33 +244,43 @@ class MysqlSession(ServerTime, SharedStatements):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_BY_CODE, (queue_id, list(codes))) if codes else []
+    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_CODE, (queue_id, list(codes))) if codes else []
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_BY_ID.format(numbers(flow_ids))) if flow_ids else []
+    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_ID.format(numbers(flow_ids))) if flow_ids else []
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
+    def partitions_in_turn(
+        self, queue_id: int, offset: int, limit: int, handler: int | None = None
+    ) -> list[PartitionRow]:
         if handler is not None:
-            return self._flows(statements.FLOWS_OF_HANDLER, (handler, limit, offset))
-        return self._flows(statements.FLOWS_IN_TURN, (queue_id, limit, offset))
+            return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
+        return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_DUE, (queue_id, now, limit))
+    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_DUE, (queue_id, now, limit))
 
-    def _flows(self, statement: str, parameters: Parameters = ()) -> list[PartitionRow]:
+    def _partitions(self, statement: str, parameters: Parameters = ()) -> list[PartitionRow]:
         return [PartitionRow(*row) for row in self._rows(statement, parameters)]
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
-        gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
-        old = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
-        new = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
+    def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
+        gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
+        old = [
+            astuple(partition_values(partition, queue_id, aging))
+            for partition in partitions
+            if not partition.new and not partition.gone
+        ]
+        new = [
+            astuple(partition_values(partition, queue_id, aging))
+            for partition in partitions
+            if partition.new and not partition.gone
+        ]
         if gone:  # delete first, because a partition may have been recreated with the same code
-            self._later(statements.DELETE_FLOWS.format(listed(gone)))
+            self._later(statements.DELETE_PARTITIONS.format(listed(gone)))
         if old:
-            self._join(statements.UPDATE_FLOWS, statements.FLOW_NAMES, old)
+            self._join(statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, old)
         if new:
-            self._insert(statements.INSERT_FLOWS, new)
+            self._insert(statements.INSERT_PARTITIONS, new)
 
     def _join(self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *before: Any) -> None:
         """Defer a statement that joins the rows as a table. ``before`` are the parameters that precede the table."""
@@ -415,8 +425,8 @@ class MysqlSession(ServerTime, SharedStatements):
         rows = self._rows(statements.LIMITS_OF.format(numbers(seqs))) if seqs else ()
         return {seq: part(key, n) for seq, key, n in rows}
 
-    def limits_in_line(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        rows = self._rows(statements.LIMITS_IN_LINE, (lane, first))
+    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
+        rows = self._rows(statements.LIMITS_OF_READY, (lane, first))
         return [(handler_id, part(key, n)) for handler_id, key, n in rows if key is not None]
 
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:

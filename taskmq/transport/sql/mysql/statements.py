@@ -22,7 +22,7 @@ def _columns(*names: str, prefix: str = "") -> str:
     return ", ".join(prefix + name for name in names)
 
 
-_FLOW = (
+_PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
     "paused, max_running, p1, p2, pseq"
 )
@@ -92,27 +92,29 @@ GUARD = "SELECT name FROM taskmq_guards WHERE namespace=%s AND name IN %s ORDER 
 
 # ── partitions, ready lists ──
 
-FLOWS_BY_CODE = f"SELECT {_FLOW} FROM taskmq_flows FORCE INDEX (uq_taskmq_flows_code) WHERE queue_id=%s AND code IN %s"
-FLOWS_BY_ID = f"SELECT {_FLOW} FROM taskmq_flows WHERE flow_id IN {{}}"
-FLOWS_IN_TURN = f"""
-SELECT {_FLOW} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_turn) WHERE queue_id=%s AND elig=1
+PARTITIONS_BY_CODE = (
+    f"SELECT {_PARTITION} FROM taskmq_flows FORCE INDEX (uq_taskmq_flows_code) WHERE queue_id=%s AND code IN %s"
+)
+PARTITIONS_BY_ID = f"SELECT {_PARTITION} FROM taskmq_flows WHERE flow_id IN {{}}"
+PARTITIONS_IN_TURN = f"""
+SELECT {_PARTITION} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_turn) WHERE queue_id=%s AND elig=1
 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
 """
-FLOWS_OF_HANDLER = f"""
-SELECT {_FLOW} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_of_handler) WHERE hhandler=%s AND elig=1
+PARTITIONS_OF_HANDLER = f"""
+SELECT {_PARTITION} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_of_handler) WHERE hhandler=%s AND elig=1
 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
 """
-FLOWS_DUE = f"""
-SELECT {_FLOW} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_due)
+PARTITIONS_DUE = f"""
+SELECT {_PARTITION} FROM taskmq_flows FORCE INDEX (ix_taskmq_flows_due)
 WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s ORDER BY blocked_until, blocked_seq LIMIT %s
 """
-FLOW_NAMES = PartitionValues.__struct_fields__
-INSERT_FLOWS = f"INSERT INTO taskmq_flows({_columns(*FLOW_NAMES)}) VALUES {{}}"
-UPDATE_FLOWS = f"""
+PARTITION_NAMES = PartitionValues.__struct_fields__
+INSERT_PARTITIONS = f"INSERT INTO taskmq_flows({_columns(*PARTITION_NAMES)}) VALUES {{}}"
+UPDATE_PARTITIONS = f"""
 UPDATE {{}} STRAIGHT_JOIN taskmq_flows f FORCE INDEX (PRIMARY) ON f.flow_id=r.flow_id
-SET {", ".join(f"f.{name}=r.{name}" for name in FLOW_NAMES[3:])}
+SET {", ".join(f"f.{name}=r.{name}" for name in PARTITION_NAMES[3:])}
 """
-DELETE_FLOWS = "DELETE f FROM {} STRAIGHT_JOIN taskmq_flows f FORCE INDEX (PRIMARY) ON f.flow_id=r.seq"
+DELETE_PARTITIONS = "DELETE f FROM {} STRAIGHT_JOIN taskmq_flows f FORCE INDEX (PRIMARY) ON f.flow_id=r.seq"
 _LINE = "s1, s2, seq, handler_id"
 LINE = f"""
 SELECT {_LINE} FROM taskmq_tasks FORCE INDEX (ix_taskmq_tasks_line) WHERE lane=%s AND state={READY}
@@ -209,7 +211,7 @@ DELETE_TASKS = "DELETE t FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMA
 # ── concurrency limits ──
 
 LIMITS_OF = "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN {} AND limit_key IS NOT NULL"
-LIMITS_IN_LINE = f"""
+LIMITS_OF_READY = f"""
 SELECT handler_id, limit_key, limit_n FROM taskmq_tasks FORCE INDEX (ix_taskmq_tasks_line)
 WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s
 """

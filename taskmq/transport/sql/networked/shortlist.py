@@ -206,41 +206,41 @@ class ShortlistRanker(QueueRanker, ABC):
         given = self._pack(known.handlers, {"queues": listed, "lines": known.lines_of(listed)})
         statement = self._listed if due or not all(queue.sure for queue in read) else self._heads
         rows = [*map(Row._make, self._query(query, statement, **given, sure=1))]
-        lines = in_turn(  # use the service counts that selected the rows, even if others have claimed since
+        ranks = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, front.get(row.name, row).service, row.name)
             for row in rows
             if row.is_line and row.band >= band.priority
         )
-        some = found(lines, [row for row in rows if not row.is_line], most)
-        better = self._corrected(known, guess, read, lines)
+        some = found(ranks, [row for row in rows if not row.is_line], most)
+        better = self._corrected(known, guess, read, ranks)
         if len(read) < wanted or (len(some.first) == most and _is_conclusive(some.first[-1], read[-1], guess)):
             return some, better
         return None, replace(better, spare=GROWTH * better.spare)
 
     def _corrected(
-        self, known: SubscriptionIds, guess: Guess, read: Sequence[Rank], lines: Sequence[QueueRank]
+        self, known: SubscriptionIds, guess: Guess, read: Sequence[Rank], ranks: Sequence[QueueRank]
     ) -> Guess:
         """Return an updated guess, given the rows read and the ready lists found."""
-        band, busy = guess.band, {line.name for line in lines}
+        band, busy = guess.band, {rank.name for rank in ranks}
         if gone := {queue.number for queue in read if queue.sure and queue.name not in busy}:
             band = self._regroup(known, band, band.away | gone)
         spare = len(gone) + sum(not queue.sure for queue in read) + EXTRA_ROWS
-        for line in reversed(lines):
-            if line.band == band.priority and line.service == line.top:
-                return Guess(band, line.top, frozenset([known.id_of[line.name]]), spare)
+        for rank in reversed(ranks):
+            if rank.band == band.priority and rank.service == rank.top:
+                return Guess(band, rank.top, frozenset([known.id_of[rank.name]]), spare)
         return Guess(band, guess.top, spare=spare)
 
 
-def _is_conclusive(line: QueueRank, last: Rank, guess: Guess) -> bool:
+def _is_conclusive(rank: QueueRank, last: Rank, guess: Guess) -> bool:
     """Return whether a list's rank and top are correct regardless of the queues after the ``last`` row read."""
     if not last.sure:  # more queues with limits may follow
         return False
-    if line.band > guess.band.priority:  # all queues above the band are listed
+    if rank.band > guess.band.priority:  # all queues above the band are listed
         return True
-    floor = line.top - CATCH_UP
-    has_leader = last.service <= guess.top <= line.top  # no unread queue was served more
-    same_order = line.top == guess.top or last.service > floor  # a higher floor lifts no unread queue
-    is_ahead = (max(line.service, floor), line.name) <= (max(last.service, floor), last.name)
+    floor = rank.top - CATCH_UP
+    has_leader = last.service <= guess.top <= rank.top  # no unread queue was served more
+    same_order = rank.top == guess.top or last.service > floor  # a higher floor lifts no unread queue
+    is_ahead = (max(rank.service, floor), rank.name) <= (max(last.service, floor), last.name)
     return has_leader and same_order and is_ahead
 
 

@@ -99,14 +99,18 @@ def enter_again(
         count_again(session, task_id)
     if dead.code is not None:
         queue_state.load_codes([dead.code])
-    flow = queue_state.flow(dead.code or UNPARTITIONED, seq)
+    partition = queue_state.partition_for(dead.code or UNPARTITIONED, seq)
     limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
     key = (*sort_key(queue_state.row.aging_us, dead.priority, available_at, seq), handler_id)
     queue_state.count(handler_id, dead.priority, into=COUNT_READY)
-    state = queue_state.enter(flow, key, dead.pweight, dead.pmax, limit)
+    state = queue_state.enter(partition, key, dead.pweight, dead.pmax, limit)
     session.revive(
-        task_id, seq, queue_state.row, Position(queue_state.lane_of(flow, handler_id), state, handler_id), available_at
+        task_id,
+        seq,
+        queue_state.row,
+        Position(queue_state.lane_of(partition, handler_id), state, handler_id),
+        available_at,
     )
 
 
@@ -123,10 +127,10 @@ def take_key(session: Session, queue_state: QueueState, task_id: str, dead: Dead
 
 def lift_hold(queue_state: QueueState, code: str | None, task_id: str) -> None:
     """Release the partition if this dead task is holding it."""
-    flow = None if code is None else _flow(queue_state, code)
-    if flow is not None and flow.held_by == task_id:
-        flow.held_by, flow.dirty = None, True
-        queue_state.update_eligibility(flow)
+    partition = None if code is None else _partition(queue_state, code)
+    if partition is not None and partition.held_by == task_id:
+        partition.held_by, partition.dirty = None, True
+        queue_state.update_eligibility(partition)
 
 
 def change_queue(session: Session, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
@@ -164,29 +168,29 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
     """Stop or resume claims from a partition, even one that currently has no tasks."""
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
-        flow = _flow(queue_state, code)
-        if flow is None and paused:
-            flow = queue_state.flow(code, session.spare_flow_id())
-        if flow is not None:
-            flow.paused, flow.dirty = int(paused), True
-            queue_state.update_eligibility(flow)
+        partition = _partition(queue_state, code)
+        if partition is None and paused:
+            partition = queue_state.partition_for(code, session.spare_flow_id())
+        if partition is not None:
+            partition.paused, partition.dirty = int(paused), True
+            queue_state.update_eligibility(partition)
 
 
 def release_partition(session: Session, queue: str, code: str) -> bool:
     """Retry the dead head of a held partition in its original position."""
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
-        flow = _flow(queue_state, code)
-        if flow is None or flow.held_by is None:
+        partition = _partition(queue_state, code)
+        if partition is None or partition.held_by is None:
             return False
-        dead = session.dead_letter(flow.held_by)
-        task_id, flow.held_by, flow.dirty = flow.held_by, None, True
+        dead = session.dead_letter(partition.held_by)
+        task_id, partition.held_by, partition.dirty = partition.held_by, None, True
         if dead is not None:
             queue_state.count(dead.handler_id, dead.priority, out=COUNT_DEAD)
             enter_again(session, queue_state, task_id, dead, dead.seq, dead.available_at)
             take_key(session, queue_state, task_id, dead, session.now())
         else:
-            queue_state.update_eligibility(flow)
+            queue_state.update_eligibility(partition)
     return True
 
 
@@ -194,16 +198,16 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
     """Let an ordered partition continue without its head."""
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
-        flow = _flow(queue_state, code)
-        heads = [] if flow is None else [key for key in (flow.head, flow.parked) if key is not None]
-        if flow is None or flow.n_run or not (flow.held_by or heads):
+        partition = _partition(queue_state, code)
+        heads = [] if partition is None else [key for key in (partition.head, partition.parked) if key is not None]
+        if partition is None or partition.n_run or not (partition.held_by or heads):
             return False
-        if flow.held_by is None:
-            flow.blocked_until = flow.blocked_seq = None
+        if partition.held_by is None:
+            partition.blocked_until = partition.blocked_seq = None
             head = session.tasks_by_seq([min(heads)[2]])
             drop(session, queue_state, head, FAILED, session.now(), reason="skipped", error="an operator skipped it")
-        flow.held_by, flow.dirty = None, True
-        queue_state.update_eligibility(flow)
+        partition.held_by, partition.dirty = None, True
+        queue_state.update_eligibility(partition)
     return True
 
 
@@ -214,8 +218,8 @@ def _lock(session: Session, queues: Iterable[str]) -> None:
         session.lock_queues(names)
 
 
-def _flow(queue_state: QueueState, code: str) -> PartitionRow | None:
+def _partition(queue_state: QueueState, code: str) -> PartitionRow | None:
     """Return the partition, or None if it does not exist."""
     queue_state.load_codes([code])
-    flow = queue_state.by_code.get(code)
-    return None if flow is None or flow.gone else flow
+    partition = queue_state.by_code.get(code)
+    return None if partition is None or partition.gone else partition

@@ -137,30 +137,32 @@ def drop(
     reheaded = {}
     for task in tasks:
         if task.lane:
-            flow = queue_state.lane(task.lane)
-            _remove_waiting(queue_state, flow, task)
-            reheaded[flow.flow_id] = flow
+            partition = queue_state.lane(task.lane)
+            _remove_waiting(queue_state, partition, task)
+            reheaded[partition.flow_id] = partition
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
         endings.finish(task, state, reason=reason, error=error)
     endings.flush()
-    queue_state.reread_heads([flow for flow in reheaded.values() if not (flow.ordered and flow.n_run)])
+    queue_state.reread_heads(
+        [partition for partition in reheaded.values() if not (partition.ordered and partition.n_run)]
+    )
 
 
-def _remove_waiting(queue_state: QueueState, flow: PartitionRow, task: TaskRow) -> None:
+def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: TaskRow) -> None:
     """Permanently remove a waiting task from whichever list holds it."""
     limit = task.limit
     if task.state == DUE:
         queue_state.count(task.handler_id, task.priority, out=COUNT_RETRYING)
-        if flow is not queue_state.plain:
-            flow.n_wait, flow.dirty = flow.n_wait - 1, True
+        if partition is not queue_state.plain:
+            partition.n_wait, partition.dirty = partition.n_wait - 1, True
         return
     queue_state.count(task.handler_id, task.priority, out=COUNT_READY)
-    if flow.ordered and flow.blocked_seq == task.seq:  # the block was this task's delay
-        flow.blocked_until, flow.blocked_seq, flow.dirty = None, None, True
+    if partition.ordered and partition.blocked_seq == task.seq:  # the block was this task's delay
+        partition.blocked_until, partition.blocked_seq, partition.dirty = None, None, True
     if task.state == PARKED and limit is not None:
         queue_state.session.move([task.seq], READY)
-        queue_state.unpark(flow, limit, task)
+        queue_state.unpark(partition, limit, task)
     elif limit is not None:
         queue_state.limits.change(limit).missed(task.handler_id, limit)
 
@@ -179,13 +181,15 @@ def return_parked(session: Session, queue_state: QueueState, limit: int) -> int:
             task = session.next_parked(handler_id, owed)
             session.move([task.seq], READY)
             queue_state.load_ids([task.lane])
-            flow = queue_state.lane(task.lane)
-            queue_state.unpark(flow, owed, task)
-            queue_state.make_ready(flow, task.key)
-            queue_state.update_eligibility(flow)
+            partition = queue_state.lane(task.lane)
+            queue_state.unpark(partition, owed, task)
+            queue_state.make_ready(partition, task.key)
+            queue_state.update_eligibility(partition)
             moved += 1
             # If this task cannot use the slot, the next one is unparked as well.
-            if flow is queue_state.plain or (flow.live and not (flow.ordered and flow.head != task.key)):
+            if partition is queue_state.plain or (
+                partition.live and not (partition.ordered and partition.head != task.key)
+            ):
                 key.returned(handler_id, owed)
     return max(moved, opened)
 

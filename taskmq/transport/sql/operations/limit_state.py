@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from taskmq.policy.limits import LimitedKey, ParkedLine
+from taskmq.policy.limits import LimitedKey, ParkedCounters
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import terms, with_terms
@@ -36,16 +36,16 @@ class LimitState:
     def _load(self, wanted: set[str], rated: set[str]) -> None:
         """Load the ``wanted`` keys. ``rated`` are those known to have a rate."""
         keys = sorted(wanted - self._keys.keys())
-        running, lines = self._session.load_limits(keys) if keys else ({}, [])
+        running, parked_lists = self._session.load_limits(keys) if keys else ({}, [])
         for key in keys:
             self._keys[key] = LimitedKey(running.get(key, 0), now=self._session.now())
-        rated = (rated | {row.limit_key for row in lines if row.n < 0}) - self._rated.keys()
+        rated = (rated | {row.limit_key for row in parked_lists if row.n < 0}) - self._rated.keys()
         rates = self._load_rates(sorted(rated)) if rated else {}
-        for row in lines:
+        for row in parked_lists:
             rate = rates.get((row.limit_key, row.n))
             limit = Limit(row.limit_key, row.n) if rate is None else self._rated[row.limit_key][row.n]
-            line = ParkedLine(row.parked, row.owed, row.v, row.j, 0 if rate is None else rate.moment)
-            self._keys[row.limit_key].lines[row.handler_id, limit] = line
+            parked_list = ParkedCounters(row.parked, row.owed, row.v, row.j, 0 if rate is None else rate.moment)
+            self._keys[row.limit_key].parked_lists[row.handler_id, limit] = parked_list
 
     def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:
         self._rated.update({key: {} for key in keys})
@@ -84,19 +84,19 @@ class LimitState:
         rows = self._session.owing(queue_id)
         self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})
         found = [(handler, Limit(key, n) if n > 0 else self._rated[key][n]) for handler, key, n in rows]
-        return sorted(found, key=lambda line: (terms(line[1]), line[1].key, line[1].n or 0))
+        return sorted(found, key=lambda parked_list: (terms(parked_list[1]), parked_list[1].key, parked_list[1].n or 0))
 
     def park(self, limit: Limit, key: Key, lane: int, weight: int | None) -> None:
         """Park a task. ``weight`` is its partition's weight, or None in an aging queue, which has no turns."""
         _, _, seq, handler_id = key
-        line = self.change(limit).park(handler_id, limit)
+        parked_list = self.change(limit).park(handler_id, limit)
         tag = 0
         if weight is not None:
             at = (lane, handler_id, limit)
             last = self._last.get(at)
             if last is None:
                 last = self._session.last_turn(*at)
-            tag = self._last[at] = line.tag(last, weight)
+            tag = self._last[at] = parked_list.tag(last, weight)
         self._turns.append((seq, tag))
 
     def unpark(self, limit: Limit, task: TaskRow) -> None:
@@ -111,7 +111,7 @@ class LimitState:
         if not self._dirty:
             return
         running = {key: self._keys[key].running for key in sorted(self._dirty)}
-        lines, rates = [], []
+        parked_lists, rates = [], []
         for key in running:
             known = self._keys[key]
             numbers = self._number(key)
@@ -121,21 +121,23 @@ class LimitState:
                 booked = known.booked if known.windows else None
                 rates.append(RateRow(key, 1 if numbers else 0, known.kept_until, opens_at=booked))
                 rates += [RateRow.of_window(key, index, window) for index, window in enumerate(known.windows)]
-            for (handler_id, limit), line in known.lines.items():
+            for (handler_id, limit), parked_list in known.parked_lists.items():
                 n = limit.n or 0
                 if limit.rate is not None:
                     n = numbers[handler_id, limit]
                     opens_at = known.opens_at(handler_id, limit)
-                    rates.append(RateRow(key, n, line.seen, handler_id, terms(limit), opens_at))
-                lines.append(ParkedRow(key, handler_id, n, line.parked, line.owed, line.v, line.j))
-        self._session.write_limits(running, lines)
+                    rates.append(RateRow(key, n, parked_list.seen, handler_id, terms(limit), opens_at))
+                parked_lists.append(
+                    ParkedRow(key, handler_id, n, parked_list.parked, parked_list.owed, parked_list.v, parked_list.j)
+                )
+        self._session.write_limits(running, parked_lists)
         if rated := [key for key in running if key in self._rated]:
             self._session.write_rates(rated, rates)
         self._dirty.clear()
 
     def _number(self, key: str) -> dict[tuple[int, Limit], int]:
         """Number each parked list whose limit has a rate, because taskmq_parked has no column for the rate."""
-        lines = [line for line in self._keys[key].lines if line[1].rate is not None]
-        if lines:
-            self._rated[key] = {-number: limit for number, (_, limit) in enumerate(lines, 1)}
-        return {line: -number for number, line in enumerate(lines, 1)}
+        parked_lists = [parked_list for parked_list in self._keys[key].parked_lists if parked_list[1].rate is not None]
+        if parked_lists:
+            self._rated[key] = {-number: limit for number, (_, limit) in enumerate(parked_lists, 1)}
+        return {parked_list: -number for number, parked_list in enumerate(parked_lists, 1)}

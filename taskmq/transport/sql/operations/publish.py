@@ -51,7 +51,7 @@ def publish(session: Session, messages: Sequence[Message], quota: Quota | None =
         _check_room(queues, accepted)
         if quota is not None:
             quota.submit(len(accepted), now)
-        _load_flows(queues, accepted)
+        _load_partitions(queues, accepted)
         seqs = session.next_seqs(len(accepted))
         session.insert_tasks(
             [_accept(queues[message.queue], message, seq, now) for seq, message in zip(seqs, accepted, strict=True)]
@@ -188,7 +188,7 @@ def _check_room(queues: dict[str, QueueState], messages: Sequence[Message]) -> N
             check_room(name, queues[name].row.max_queued, queues[name].row.queued, more)
 
 
-def _load_flows(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
+def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message]) -> None:
     codes: dict[str, set[str]] = {}
     for message in messages:
         if message.partition is not None:
@@ -208,10 +208,12 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
     handler_id = queue_state.handler(message.handler, message.version, message.limit is not None)
     lane, state, kind = None, DUE, COUNT_SCHEDULED
     if available_at <= now and not queue_state.has_backlog:
-        flow = queue_state.flow(code, seq)
+        partition_row = queue_state.partition_for(code, seq)
         key = (*sort_key(row.aging_us, message.priority, available_at, seq), handler_id)
-        lane, kind = queue_state.lane_of(flow, handler_id), COUNT_READY
-        state = queue_state.enter(flow, key, weight, partition.max_running if partition else None, message.limit)
+        lane, kind = queue_state.lane_of(partition_row, handler_id), COUNT_READY
+        state = queue_state.enter(
+            partition_row, key, weight, partition.max_running if partition else None, message.limit
+        )
     queue_state.count(handler_id, message.priority, into=kind)
     return new_task(row, message, seq, Position(lane, state, handler_id), available_at, now)
 

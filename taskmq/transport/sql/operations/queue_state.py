@@ -106,20 +106,20 @@ class QueueState:
 
     def load_codes(self, codes: Sequence[str]) -> None:
         """Load the existing partitions with these codes, unless they are already loaded."""
-        self._keep(self.session.flows_by_code(self.row.queue_id, [c for c in codes if c not in self.by_code]))
+        self._keep(self.session.partitions_by_code(self.row.queue_id, [c for c in codes if c not in self.by_code]))
 
     def load_ids(self, flow_ids: Sequence[int]) -> None:
         """Load the partitions with these ids."""
-        self._keep(self.session.flows_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
+        self._keep(self.session.partitions_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
 
-    def keep(self, flow: PartitionRow) -> PartitionRow:
+    def keep(self, partition: PartitionRow) -> PartitionRow:
         """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
-        self._keep([flow] if flow.flow_id not in self.by_id else [])
-        return self.by_id[flow.flow_id]
+        self._keep([partition] if partition.flow_id not in self.by_id else [])
+        return self.by_id[partition.flow_id]
 
-    def _keep(self, flows: Sequence[PartitionRow]) -> None:
-        for flow in flows:
-            self.by_id[flow.flow_id] = self.by_code[flow.code] = flow
+    def _keep(self, partitions: Sequence[PartitionRow]) -> None:
+        for partition in partitions:
+            self.by_id[partition.flow_id] = self.by_code[partition.code] = partition
 
     def lane(self, lane: int) -> PartitionRow:
         """Return the loaded partition for a ready-list id."""
@@ -159,9 +159,9 @@ class QueueState:
             at = (handler_id, into, priority)
             counts[at] = counts.get(at, 0) + 1
 
-    def lane_of(self, flow: PartitionRow, handler_id: int) -> int:
+    def lane_of(self, partition: PartitionRow, handler_id: int) -> int:
         """Return the ready-list id for a task of this handler in this partition."""
-        return -handler_id if flow is self.plain else flow.flow_id
+        return -handler_id if partition is self.plain else partition.flow_id
 
     # ── state changes ──
 
@@ -170,25 +170,25 @@ class QueueState:
         """Whether the queue has partitions. Without them, no fairness state is maintained."""
         return self.row.flows > 0
 
-    def flow(self, code: str, seq: int) -> PartitionRow:
+    def partition_for(self, code: str, seq: int) -> PartitionRow:
         """Return the partition for a loaded code, creating it with id ``seq`` if necessary.
 
         Once a queue has a partition, its unpartitioned tasks take turns like a partition.
         """
         if code == UNPARTITIONED:
             return self.plain
-        flow = self.by_code.get(code)
-        if flow is None or flow.gone:
+        partition = self.by_code.get(code)
+        if partition is None or partition.gone:
             if not self.partitioned:
                 waiting = self._plain_entered or self.plain_waits()
                 self.plain.live, self.plain.head = int(waiting), _SOME_HEAD if waiting else None
                 self.plain.dirty = True
-            flow = PartitionRow(seq, code)
-            flow.new = True
-            self._keep([flow])
+            partition = PartitionRow(seq, code)
+            partition.new = True
+            self._keep([partition])
             self.row.flows += 1
             self.row.dirty = True
-        return flow
+        return partition
 
     def sync_unpartitioned(self) -> bool:
         """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
@@ -203,27 +203,33 @@ class QueueState:
 
     def enter(
         self,
-        flow: PartitionRow,
+        partition: PartitionRow,
         key: Key,
         weight: int | None = None,
         max_running: int | None = None,
         limit: Limit | None = None,
     ) -> int:
         """Make a task claimable. Return READY, or PARKED if its limit's key is full."""
-        if weight is not None and weight != flow.weight:
-            flow.weight, flow.dirty = weight, True
-        if max_running is not None and max_running != flow.max_running:
-            flow.max_running, flow.dirty = max_running, True
+        if weight is not None and weight != partition.weight:
+            partition.weight, partition.dirty = weight, True
+        if max_running is not None and max_running != partition.max_running:
+            partition.max_running, partition.dirty = max_running, True
         if limit is not None:
             self._see_limit(limit)
-            if not flow.ordered and self.limits.peek(limit).free(limit) <= 0:
-                self.park(flow, limit, key)
-                self.update_eligibility(flow)
+            if not partition.ordered and self.limits.peek(limit).free(limit) <= 0:
+                self.park(partition, limit, key)
+                self.update_eligibility(partition)
                 return PARKED
-        if self.row.limited and flow.ordered and flow.live and flow.head is not None and key < flow.head:
-            self._displaced(flow.head)
-        self.make_ready(flow, key)
-        self.update_eligibility(flow)
+        if (
+            self.row.limited
+            and partition.ordered
+            and partition.live
+            and partition.head is not None
+            and key < partition.head
+        ):
+            self._displaced(partition.head)
+        self.make_ready(partition, key)
+        self.update_eligibility(partition)
         return READY
 
     def _see_limit(self, limit: Limit) -> None:
@@ -237,82 +243,84 @@ class QueueState:
             for limit in self.session.limits_of([head[2]]).values():
                 self.limits.change(limit).missed(head[3], limit)
 
-    def make_ready(self, flow: PartitionRow, key: Key) -> None:
+    def make_ready(self, partition: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
-        if flow is self.plain and not self.partitioned:
+        if partition is self.plain and not self.partitioned:
             self._plain_entered = True
-        elif flow.head is None or key < flow.head:
-            flow.head, flow.dirty = key, True
+        elif partition.head is None or key < partition.head:
+            partition.head, partition.dirty = key, True
 
-    def park(self, flow: PartitionRow, limit: Limit, key: Key) -> None:
+    def park(self, partition: PartitionRow, limit: Limit, key: Key) -> None:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
-        self.limits.park(limit, key, self.lane_of(flow, key[3]), None if self.row.aging_us else flow.weight)
-        if flow is not self.plain:
-            flow.n_wait, flow.dirty = flow.n_wait + 1, True
-            if flow.ordered and (flow.parked is None or key < flow.parked):
-                flow.parked = key
+        self.limits.park(limit, key, self.lane_of(partition, key[3]), None if self.row.aging_us else partition.weight)
+        if partition is not self.plain:
+            partition.n_wait, partition.dirty = partition.n_wait + 1, True
+            if partition.ordered and (partition.parked is None or key < partition.parked):
+                partition.parked = key
 
-    def unpark(self, flow: PartitionRow, limit: Limit, task: TaskRow) -> None:
+    def unpark(self, partition: PartitionRow, limit: Limit, task: TaskRow) -> None:
         """Record that a task is no longer parked. Its row must already be updated."""
         self.limits.unpark(limit, task)
-        if flow is not self.plain:
-            flow.n_wait, flow.dirty = flow.n_wait - 1, True
-            if flow.ordered:
-                flow.parked = self.session.first_parked(flow.flow_id)
+        if partition is not self.plain:
+            partition.n_wait, partition.dirty = partition.n_wait - 1, True
+            if partition.ordered:
+                partition.parked = self.session.first_parked(partition.flow_id)
 
-    def update_eligibility(self, flow: PartitionRow) -> None:
+    def update_eligibility(self, partition: PartitionRow) -> None:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
-        if flow is self.plain and not self.partitioned:
+        if partition is self.plain and not self.partitioned:
             return
-        eligible = int(flow.eligible())
-        if eligible and not flow.live and not self.row.aging_us:
-            partition_fairness.join(self.row, flow)
-            self.row.dirty = flow.dirty = True
-        if flow.live and not eligible and not (flow.ordered and flow.n_run):
-            self._stopped.append(flow)
-        if eligible != flow.live:
-            flow.live, flow.dirty = eligible, True
-        if flow is not self.plain and not eligible and not flow.gone and flow.empty():
-            flow.gone = flow.dirty = True
+        eligible = int(partition.eligible())
+        if eligible and not partition.live and not self.row.aging_us:
+            partition_fairness.join(self.row, partition)
+            self.row.dirty = partition.dirty = True
+        if partition.live and not eligible and not (partition.ordered and partition.n_run):
+            self._stopped.append(partition)
+        if eligible != partition.live:
+            partition.live, partition.dirty = eligible, True
+        if partition is not self.plain and not eligible and not partition.gone and partition.empty():
+            partition.gone = partition.dirty = True
             self.row.flows -= 1
             self.row.dirty = True
 
-    def reread_heads(self, flows: Sequence[PartitionRow]) -> None:
+    def reread_heads(self, partitions: Sequence[PartitionRow]) -> None:
         """Reload the heads of partitions whose first task was removed without being claimed."""
-        partitions = [flow for flow in flows if flow is not self.plain]
-        heads = self.session.heads([flow.flow_id for flow in partitions], 0, 1)
-        for flow in partitions:
-            keys = heads.get(flow.flow_id)
-            flow.head, flow.dirty = keys[0] if keys else None, True
-            self.update_eligibility(flow)
-        if self.plain in flows and self.partitioned:
+        named = [partition for partition in partitions if partition is not self.plain]
+        heads = self.session.heads([partition.flow_id for partition in named], 0, 1)
+        for partition in named:
+            keys = heads.get(partition.flow_id)
+            partition.head, partition.dirty = keys[0] if keys else None, True
+            self.update_eligibility(partition)
+        if self.plain in partitions and self.partitioned:
             self.plain.head, self.plain.dirty = _SOME_HEAD if self.plain_waits() else None, True
             self.update_eligibility(self.plain)
 
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
-        for flow in stopped:
-            if self.row.limited and not flow.live and flow is not self.plain:
-                for handler_id, limit in self.session.limits_in_line(flow.flow_id, MAX_SCANNED):
+        for partition in stopped:
+            if self.row.limited and not partition.live and partition is not self.plain:
+                for handler_id, limit in self.session.limits_of_ready(partition.flow_id, MAX_SCANNED):
                     self.limits.change(limit).missed(handler_id, limit)
 
-    def block(self, flow: PartitionRow, until: int, seq: int) -> None:
+    def block(self, partition: PartitionRow, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
-        if flow.blocked_until is None or flow.blocked_until < until:
-            flow.blocked_until, flow.blocked_seq, flow.dirty = until, seq, True
+        if partition.blocked_until is None or partition.blocked_until < until:
+            partition.blocked_until, partition.blocked_seq, partition.dirty = until, seq, True
 
-    def flush_flows(self) -> None:
+    def flush_partitions(self) -> None:
         """Write the changed partitions, so that later statements see them."""
-        changed = [flow for flow in self.by_id.values() if flow.dirty and not (flow.new and flow.gone)]
-        self.session.write_flows(self.row.queue_id, bool(self.row.aging_us), changed)
-        for flow in changed:
-            flow.new = flow.dirty = False
+        changed = [
+            partition for partition in self.by_id.values() if partition.dirty and not (partition.new and partition.gone)
+        ]
+        self.session.write_partitions(self.row.queue_id, bool(self.row.aging_us), changed)
+        for partition in changed:
+            partition.new = partition.dirty = False
 
     def flush(self) -> None:
         """Write all changes except the limits, which all queues in the transaction share."""
         self.release_missed_slots()
-        self.flush_flows()
+        self.flush_partitions()
         if self._counts:
             self.session.add_counts([CountRow(*at, more) for at, more in sorted(self._counts.items()) if more])
             self._counts = {}
@@ -334,19 +342,22 @@ class QueueState:
         self.plain.tag, self.plain.dirty = 0, True
         for start in range(0, len(flow_ids), session.batch):
             some = flow_ids[start : start + session.batch]
-            flows, heads = session.flows_by_id(some), session.heads(some, 0, 1)
-            for flow in flows:
-                self._reorder_flow(flow, next(iter(heads.get(flow.flow_id, ())), None))
-            session.write_flows(self.row.queue_id, bool(aging_us), flows)
+            partitions, heads = session.partitions_by_id(some), session.heads(some, 0, 1)
+            for partition in partitions:
+                self._reorder_partition(partition, next(iter(heads.get(partition.flow_id, ())), None))
+            session.write_partitions(self.row.queue_id, bool(aging_us), partitions)
 
-    def _reorder_flow(self, flow: PartitionRow, head: Key | None) -> None:
-        if flow.ordered and flow.live and flow.head and head and flow.head[2] != head[2]:
-            self._displaced(flow.head)
-        flow.head = None if flow.ordered and flow.n_run else head
-        if flow.parked is not None:
-            flow.parked = self.session.first_parked(flow.flow_id)
-        flow.tag, flow.live = 0, int(flow.live or flow.eligible())  # all partitions restart with the same tag
-        self.update_eligibility(flow)
+    def _reorder_partition(self, partition: PartitionRow, head: Key | None) -> None:
+        if partition.ordered and partition.live and partition.head and head and partition.head[2] != head[2]:
+            self._displaced(partition.head)
+        partition.head = None if partition.ordered and partition.n_run else head
+        if partition.parked is not None:
+            partition.parked = self.session.first_parked(partition.flow_id)
+        partition.tag, partition.live = (
+            0,
+            int(partition.live or partition.eligible()),
+        )  # all partitions restart with the same tag
+        self.update_eligibility(partition)
 
     # ── promotion ──
 
@@ -355,7 +366,9 @@ class QueueState:
         row, session = self.row, self.session
         tasks = session.due_tasks(row.queue_id, now, limit) if row.due_at is not None and row.due_at <= now else []
         blocked = (
-            session.flows_due(row.queue_id, now, limit) if row.unblock_at is not None and row.unblock_at <= now else []
+            session.partitions_due(row.queue_id, now, limit)
+            if row.unblock_at is not None and row.unblock_at <= now
+            else []
         )
         if not tasks and not blocked:
             return 0
@@ -364,12 +377,12 @@ class QueueState:
             keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
             tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]
         self.has_backlog = len(tasks) >= limit and tasks[-1].due_at == IMMEDIATELY
-        flows = [self.keep(flow) for flow in blocked]
+        partitions = [self.keep(partition) for partition in blocked]
         self.load_codes([task.code for task in tasks if task.code is not None])
         limits = {task.seq: part(task.limit_key, task.limit_n) for task in tasks if task.limit_key is not None}
         self.limits.load(limits.values())
         events: list[tuple[int, int, DueTask | PartitionRow]] = [(task.due_at, task.seq, task) for task in tasks]
-        events += [(flow.blocked_until or 0, flow.blocked_seq or 0, flow) for flow in flows]
+        events += [(partition.blocked_until or 0, partition.blocked_seq or 0, partition) for partition in partitions]
         events.sort(key=lambda event: event[:2])
         ready: list[Entry] = []
         for _, seq, what in events[:limit]:
@@ -383,14 +396,14 @@ class QueueState:
         return min(len(events), limit)
 
     def _due_task(self, task: DueTask, limit: Limit | None) -> Entry:
-        flow = self.flow(task.code or UNPARTITIONED, task.seq)
-        if task.lane is not None and flow is not self.plain:
-            flow.n_wait, flow.dirty = flow.n_wait - 1, True
+        partition = self.partition_for(task.code or UNPARTITIONED, task.seq)
+        if task.lane is not None and partition is not self.plain:
+            partition.n_wait, partition.dirty = partition.n_wait - 1, True
         self.count(
             task.handler_id,
             task.priority,
             out=COUNT_SCHEDULED if task.lane is None else COUNT_RETRYING,
             into=COUNT_READY,
         )
-        state = self.enter(flow, (task.s1, task.s2, task.seq, task.handler_id), task.pweight, task.pmax, limit)
-        return Entry(task.seq, self.lane_of(flow, task.handler_id), state)
+        state = self.enter(partition, (task.s1, task.s2, task.seq, task.handler_id), task.pweight, task.pmax, limit)
+        return Entry(task.seq, self.lane_of(partition, task.handler_id), state)

@@ -130,12 +130,12 @@ def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: 
     row = queue_state.row
     room = _room(row, now)
     page = limit if room is None else min(limit, room)
-    read = _flow_reader(session, queue_state, gate, page) if queue_state.partitioned else None
+    read = _partition_reader(session, queue_state, gate, page) if queue_state.partitioned else None
     return claim.Queue(
         row.name,
         flows=read(page) if read else [],
         read=read,
-        plain=_plain_flow(session, queue_state, gate, page),
+        plain=_unpartitioned_view(session, queue_state, gate, page),
         weight=row.weight,
         served=row.served,
         v=row.v,
@@ -158,34 +158,36 @@ def _room(row: QueueRow, now: int) -> int | None:
     return min(rooms, default=None)
 
 
-def _flow_reader(
+def _partition_reader(
     session: Session, queue_state: QueueState, gate: SqlGate, page: int
 ) -> Callable[[int], list[claim.Flow]]:
     """Return a reader of eligible partitions in serving order, after flushing this transaction's changes."""
-    queue_state.flush_flows()
+    queue_state.flush_partitions()
     queue_id = queue_state.row.queue_id
     if gate.handlers is None:
-        rows = _pages(lambda offset, k: session.flows_in_turn(queue_id, offset, k), page)
+        rows = _pages(lambda offset, k: session.partitions_in_turn(queue_id, offset, k), page)
     else:  # read the index by handler, to skip partitions that this claim cannot run
-        by_handler = [_pages(partial(_flows_of, session, queue_id, handler), page) for handler in sorted(gate.handlers)]
+        by_handler = [
+            _pages(partial(_partition_views, session, queue_id, handler), page) for handler in sorted(gate.handlers)
+        ]
         rows = merge(*by_handler, key=_aging_turn if queue_state.row.aging_us else _turn)
 
     def read(k: int) -> list[claim.Flow]:
-        return [_claim_flow(session, queue_state.keep(row), gate) for row in islice(rows, k)]
+        return [_partition_view(session, queue_state.keep(row), gate) for row in islice(rows, k)]
 
     return read
 
 
-def _flows_of(session: Session, queue_id: int, handler: int, offset: int, k: int) -> list[PartitionRow]:
-    return session.flows_in_turn(queue_id, offset, k, handler)
+def _partition_views(session: Session, queue_id: int, handler: int, offset: int, k: int) -> list[PartitionRow]:
+    return session.partitions_in_turn(queue_id, offset, k, handler)
 
 
-def _turn(flow: PartitionRow) -> tuple[int, int, int, str]:
-    return (flow.h1 or 0, flow.tag, 0, flow.code)
+def _turn(partition: PartitionRow) -> tuple[int, int, int, str]:
+    return (partition.h1 or 0, partition.tag, 0, partition.code)
 
 
-def _aging_turn(flow: PartitionRow) -> tuple[int, int, int, str]:
-    return (flow.h1 or 0, flow.h2 or 0, flow.hseq or 0, flow.code)
+def _aging_turn(partition: PartitionRow) -> tuple[int, int, int, str]:
+    return (partition.h1 or 0, partition.h2 or 0, partition.hseq or 0, partition.code)
 
 
 E = TypeVar("E")
@@ -205,7 +207,7 @@ def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None
         entries = read(offset, page)
 
 
-def _claim_flow(session: Session, row: PartitionRow, gate: SqlGate) -> claim.Flow:
+def _partition_view(session: Session, row: PartitionRow, gate: SqlGate) -> claim.Flow:
     assert row.head is not None
     keys: list[Key] = [row.head]
     gate.pages.append(keys)
@@ -228,7 +230,7 @@ def _claim_flow(session: Session, row: PartitionRow, gate: SqlGate) -> claim.Flo
     )
 
 
-def _plain_flow(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
+def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
     """Return the unpartitioned tasks, merging the ready lists of their handlers."""
     if queue_state.partitioned and not queue_state.plain.live and not queue_state.sync_unpartitioned():
         return None
@@ -252,16 +254,18 @@ def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
 
 
 def _prefetch_followers(session: Session, pairs: Sequence[tuple[claim.Queue, claim.Flow]], k: int) -> None:
-    flows = [flow for _, flow in pairs if flow.read is not None and len(flow.keys) == flow.position]
-    short = [flow for flow in flows if flow.ref.parked is None]
+    partitions = [
+        partition for _, partition in pairs if partition.read is not None and len(partition.keys) == partition.position
+    ]
+    short = [partition for partition in partitions if partition.ref.parked is None]
     if len(short) < 2:
         return
-    heads = session.heads([flow.ref.flow_id for flow in short], 1, k)
-    for flow in short:
-        if len(flow.keys) == 1:
-            flow.keys += heads.get(flow.ref.flow_id, [])
-            if len(flow.keys) <= k:
-                flow.read = None
+    heads = session.heads([partition.ref.flow_id for partition in short], 1, k)
+    for partition in short:
+        if len(partition.keys) == 1:
+            partition.keys += heads.get(partition.ref.flow_id, [])
+            if len(partition.keys) <= k:
+                partition.read = None
 
 
 # ── storing the result ──
@@ -269,24 +273,24 @@ def _prefetch_followers(session: Session, pairs: Sequence[tuple[claim.Queue, cla
 
 def _views(candidate: claim.Queue) -> list[claim.Flow]:
     """Return the partitions from which a task was claimed or parked."""
-    flows = candidate.flows if candidate.plain is None else [candidate.plain, *candidate.flows]
-    return [flow for flow in flows if flow.position]
+    partitions = candidate.flows if candidate.plain is None else [candidate.plain, *candidate.flows]
+    return [partition for partition in partitions if partition.position]
 
 
 def _read_next_heads(session: Session, candidates: Sequence[claim.Queue]) -> None:
     """Read each partition's next head before the lists change, in one round trip for each distinct depth."""
     by_depth: dict[int, dict[int, claim.Flow]] = {}
     for candidate in candidates:
-        for flow in _views(candidate) if candidate.ref.partitioned else ():
-            if flow is candidate.plain:
-                flow.head()
-            elif not flow.ordered and flow.read is not None and flow.position == len(flow.keys):
-                by_depth.setdefault(flow.position, {})[flow.ref.flow_id] = flow
-    for depth, flows in by_depth.items():
-        heads = session.heads(list(flows), depth, 1)
-        for lane, flow in flows.items():
-            flow.keys += heads.get(lane, [])
-            flow.read = None
+        for partition in _views(candidate) if candidate.ref.partitioned else ():
+            if partition is candidate.plain:
+                partition.head()
+            elif not partition.ordered and partition.read is not None and partition.position == len(partition.keys):
+                by_depth.setdefault(partition.position, {})[partition.ref.flow_id] = partition
+    for depth, partitions in by_depth.items():
+        heads = session.heads(list(partitions), depth, 1)
+        for lane, partition in partitions.items():
+            partition.keys += heads.get(lane, [])
+            partition.read = None
 
 
 def _mark(
@@ -296,9 +300,9 @@ def _mark(
     batch = reservation_of(now) if params.reservation else random.getrandbits(62)
     marks: dict[tuple[str, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
-    for (queue, flow, key), worker in zip(picks, workers, strict=False):
+    for (queue, partition, key), worker in zip(picks, workers, strict=False):
         queue.ref.count(key[3], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
-        run = flow.ref.flow_id if flow.ordered and flow.taken > 1 else None
+        run = partition.ref.flow_id if partition.ordered and partition.taken > 1 else None
         lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
         marks.setdefault((worker, lease), []).append((key[2], run))
     queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
@@ -359,25 +363,27 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
         row.running += candidate.taken
         _count_starts(row, candidate.taken, now)
     for view in _views(candidate):
-        flow: PartitionRow = view.ref
+        partition: PartitionRow = view.ref
         if view is not candidate.plain:
-            flow.tag, flow.dirty = view.tag, True
-            flow.n_run += view.taken
-            if flow.ordered:  # a parked head blocks the partition, and the next task becomes the cached head
-                flow.head = None if view.taken else _head_behind(session, flow)
+            partition.tag, partition.dirty = view.tag, True
+            partition.n_run += view.taken
+            if partition.ordered:  # a parked head blocks the partition, and the next task becomes the cached head
+                partition.head = None if view.taken else _head_behind(session, partition)
             else:
-                flow.head = view.head()
-            queue_state.update_eligibility(flow)
+                partition.head = view.head()
+            queue_state.update_eligibility(partition)
         elif queue_state.partitioned:
-            flow.tag, flow.dirty = view.tag, True
-            flow.head = view.head()
-            if flow.head is None and isinstance(candidate.gate, SqlGate) and candidate.gate.handlers is not None:
-                flow.head = next((keys[0] for keys in session.heads(queue_state.lanes(), 0, 1).values() if keys), None)
-            queue_state.update_eligibility(flow)
+            partition.tag, partition.dirty = view.tag, True
+            partition.head = view.head()
+            if partition.head is None and isinstance(candidate.gate, SqlGate) and candidate.gate.handlers is not None:
+                partition.head = next(
+                    (keys[0] for keys in session.heads(queue_state.lanes(), 0, 1).values() if keys), None
+                )
+            queue_state.update_eligibility(partition)
 
 
-def _head_behind(session: Session, flow: PartitionRow) -> Key | None:
-    return next(iter(session.line(flow.flow_id, 0, 1)), None)
+def _head_behind(session: Session, partition: PartitionRow) -> Key | None:
+    return next(iter(session.line(partition.flow_id, 0, 1)), None)
 
 
 def _count_starts(row: QueueRow, started: int, now: int) -> None:

@@ -110,9 +110,9 @@ class Endings:
             queue_state = self.queue_states[queue_id]
             queue_state.load_ids(sorted(lanes))
             ordered = [queue_state.by_id[lane] for lane in sorted(lanes) if queue_state.by_id[lane].ordered]
-            heads = self.session.heads([flow.flow_id for flow in ordered], 0, 1)
-            for flow in ordered:
-                flow.head = next(iter(heads.get(flow.flow_id, [])), None)
+            heads = self.session.heads([partition.flow_id for partition in ordered], 0, 1)
+            for partition in ordered:
+                partition.head = next(iter(heads.get(partition.flow_id, [])), None)
         known = {task.seq: task for task in tasks}
         limits = [task.limit for task in known.values() if task.limit_key is not None]
         for queue_state in self.queue_states.values() if limits else ():
@@ -139,7 +139,7 @@ class Endings:
             self.succeed(task, outcome.result)
             return True
         queue_state = self.queue_states[task.queue_id]
-        flow = queue_state.lane(task.lane)
+        partition = queue_state.lane(task.lane)
         forced = self.forced_state(task)
         delay = outcome.delay if isinstance(outcome, (Retry, Defer)) and forced is None else 0
         again_at = self.now + delay if delay else None
@@ -156,8 +156,8 @@ class Endings:
         end = transitions.settled(
             outcome,
             self.now,
-            ordered=flow.ordered,
-            partitioned=flow is not queue_state.plain,
+            ordered=partition.ordered,
+            partitioned=partition is not queue_state.plain,
             hold=bool(queue_state.row.hold),
             forced=forced,
         )
@@ -172,12 +172,12 @@ class Endings:
                 self._relabel(task, outcome)
             elif isinstance(outcome, (Retry, Defer)) and end.to != "ended":
                 task.retry_at, task.expires_at = end.due, task.deadline_at  # it was started in time
-                if not flow.ordered:
+                if not partition.ordered:
                     before, task.available_at = task.available_at, end.due or self.now
                     if is_aging(task.s1):  # by the task's own row and not its queue's
                         task.s1 += task.available_at - before
             self.carry_out(task, end)
-        queue_state.update_eligibility(flow)
+        queue_state.update_eligibility(partition)
         return True
 
     def _relabel(self, task: TaskRow, outcome: Leave) -> None:
@@ -191,23 +191,23 @@ class Endings:
     def carry_out(self, task: TaskRow, end: transitions.End) -> None:
         """Move a released task to its next state."""
         queue_state = self.queue_states[task.queue_id]
-        flow = queue_state.lane(task.lane)
+        partition = queue_state.lane(task.lane)
         if end.holds:
-            flow.held_by = task.id
+            partition.held_by = task.id
         if end.state is not None:
             self.finish(task, CODE_OF[end.state], reason=end.reason, error=end.error, traceback=end.traceback)
         elif end.to == "line":
             self.make_ready(task)
             if end.due is not None:
-                queue_state.block(flow, end.due, task.seq)
+                queue_state.block(partition, end.due, task.seq)
         elif end.due is not None:
             task.state = DUE
-            flow.n_wait += 1
+            partition.n_wait += 1
             queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
             self._update(task, end.due)
         else:
             queue_state.count(task.handler_id, task.priority, into=COUNT_READY)
-            task.state = queue_state.enter(flow, task.key, task.pweight, task.pmax, task.limit)
+            task.state = queue_state.enter(partition, task.key, task.pweight, task.pmax, task.limit)
             self._update(task, None)
 
     def forced_state(self, task: TaskRow) -> TaskState | None:
@@ -254,11 +254,11 @@ class Endings:
     def release(self, task: TaskRow) -> None:
         """Release a running task's slots and counts."""
         queue_state = self.queue_states[task.queue_id]
-        flow = queue_state.lane(task.lane)
+        partition = queue_state.lane(task.lane)
         task.state = READY
         queue_state.count(task.handler_id, task.priority, out=COUNT_RUNNING)
-        if flow is not queue_state.plain:
-            flow.n_run, flow.dirty = flow.n_run - 1, True
+        if partition is not queue_state.plain:
+            partition.n_run, partition.dirty = partition.n_run - 1, True
         queue_state.row.running -= 1
         if (limit := task.limit) is not None:
             queue_state.limits.change(limit).release()

@@ -227,8 +227,8 @@ def _free_partition(session: Session, queue_state: QueueState, task: WaitingTask
     """Unblock the ordered partition that waited with this task."""
     assert task.lane is not None
     queue_state.load_ids([task.lane])
-    flow = queue_state.lane(task.lane)
-    flow.blocked_until, flow.blocked_seq, flow.dirty = now, task.seq, True
+    partition = queue_state.lane(task.lane)
+    partition.blocked_until, partition.blocked_seq, partition.dirty = now, task.seq, True
     session.open_in_line(task.seq, now)
     opened.queues.add(task.queue)
 
@@ -243,6 +243,6 @@ def promote_opened(session: Session, queue_states: Iterable[QueueState], now: in
     """Promote the steps released in these queues, so that a claim in the same transaction can take them."""
     for queue_state in queue_states:
         if queue_state.row.name in opened.queues:
-            queue_state.flush_flows()
+            queue_state.flush_partitions()
             queue_state.row.due_at = queue_state.row.unblock_at = now
             queue_state.promote(now, session.batch)

@@ -24,17 +24,17 @@ class ReadAhead:
         """Invalidate everything, after a ready list has changed."""
         self._look = 0
         self._lines: dict[int, list[Key]] = {}
-        self._flows: dict[int, list[tuple[Any, ...]]] = {}
+        self._partitions: dict[int, list[tuple[Any, ...]]] = {}
 
-    def forget_flows(self) -> None:
+    def forget_partitions(self) -> None:
         """Invalidate the partitions, after one has changed."""
-        self._flows = {}
+        self._partitions = {}
 
     def take(
         self,
         queues: Sequence[QueueRow],
         lines: Sequence[tuple[Any, ...]],
-        flows: Sequence[tuple[Any, ...]],
+        partitions: Sequence[tuple[Any, ...]],
         look: int,
     ) -> None:
         """Store the prefetched rows of these queues: (lane, key …) and (queue_id, partition …).
@@ -46,22 +46,22 @@ class ReadAhead:
         for lane, s1, s2, seq, handler in lines:
             if lane in self._lines:
                 self._lines[lane].append((s1, s2, seq, handler))
-        self._flows = {queue.queue_id: [] for queue in queues}
-        for queue_id, *flow in flows:
-            if queue_id in self._flows:
-                self._flows[queue_id].append(tuple(flow))
+        self._partitions = {queue.queue_id: [] for queue in queues}
+        for queue_id, *partition in partitions:
+            if queue_id in self._partitions:
+                self._partitions[queue_id].append(tuple(partition))
 
     def line(self, lane: int, offset: int, limit: int) -> list[Key] | None:
         """Return keys of a ready list, if they are cached."""
         keys = self._lines.get(lane)
         return None if keys is None or not self._knows(len(keys), offset, limit) else keys[offset : offset + limit]
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int) -> list[PartitionRow] | None:
+    def partitions_in_turn(self, queue_id: int, offset: int, limit: int) -> list[PartitionRow] | None:
         """Return new row objects for a queue's partitions, if they are cached."""
-        flows = self._flows.get(queue_id)
-        if flows is None or not self._knows(len(flows), offset, limit):
+        partitions = self._partitions.get(queue_id)
+        if partitions is None or not self._knows(len(partitions), offset, limit):
             return None
-        return [PartitionRow(*row) for row in flows[offset : offset + limit]]
+        return [PartitionRow(*row) for row in partitions[offset : offset + limit]]
 
     def _knows(self, known: int, offset: int, limit: int) -> bool:
         return known < self._look or offset + limit <= known

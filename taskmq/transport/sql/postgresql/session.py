@@ -186,9 +186,9 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         """Return the number of locked rows, and the rows. A queue created concurrently is returned but not locked."""
         locked, found = self._later(statements.LOCK, parameters), self._later(statements.QUEUES, parameters)
         if look:
-            lines, flows = (
-                self._later(statements.FIRST_LINES, parameters),
-                self._later(statements.FIRST_FLOWS, parameters),
+            lines, partitions = (
+                self._later(statements.FIRST_READY_LISTS, parameters),
+                self._later(statements.FIRST_PARTITIONS, parameters),
             )
         tasks = self._later(statements.BY_SEQ_LOCKED, (integers(seqs), self.namespace)) if seqs else None
         self.send()
@@ -196,7 +196,7 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         rows = [QueueRow(*row) for row in found.rows]
         self._read_clock(rows)
         if look:
-            self._ahead.take(rows, lines.rows, flows.rows, look)
+            self._ahead.take(rows, lines.rows, partitions.rows, look)
         return locked.count, rows
 
     def lock_later(self, names: Sequence[str]) -> None:
@@ -249,37 +249,47 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_BY_CODE, (list(codes), queue_id)) if codes else []
+    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_CODE, (list(codes), queue_id)) if codes else []
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_BY_ID, (integers(flow_ids),)) if flow_ids else []
+    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_ID, (integers(flow_ids),)) if flow_ids else []
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
+    def partitions_in_turn(
+        self, queue_id: int, offset: int, limit: int, handler: int | None = None
+    ) -> list[PartitionRow]:
         if handler is not None:
-            return self._flows(statements.FLOWS_OF_HANDLER, (handler, limit, offset))
-        known = self._ahead.flows_in_turn(queue_id, offset, limit)
-        return self._flows(statements.FLOWS_IN_TURN, (queue_id, limit, offset)) if known is None else known
+            return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
+        known = self._ahead.partitions_in_turn(queue_id, offset, limit)
+        return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset)) if known is None else known
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_DUE, (queue_id, now, limit))
+    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_DUE, (queue_id, now, limit))
 
-    def _flows(self, statement: str, parameters: Parameters) -> list[PartitionRow]:
+    def _partitions(self, statement: str, parameters: Parameters) -> list[PartitionRow]:
         return [PartitionRow(*row) for row in self._rows(statement, parameters)]
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
-        if not flows:
+    def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
+        if not partitions:
             return
-        self._ahead.forget_flows()
-        gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
-        old = [partition_values(flow, queue_id, aging) for flow in flows if not flow.new and not flow.gone]
-        new = [partition_values(flow, queue_id, aging) for flow in flows if flow.new and not flow.gone]
+        self._ahead.forget_partitions()
+        gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
+        old = [
+            partition_values(partition, queue_id, aging)
+            for partition in partitions
+            if not partition.new and not partition.gone
+        ]
+        new = [
+            partition_values(partition, queue_id, aging)
+            for partition in partitions
+            if partition.new and not partition.gone
+        ]
         if gone:  # delete first, because a partition may have been recreated with the same code
-            self._later(statements.DELETE_FLOWS, (integers(gone),))
+            self._later(statements.DELETE_PARTITIONS, (integers(gone),))
         if old:
-            self._later(statements.UPDATE_FLOWS, (_json(old),))
+            self._later(statements.UPDATE_PARTITIONS, (_json(old),))
         if new:
-            self._later(statements.INSERT_FLOWS, (_json(new),))
+            self._later(statements.INSERT_PARTITIONS, (_json(new),))
 
     # ── ready lists ──
 
@@ -395,8 +405,8 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         rows = self._rows(statements.LIMITS_OF, (integers(seqs),)) if seqs else ()
         return {seq: part(key, n) for seq, key, n in rows}
 
-    def limits_in_line(self, lane: int, first: int) -> list[tuple[int, Limit]]:
-        rows = self._rows(statements.LIMITS_IN_LINE, (lane, first))
+    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
+        rows = self._rows(statements.LIMITS_OF_READY, (lane, first))
         return [(handler_id, part(key, n)) for handler_id, key, n in rows]
 
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:

@@ -81,7 +81,7 @@ def given_tasks(rows: str, condition: str = "") -> str:
     return _given(rows, "taskmq_tasks", "seq", condition)
 
 
-_FLOW = (
+_PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
     "paused, max_running, p1, p2, pseq"
 )
@@ -109,14 +109,14 @@ NEW_QUEUES = """
 INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%(names)s::text[]) n ORDER BY n
 ON CONFLICT DO NOTHING
 """
-FIRST_LINES = f"""
+FIRST_READY_LISTS = f"""
 SELECT y.lane, y.s1, y.s2, y.seq, y.handler_id FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
 CROSS JOIN LATERAL (SELECT lane, s1, s2, seq, handler_id FROM taskmq_tasks t
   WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(look)s) y
 WHERE q.{_WANTED.replace("AND name", "AND q.name")}
 """
-FIRST_FLOWS = f"""
-SELECT q.queue_id, y.* FROM taskmq_queues q CROSS JOIN LATERAL (SELECT {_FLOW} FROM taskmq_flows f
+FIRST_PARTITIONS = f"""
+SELECT q.queue_id, y.* FROM taskmq_queues q CROSS JOIN LATERAL (SELECT {_PARTITION} FROM taskmq_flows f
   WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT %(look)s) y
 WHERE q.{_WANTED.replace("AND name", "AND q.name")}
 """
@@ -151,31 +151,32 @@ GUARD = "SELECT pg_advisory_xact_lock(hashtextextended(n, 0)) FROM unnest(%s::te
 
 # ── partitions, ready lists ──
 
-FLOWS_BY_CODE = f"""
+PARTITIONS_BY_CODE = f"""
 SELECT f.* FROM unnest(%s::text[]) c(code)
-CROSS JOIN LATERAL (SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=%s AND code=c.code LIMIT 1) f
+CROSS JOIN LATERAL (SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=%s AND code=c.code LIMIT 1) f
 """
-FLOWS_BY_ID = f"SELECT {_FLOW} FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
-FLOWS_IN_TURN = f"""
-SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=%s AND elig=1 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
+PARTITIONS_BY_ID = f"SELECT {_PARTITION} FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
+PARTITIONS_IN_TURN = f"""
+SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=%s AND elig=1 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
 """
-FLOWS_OF_HANDLER = f"""
-SELECT {_FLOW} FROM taskmq_flows WHERE hhandler=%s AND elig=1
+PARTITIONS_OF_HANDLER = f"""
+SELECT {_PARTITION} FROM taskmq_flows WHERE hhandler=%s AND elig=1
 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
 """
-FLOWS_DUE = f"""
-SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s
+PARTITIONS_DUE = f"""
+SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=%s AND blocked_until IS NOT NULL AND blocked_until<=%s
 ORDER BY blocked_until, blocked_seq LIMIT %s
 """
-_FLOW_NAMES = PartitionValues.__struct_fields__
-INSERT_FLOWS = f"""
-INSERT INTO taskmq_flows({columns(*_FLOW_NAMES)}) SELECT {columns(*_FLOW_NAMES)} FROM {records(PartitionValues)}
+_PARTITION_FIELDS = PartitionValues.__struct_fields__
+_PARTITION_COLUMNS = columns(*_PARTITION_FIELDS)
+INSERT_PARTITIONS = f"""
+INSERT INTO taskmq_flows({_PARTITION_COLUMNS}) SELECT {_PARTITION_COLUMNS} FROM {records(PartitionValues)}
 """
-UPDATE_FLOWS = f"""
+UPDATE_PARTITIONS = f"""
 {_given(records(PartitionValues), "taskmq_flows", "flow_id")}
-UPDATE taskmq_flows f SET {", ".join(f"{name}=r.{name}" for name in _FLOW_NAMES[3:])} FROM r WHERE f.ctid=r.place
+UPDATE taskmq_flows f SET {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])} FROM r WHERE f.ctid=r.place
 """
-DELETE_FLOWS = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
+DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
 _LINE = "s1, s2, seq, handler_id"
 LINE = f"""
 SELECT {_LINE} FROM taskmq_tasks WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s OFFSET %s
@@ -291,7 +292,7 @@ LOCK_LIMITS = "SELECT pg_advisory_xact_lock(hashtextextended(%s, 1))"
 LIMITS_OF = """
 SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq = ANY(%s::bigint[]) AND limit_key IS NOT NULL
 """
-LIMITS_IN_LINE = f"""
+LIMITS_OF_READY = f"""
 SELECT handler_id, limit_key, limit_n FROM (SELECT handler_id, limit_key, limit_n, s1, s2, seq FROM taskmq_tasks
   WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s) l WHERE limit_key IS NOT NULL ORDER BY s1, s2, seq
 """

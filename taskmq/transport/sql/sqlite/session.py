@@ -51,7 +51,7 @@ from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.shared import SharedStatements
 
 _rows = msgspec.json.Decoder(list[list[Any]]).decode
-_flow_rows = msgspec.json.Decoder(list[PartitionRow]).decode
+_partition_rows = msgspec.json.Decoder(list[PartitionRow]).decode
 _task_rows = msgspec.json.Decoder(list[TaskRow]).decode
 _claimed_rows = msgspec.json.Decoder(list[ClaimedTask]).decode
 
@@ -95,8 +95,8 @@ class SqliteSession(SharedStatements):
     def _read(self, statement: str, parameters: Any) -> list[list[Any]]:
         return _rows(self._run(statement, parameters).fetchone()[0])
 
-    def _flows(self, statement: str, *parameters: Any) -> list[PartitionRow]:
-        return _flow_rows(self._run(statement, parameters).fetchone()[0])
+    def _partitions(self, statement: str, *parameters: Any) -> list[PartitionRow]:
+        return _partition_rows(self._run(statement, parameters).fetchone()[0])
 
     def _tasks(self, statement: str, parameters: Any) -> list[TaskRow]:
         return _task_rows(self._run(statement, parameters).fetchone()[0])
@@ -161,30 +161,40 @@ class SqliteSession(SharedStatements):
 
     # ── partitions ──
 
-    def flows_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_BY_CODE, queue_id, as_json_list(codes)) if codes else []
+    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_CODE, queue_id, as_json_list(codes)) if codes else []
 
-    def flows_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_BY_ID, as_json_list(flow_ids)) if flow_ids else []
+    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_ID, as_json_list(flow_ids)) if flow_ids else []
 
-    def flows_in_turn(self, queue_id: int, offset: int, limit: int, handler: int | None = None) -> list[PartitionRow]:
+    def partitions_in_turn(
+        self, queue_id: int, offset: int, limit: int, handler: int | None = None
+    ) -> list[PartitionRow]:
         if handler is not None:
-            return self._flows(statements.FLOWS_OF_HANDLER, queue_id, handler, limit, offset)
-        return self._flows(statements.FLOWS_IN_TURN, queue_id, limit, offset)
+            return self._partitions(statements.PARTITIONS_OF_HANDLER, queue_id, handler, limit, offset)
+        return self._partitions(statements.PARTITIONS_IN_TURN, queue_id, limit, offset)
 
-    def flows_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
-        return self._flows(statements.FLOWS_DUE, queue_id, now, limit)
+    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_DUE, queue_id, now, limit)
 
-    def write_flows(self, queue_id: int, aging: bool, flows: Sequence[PartitionRow]) -> None:
-        new = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if flow.new and not flow.gone]
-        old = [astuple(partition_values(flow, queue_id, aging)) for flow in flows if not flow.new and not flow.gone]
-        gone = [flow.flow_id for flow in flows if flow.gone and not flow.new]
+    def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
+        new = [
+            astuple(partition_values(partition, queue_id, aging))
+            for partition in partitions
+            if partition.new and not partition.gone
+        ]
+        old = [
+            astuple(partition_values(partition, queue_id, aging))
+            for partition in partitions
+            if not partition.new and not partition.gone
+        ]
+        gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
         if gone:  # delete first, because a partition may have been recreated with the same code
-            self._run(statements.DELETE_FLOWS, (as_json_list(gone),))
+            self._run(statements.DELETE_PARTITIONS, (as_json_list(gone),))
         if old:
-            self._run(statements.UPDATE_FLOWS, (as_json_list(old),))
+            self._run(statements.UPDATE_PARTITIONS, (as_json_list(old),))
         if new:
-            self._run(statements.INSERT_FLOWS, (as_json_list(new),))
+            self._run(statements.INSERT_PARTITIONS, (as_json_list(new),))
 
     # ── ready lists ──
 
@@ -294,9 +304,9 @@ class SqliteSession(SharedStatements):
             else {}
         )
 
-    def limits_in_line(self, lane: int, first: int) -> list[tuple[int, Limit]]:
+    def limits_of_ready(self, lane: int, first: int) -> list[tuple[int, Limit]]:
         return [
-            (handler_id, part(key, n)) for handler_id, key, n in self._read(statements.LIMITS_IN_LINE, (lane, first))
+            (handler_id, part(key, n)) for handler_id, key, n in self._read(statements.LIMITS_OF_READY, (lane, first))
         ]
 
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:

@@ -23,7 +23,7 @@ def _as_json(columns: str, source: str) -> str:
     return f"SELECT json_group_array(json_array({columns})) FROM ({source})"
 
 
-_FLOW = (
+_PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
     "paused, max_running, p1, p2, pseq"
 )
@@ -56,36 +56,40 @@ WHERE queue_id=?
 """
 ADD_HANDLER = "INSERT INTO taskmq_handlers(queue_id, name, version, keyed) VALUES (?, ?, ?, ?) RETURNING handler_id"
 
-FLOWS_BY_CODE = _as_json(
-    _FLOW, f"SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=? AND code IN (SELECT value FROM json_each(?))"
+PARTITIONS_BY_CODE = _as_json(
+    _PARTITION,
+    f"SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=? AND code IN (SELECT value FROM json_each(?))",
 )
-FLOWS_BY_ID = _as_json(_FLOW, f"SELECT {_FLOW} FROM taskmq_flows WHERE flow_id IN (SELECT value FROM json_each(?))")
-FLOWS_IN_TURN = _as_json(
-    _FLOW,
-    f"SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=? AND elig=1 ORDER BY h1, k2, k3, code LIMIT ? OFFSET ?",
+PARTITIONS_BY_ID = _as_json(
+    _PARTITION,
+    f"SELECT {_PARTITION} FROM taskmq_flows WHERE flow_id IN (SELECT value FROM json_each(?))",
 )
-FLOWS_OF_HANDLER = _as_json(
-    _FLOW,
-    f"SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=? AND hhandler=? AND elig=1 "
+PARTITIONS_IN_TURN = _as_json(
+    _PARTITION,
+    f"SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=? AND elig=1 ORDER BY h1, k2, k3, code LIMIT ? OFFSET ?",
+)
+PARTITIONS_OF_HANDLER = _as_json(
+    _PARTITION,
+    f"SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=? AND hhandler=? AND elig=1 "
     "ORDER BY h1, k2, k3, code LIMIT ? OFFSET ?",
 )
-FLOWS_DUE = _as_json(
-    _FLOW,
-    f"SELECT {_FLOW} FROM taskmq_flows WHERE queue_id=? AND blocked_until IS NOT NULL AND blocked_until<=? "
+PARTITIONS_DUE = _as_json(
+    _PARTITION,
+    f"SELECT {_PARTITION} FROM taskmq_flows WHERE queue_id=? AND blocked_until IS NOT NULL AND blocked_until<=? "
     "ORDER BY blocked_until, blocked_seq LIMIT ?",
 )
-_FLOW_WRITTEN = (
+_PARTITION_WRITTEN = (
     "h1, h2, hseq, hhandler, k2, k3, tag, weight, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, paused, "
     "max_running, p1, p2, pseq"
 )
-INSERT_FLOWS = f"""
-INSERT INTO taskmq_flows(flow_id, queue_id, code, {_FLOW_WRITTEN}) SELECT {_fields(22)} FROM json_each(?) j
+INSERT_PARTITIONS = f"""
+INSERT INTO taskmq_flows(flow_id, queue_id, code, {_PARTITION_WRITTEN}) SELECT {_fields(22)} FROM json_each(?) j
 """
-UPDATE_FLOWS = f"""
-UPDATE taskmq_flows SET ({_FLOW_WRITTEN}) = (SELECT {_fields(19, 3)})
+UPDATE_PARTITIONS = f"""
+UPDATE taskmq_flows SET ({_PARTITION_WRITTEN}) = (SELECT {_fields(19, 3)})
 FROM json_each(?) j WHERE flow_id=json_extract(j.value, '$[0]')
 """
-DELETE_FLOWS = "DELETE FROM taskmq_flows WHERE flow_id IN (SELECT value FROM json_each(?))"
+DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id IN (SELECT value FROM json_each(?))"
 
 _LINE = "s1, s2, seq, handler_id"
 LINE = _as_json(
@@ -213,7 +217,7 @@ LIMITS_OF = _as_json(
     "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN (SELECT value FROM json_each(?)) "
     "AND limit_key IS NOT NULL",
 )
-LIMITS_IN_LINE = _as_json(
+LIMITS_OF_READY = _as_json(
     "handler_id, limit_key, limit_n",
     f"SELECT * FROM (SELECT * FROM taskmq_tasks WHERE lane=? AND state={READY} ORDER BY s1, s2, seq LIMIT ?) "
     "WHERE limit_key IS NOT NULL ORDER BY s1, s2, seq",

@@ -82,13 +82,13 @@ def claimable(counts: tuple[str, ...], *, without: bool = False) -> str:
 
     With ``without``, the handlers whose ids are in ``#without`` are ignored.
     """
-    line, flow = ("AND NOT h.handler_id IN #without", "AND NOT hhandler IN #without") if without else ("", "")
+    line, partition = ("AND NOT h.handler_id IN #without", "AND NOT hhandler IN #without") if without else ("", "")
     return f"""
 SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
   AND paused=0 AND (max_running IS NULL OR {counted(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
       {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {line} AND {IN_LINE}")}
-      OR {exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {flow}")}
+      OR {exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {partition}")}
       OR EXISTS (SELECT 1 FROM taskmq_handlers h CROSS JOIN taskmq_parked p
         WHERE p.handler_id=h.handler_id AND owed>0 AND h.queue_id=q.queue_id))
     OR {any_due(TASK, LEASE, BLOCK)})

@@ -57,7 +57,7 @@ WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:
   AND f.held_by IS NULL AND f.paused=0"""
 _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 
-_FLOW = """SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
+_PARTITIONS = """SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
   hseq, pseq, p1, p2, h2 FROM taskmq_flows WHERE queue_id=:queue_id"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
 _HOLDERS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
@@ -81,7 +81,7 @@ class Listings:
         rows = query(_QUEUE, queue=queue)
         self.known = bool(rows)
         row: Sequence[int] = rows[0] if rows else (0, 0, 0, 0, 0)
-        self._queue_id, self._aging_us, self._v, self._tag, self._flows = row
+        self._queue_id, self._aging_us, self._v, self._tag, self._partitions = row
 
     def _walk(
         self,
@@ -145,7 +145,7 @@ class Listings:
             yield Place(due=Moment(at, tie)), Entry(*entry) if len(entry) > 3 else Entry(tie, *entry)
 
     def _partition_line(self, code: str, start: Place) -> Iterator[tuple[Place, Entry]]:
-        for _, lane, *_ in self._flow(code):
+        for _, lane, *_ in self._partition(code):
             for s1, s2, *entry in self._walk(_IN_LINE, ("s1", "s2", "seq"), start.plain, lane=lane):
                 yield Place((s1, s2, entry[0])), Entry(*entry)
 
@@ -164,7 +164,7 @@ class Listings:
         )
 
         def heads() -> Iterator[claim.Flow]:
-            turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._flows else iter(())
+            turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._partitions else iter(())
             chunk = FIRST_CHUNK
             while some := list(islice(turns, chunk)):
                 entries.update((row[0], Entry(*row)) for row in self._query(_OF_SEQS, seqs=[row[5] for row in some]))
@@ -173,7 +173,7 @@ class Listings:
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
                 chunk = min(2 * chunk, MAX_CHUNK)
 
-        partitioned = self._flows > 0
+        partitioned = self._partitions > 0
         for place, key in in_turn(start, heads(), line, v=self._v, tag=self._tag, aging=aging, partitioned=partitioned):
             yield place, entries[key[2]]
 
@@ -203,9 +203,11 @@ class Listings:
 
     # ── partitions ──
 
-    def _flow(self, code: str, stopped: bool = False) -> Sequence[Sequence[Any]]:
+    def _partition(self, code: str, stopped: bool = False) -> Sequence[Sequence[Any]]:
         """Return a partition's row, if it exists. Given a list of codes, PostgreSQL would read all partitions."""
-        return self._query(f"{_FLOW} AND code=:code{_STOPPED if stopped else ''}", queue_id=self._queue_id, code=code)
+        return self._query(
+            f"{_PARTITIONS} AND code=:code{_STOPPED if stopped else ''}", queue_id=self._queue_id, code=code
+        )
 
     def partitions(
         self, codes: Sequence[str], stopped: bool, after: str | None, limit: int | None, by: Order
@@ -213,19 +215,19 @@ class Listings:
         """Yield the partitions, fetching the details of each chunk with a few statements."""
         rows: Iterator[Sequence[Any]]
         if codes:
-            rows = (row for code in sorted(set(codes)) for row in self._flow(code, stopped))
+            rows = (row for code in sorted(set(codes)) for row in self._partition(code, stopped))
         elif by == "turn":
             start = decode_cursor(after, Turn)
             behind = None if start is None else (start.first, start.second, start.third, start.code)
-            turn = _FLOW.replace("SELECT code,", "SELECT h1, k2, k3, code,", 1) + " AND elig=1"
+            turn = _PARTITIONS.replace("SELECT code,", "SELECT h1, k2, k3, code,", 1) + " AND elig=1"
             rows = (row[3:] for row in self._walk(turn, ("h1", "k2", "k3", "code"), behind))
         elif stopped:
-            text = _FLOW.replace(" WHERE", " ALONG ix_taskmq_flows_turn WHERE") + _STOPPED
+            text = _PARTITIONS.replace(" WHERE", " ALONG ix_taskmq_flows_turn WHERE") + _STOPPED
             # Only the index of stopped partitions has this order. Ordered by code alone, a planner without statistics
             # might choose the index of all partitions.
             rows = self._walk(text, ("code", "flow_id"), None if after is None else (after, 1 << 62))
         else:
-            rows = self._walk(_FLOW, ("code",), None if after is None else (after,))
+            rows = self._walk(_PARTITIONS, ("code",), None if after is None else (after,))
         if limit is not None:
             rows = islice(rows, limit)
         while some := list(islice(rows, MAX_CHUNK)):

@@ -73,16 +73,16 @@ class ParkedStatements:
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         raise NotImplementedError
 
-    def write_limits(self, running: Mapping[str, int], lines: Sequence[ParkedRow]) -> None:
+    def write_limits(self, running: Mapping[str, int], rows: Sequence[ParkedRow]) -> None:
         for key in running:
             for statement in DELETE_LIMITS:
                 self._execute(statement, namespace=self.namespace, key=key)
-        waiting = {line.limit_key for line in lines}
+        waiting = {row.limit_key for row in rows}
         for key, count in running.items():
             if count or key in waiting:
                 self._execute(INSERT_LIMIT, namespace=self.namespace, key=key, running=count)
-        for line in lines:
-            self._execute(INSERT_PARKED, namespace=self.namespace, **line._asdict())
+        for row in rows:
+            self._execute(INSERT_PARKED, namespace=self.namespace, **row._asdict())
 
     def owing(self, queue_id: int) -> list[tuple[int, str, int]]:
         return [(handler_id, key, n) for handler_id, key, n in self._query(OWING, queue=queue_id)]
@@ -113,9 +113,9 @@ class ParkedStatements:
 
     def next_parked(self, handler_id: int, limit: Limit) -> TaskRow:
         key, n = join(limit)
-        line = {"handler": handler_id, "key": key, "n": n}
-        lane, seq, tag = self._query(NEXT_TURN, **line)[0]
-        first, other = self._query(FIRST_OF_LANE, lane=lane, **line)[0]
+        row = {"handler": handler_id, "key": key, "n": n}
+        lane, seq, tag = self._query(NEXT_TURN, **row)[0]
+        first, other = self._query(FIRST_OF_LANE, lane=lane, **row)[0]
         if first != seq:
             self.write_turns([(first, tag), (seq, other)])
         return self.tasks_by_seq([first])[0]

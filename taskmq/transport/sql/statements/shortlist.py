@@ -56,6 +56,6 @@ def count_restricted(dialect: Dialect) -> str:
 
 
 def _arrivals(having: Having, line: str, turn: str) -> str:
-    flows = "taskmq_flows ALONG ix_taskmq_flows_turn"
+    turns = "taskmq_flows ALONG ix_taskmq_flows_turn"
     return f"""{having("lanes", "taskmq_tasks ALONG ix_taskmq_tasks_line", f"lane=n AND state={READY}{line}")}
-UNION ALL {having("queues", flows, f"queue_id=n AND elig=1{turn}")} AND {exists(f"{flows} WHERE {BETWEEN}")}"""
+UNION ALL {having("queues", turns, f"queue_id=n AND elig=1{turn}")} AND {exists(f"{turns} WHERE {BETWEEN}")}"""

@@ -24,7 +24,7 @@ Counts = dict[tuple[int, int], int]
 
 def queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], oldest: dict[int, int]) -> QueueStats:
     """Build the statistics. ``row`` is (queue_id, name, config, paused, served, flows, next_start_at)."""
-    _, name, config, paused, served, flows, next_start_at = row
+    _, name, config, paused, served, partitions, next_start_at = row
 
     def total(kind: int) -> int:
         return sum(count for (known, _), count in counts.items() if known == kind)
@@ -46,7 +46,7 @@ def queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], ol
         dead=total(COUNT_DEAD),
         by_priority=by_priority,
         by_handler={handler: count for handler, count in sorted(handlers.items()) if count},
-        partitions=flows,
+        partitions=partitions,
         oldest_ready_age=max(oldest.values(), default=None),
         oldest=oldest,
         lagging=max(total(OVERDUE) + total(RETRY_OVERDUE), total(RETRY_IN_LINE)) >= MAX_COUNTED,

@@ -9,8 +9,8 @@
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
 -- @include limits           concurrency limits by key
--- @include flow             partitions: eligibility and serving order
--- @include line             ready lists and timers
+-- @include partitions       partitions: eligibility and serving order
+-- @include ready_lists      ready lists and timers
 -- @include ending           finishing tasks and reaping leases
 -- @include steps            workflow steps and their dependencies
 -- @include commit           turning all changes into commands
@@ -48,8 +48,8 @@
 --   T      tasks by id (task.lua)
 --   L      limits by key (limits.lua)
 --   U, PB  the score increments of one turn and one priority (queue.lua)
--- Common locals: q is a queue, f a flow (a partition, see flow.lua), t a task, m and s a sorted-set member and its
--- score, c a candidate and v a view (claim.lua). In identifiers, "line" means a ready list.
+-- Common locals: q is a queue, f a partition (called a flow in stored names), t a task, m and s a sorted-set member and
+-- its score, c a candidate and v a view (claim.lua). In identifiers, "line" means a ready list.
 
 local run = {} -- the scripts by name
 local fast_path = {} -- fast-path variants (fast_path.lua); returning nil falls back to the general path

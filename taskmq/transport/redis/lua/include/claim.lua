@@ -78,7 +78,7 @@ local function pop(c)
 end
 
 -- Return an iterator over a partition's startable tasks. In an ordered partition, it stops at a parked task.
-local function line_reader(f, page)
+local function ready_list_reader(f, page)
   local entries = walk({f.line}, 1, page)
   if not f.parked then return entries end
   return function()
@@ -89,13 +89,13 @@ end
 
 local function new_view(c, f, read)
   return {
-    c = c, f = f, code = f.code, tag = f.tag, weight = f.weight, ordered = f.ordered, room = flow_room(f), members = {},
-    scores = {}, at = 0, taken = 0, given = 0, read = read
+    c = c, f = f, code = f.code, tag = f.tag, weight = f.weight, ordered = f.ordered, room = partition_room(f),
+    members = {}, scores = {}, at = 0, taken = 0, given = 0, read = read
   }
 end
 
 -- Read up to k more partitions in serving order. Returns false at the end.
-local function read_flows(c, k)
+local function read_partitions(c, k)
   local codes, scores = {}, {}
   while #codes < k do
     local m, s = c.turns()
@@ -103,14 +103,14 @@ local function read_flows(c, k)
     codes[#codes + 1], scores[#scores + 1] = code_in_turn(c.aging, m), s
   end
   if #codes == 0 then return false end
-  load_flows(c.q, codes)
+  load_partitions(c.q, codes)
   for i = 1, #codes do
-    local f = flow(c.q, codes[i])
+    local f = get_partition(c.q, codes[i])
     if not c.aging then
       f.tag = f.tag or scores[i] - floor(scores[i] / PB) * PB
       f.turn_score = f.turn_score or scores[i]
     end
-    local v = new_view(c, f, line_reader(f, c.page))
+    local v = new_view(c, f, ready_list_reader(f, c.page))
     c.views[#c.views + 1] = v
     if view_head(v) then
       c.last_score, c.last_text = heap_key(c, v)
@@ -125,7 +125,7 @@ local function first_view(c)
   while c.turns do
     local v = c.heap[c.first]
     if v and c.last_score and not sorts_before(c.last_score, c.last_text, v.heap_score, v.heap_text) then break end
-    if not read_flows(c, max(c.page, #c.views)) then c.turns = nil end
+    if not read_partitions(c, max(c.page, #c.views)) then c.turns = nil end
   end
   return c.heap[c.first]
 end
@@ -212,8 +212,8 @@ function queue_candidate(q, runs, page)
   local aging, gated = q.aging > 0, q.limited or runs
   local c = setmetatable({
     q = q, name = q.name, weight = q.weight, served = q.served, room = room(q), taken = 0, gated = gated, band = 0,
-    is_line = q.flows == 0 and not gated, runs = runs, page = page, aging = aging, has_turns = q.flows > 0 and not aging,
-    v = q.v, heap = {}, first = 1, views = {}, parked = {}
+    is_line = q.flows == 0 and not gated, runs = runs, page = page, aging = aging,
+    has_turns = q.flows > 0 and not aging, v = q.v, heap = {}, first = 1, views = {}, parked = {}
   }, Candidate)
   if q.flows > 0 then c.turns = walk(sets_of_specs(q, 'turns', runs), 2, page) end
   local lines = sets_of_specs(q, 'line', runs)
@@ -262,7 +262,7 @@ function deliver(picks, worker, batch, default_lease)
       start(v, t, m, i, worker, batch, default_lease)
       tasks[#tasks + 1] = t
     else -- its record was deleted
-      zrem(v.f.plain and line_of_spec(v.c.q, spec_in(m)) or v.f.line, m)
+      zrem(v.f.plain and ready_list_of_spec(v.c.q, spec_in(m)) or v.f.line, m)
     end
   end
   return tasks
@@ -278,7 +278,7 @@ local function park_ready(q, f, m, s)
     park(q, t, f)
     return
   end
-  zrem(f.plain and line_of_spec(q, spec_in(m)) or f.line, m)
+  zrem(f.plain and ready_list_of_spec(q, spec_in(m)) or f.line, m)
   wait_for_slot(q, f, m, s, texts.limit, texts.terms or numbers.slots)
   raw[id] = as_text.parked(raw[id])
   sets[#sets + 1], sets[#sets + 2] = H .. 't:' .. id, raw[id]

@@ -154,7 +154,7 @@ function release(q, t, f)
   t.lease_until = nil
   q.started = q.started - 1
   if not f.plain then
-    run_drop(f, line_member(t))
+    run_drop(f, ready_member(t))
     touch(q, f)
   end
   if q.max_running then wake(q.name, 1) end
@@ -208,7 +208,7 @@ end
 -- counted, and the other tasks are handed back. Of a long run, one call returns only the last tasks, and the partition
 -- waits until all are back. Returns whether this task was among them.
 local function lose(q, t, guessed)
-  local f, ids, among = flow(q, code(t)), {t.id}, true
+  local f, ids, among = get_partition(q, code(t)), {t.id}, true
   if f.ordered then
     local skipped = max(0, #f.run - HALF)
     among = false
@@ -291,7 +291,7 @@ function reap(q, most)
     return sorts_before(a[2], lease_member.due_member(a[1]), b[2], lease_member.due_member(b[1]))
   end)
   for i = 1, #page do ids[i] = lease_member.id(page[i][1]) end
-  load_with_flows(q, ids)
+  load_with_partitions(q, ids)
   for i = 1, #ids do
     local t = task(ids[i])
     if not t then -- its record was deleted
@@ -315,14 +315,14 @@ function expire(q, most)
     late[#late + 1], ids[#ids + 1] = m, id_in(m)
   end
   ids = load_batch(ids)
-  load_with_flows(q, ids)
+  load_with_partitions(q, ids)
   for i = 1, #ids do
     local t = task(ids[i])
     if t then
-      local f, in_flow = flow(q, code(t)), t.state ~= 'D'
+      local f, in_partition = get_partition(q, code(t)), t.state ~= 'D'
       drop(q, t, f)
       finish(q, t, 'E')
-      if in_flow then update_eligibility(q, f) end
+      if in_partition then update_eligibility(q, f) end
     else -- its record was deleted
       zrem(set, late[i])
     end

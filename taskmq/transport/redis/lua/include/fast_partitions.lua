@@ -1,13 +1,13 @@
 -- The fast path for simple partitions, which are not stopped and have no delayed retries, parked tasks or max_running.
--- Their state is read and written as a string (SIMPLE_PARTITION in format.lua). flow.lua and claim.lua handle the
+-- Their state is read and written as a string (SIMPLE_PARTITION in format.lua). partitions.lua and claim.lua handle the
 -- general case. A call that finds any other partition leaves the fast path (fast_path.lua lists the reasons).
 
 local fast_partitions = {}
 do
 
-local key_of_spec, read_entries, next_in_line = idle.key_of_spec, idle.read_entries, idle.next_in_line
+local key_of_spec, read_entries, next_ready = idle.key_of_spec, idle.read_entries, idle.next_ready
 
--- Return whether a partition needs a state string (see `sync` in flow.lua).
+-- Return whether a partition needs a state string (see `sync` in partitions.lua).
 local function has_text(live, running, weight) return not live or running > 0 or weight ~= 1 end
 
 local function is_ordered(code) return byte(code) == 33 end -- '!'
@@ -135,7 +135,7 @@ end
 
 function Candidate.best(c)
   local plain = c.plain_view
-  if plain and not plain.head then plain.head = next_in_line(c, c.page) end
+  if plain and not plain.head then plain.head = next_ready(c, c.page) end
   if not c.view or c.view ~= plain then next_turn(c) end
   local code, score = c.codes[c.turn], c.scores[c.turn]
   local view
@@ -188,7 +188,7 @@ end
 -- After choosing, update the tag of the unpartitioned tasks and whether any remain.
 function fast_partitions.read_unpartitioned(c)
   local plain = c.plain_view
-  if plain and plain.gave then c.tag, c.plain_live = plain.tag, (plain.head or next_in_line(c, 1)) ~= nil end
+  if plain and plain.gave then c.tag, c.plain_live = plain.tag, (plain.head or next_ready(c, 1)) ~= nil end
 end
 
 local function in_run(m) return I(priority_score(m) + number(seq_in(m))) .. ' ' .. m end

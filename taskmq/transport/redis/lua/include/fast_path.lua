@@ -73,7 +73,7 @@ do
 
 local MAX_TASKS = 1000 -- tasks
 local keys_of, key_of_spec, is_idle, read_entries = idle.keys_of, idle.key_of_spec, idle.is_idle, idle.read_entries
-local next_in_line, wake_up, add_to_counts = idle.next_in_line, idle.wake_up, idle.add_to_counts
+local next_ready, wake_up, add_to_counts = idle.next_ready, idle.wake_up, idle.add_to_counts
 local digits, value_of = idle.digits, idle.value_of
 
 -- Return the state string of an idle queue after a change.
@@ -186,7 +186,7 @@ local Candidate = {is_line = true, ordered = false}
 Candidate.__index = Candidate
 
 function Candidate.best(c)
-  c.head = next_in_line(c, c.page)
+  c.head = next_ready(c, c.page)
   if not c.head then return false end
   c.band = c.settings.aging > 0 and 0 or byte(c.head) - 48
   return true
@@ -504,7 +504,7 @@ function fast_path.settle(ARGV)
       if e.settings.aging > 0 then return nil end
       if e.partitions == NONE then e.partitions, e.members = {}, {} end
       local partitions, members = e.partitions, e.members
-      partitions[#partitions + 1], members[#members + 1] = texts.partition, lease_member.line_member(lease)
+      partitions[#partitions + 1], members[#members + 1] = texts.partition, lease_member.ready_member(lease)
     end
     sets[2 * i] = wanted[before_tasks + i + 1]
     sets[2 * i + 1] = text

@@ -264,7 +264,7 @@ end
 -- ── a partition: a field of flows:<q> ──
 --
 -- "live,tag,weight,max_running,aside,blocked_until,blocked_seq,paused,running;held_by;parked;run", for example
--- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>". flow.lua explains the fields.
+-- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>". partitions.lua explains the fields.
 -- In an ordered partition, `parked` is the first parked task and `run` lists the running tasks in order. Each is "score
 -- ready-member", separated by spaces.
 
@@ -332,7 +332,7 @@ local function is_step(id) return byte(id, 13) == 56 end -- '8'
 
 -- ── members of sorted sets ──
 
-local function line_member(t) return t.priority .. t.seq .. t.spec_letters .. t.id end
+local function ready_member(t) return t.priority .. t.seq .. t.spec_letters .. t.id end
 local function due_member(t) return t.seq .. t.priority .. t.spec_letters .. t.id end
 local function id_in(member) return sub(member, 12) end -- of a ready or due member
 local function priority_of_due(member) return byte(member, 9) - 48 end -- of a due member
@@ -347,7 +347,7 @@ local function code_in_turn(aging, member) return aging and sub(member, 10) or m
 
 local lease_member = {}
 function lease_member.of_task(t) return t.claim .. ':' .. due_member(t) end
-function lease_member.line_member(lease) return sub(lease, 32, 32) .. sub(lease, 24, 31) .. sub(lease, 33) end
+function lease_member.ready_member(lease) return sub(lease, 32, 32) .. sub(lease, 24, 31) .. sub(lease, 33) end
 function lease_member.due_member(lease) return sub(lease, 24) end
 function lease_member.id(lease) return sub(lease, 35) end
 function lease_member.group(lease) return sub(lease, 1, 17) end -- including its batch

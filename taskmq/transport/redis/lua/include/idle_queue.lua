@@ -89,7 +89,7 @@ local function read_entries(keys, name, what, specs, from, n)
 end
 
 -- Return the next member of a candidate's ready list, or nil.
-local function next_in_line(c, page)
+local function next_ready(c, page)
   c.at = c.at + 1
   if c.at > #c.members then
     if c.read_all then return nil end
@@ -115,6 +115,6 @@ local function add_to_counts(keys, counts)
 end
 
 idle.keys_of, idle.key_of_spec, idle.is_idle, idle.read_entries = keys_of, key_of_spec, is_idle, read_entries
-idle.next_in_line, idle.wake_up, idle.add_to_counts = next_in_line, wake_up, add_to_counts
+idle.next_ready, idle.wake_up, idle.add_to_counts = next_ready, wake_up, add_to_counts
 
 end

@@ -65,7 +65,8 @@ local function new_line(key, name, spec, n)
   local member = rated and n .. '\0' .. key or key .. '\0' .. format('%07.0f', n)
   return {
     key = key, q = name, spec = spec, n = n, parked = 0, owed = 0, v = 0, j = 0, seen = now, last = {},
-    set = zset(K2('parked', name, of .. key)), theirs = K2('theirs', name, partition), tags = K2('tags', name, partition),
+    set = zset(K2('parked', name, of .. key)), theirs = K2('theirs', name, partition),
+    tags = K2('tags', name, partition),
     member = member .. '\0' .. format('%04.0f', spec), rated = rated
   }
 end
@@ -324,7 +325,7 @@ function limits.unpark(q, t)
   local key, n = limit_of(t)
   local k, at = limit(key), name_of_line(q.name, t.spec, n)
   local line = k.lines[at]
-  line.v = max(line.v, remove(q, line, line_member(t), code(t)))
+  line.v = max(line.v, remove(q, line, ready_member(t), code(t)))
   line.parked = line.parked - 1
   if line.parked == 0 then
     k.lines[at] = nil

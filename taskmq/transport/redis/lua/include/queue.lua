@@ -269,7 +269,7 @@ local function sets_of_specs(q, what, runs)
   return sets
 end
 
-local function line_of_spec(q, spec) return queue_set(q, 'line:' .. spec) end
+local function ready_list_of_spec(q, spec) return queue_set(q, 'line:' .. spec) end
 
 -- ── max_running and rate ──
 
@@ -295,7 +295,8 @@ local function room(q)
   local most
   if q.max_running then most = max(0, q.max_running - running(q)) end
   if q.rate then
-    local tokens = q.is_window and limits.window.tokens(limits.window.of_queue(q), now) or floor(level_now(q) / q.token_cost)
+    local tokens = q.is_window and limits.window.tokens(limits.window.of_queue(q), now)
+      or floor(level_now(q) / q.token_cost)
     if not most or tokens < most then most = tokens end
   end
   return most

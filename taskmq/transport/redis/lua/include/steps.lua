@@ -87,7 +87,7 @@ function steps.open(id)
   if not t or match(t.state, '[RSFCE]') then return end
   if max(t.numbers.available_at or 0, t.numbers.retry_at or 0) < UNKNOWN then return end
   local q = queue(t.texts.queue)
-  local f = flow(q, code(t))
+  local f = get_partition(q, code(t))
   if t.state == 'W' then -- it is in the ready list of an ordered partition that it blocks
     leave(q, t, f)
     set(t, 'retry_at', now)

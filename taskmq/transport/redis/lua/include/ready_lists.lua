@@ -14,8 +14,8 @@ do
 
 local MAX_CHECKED = 100 -- how many ready tasks of a stopped partition are checked for limits
 
-local function line_of(q, t, f)
-  if f.plain then return line_of_spec(q, t.spec) end
+local function ready_list_of(q, t, f)
+  if f.plain then return ready_list_of_spec(q, t.spec) end
   return f.line
 end
 
@@ -43,7 +43,7 @@ end
 -- Insert a task in its ready list. `update_eligibility` then decides whether its flow may run.
 function make_ready(q, t, f)
   t.state = 'W'
-  zadd(line_of(q, t, f), line_member(t), score(q, t))
+  zadd(ready_list_of(q, t, f), ready_member(t), score(q, t))
   mark_live(q)
   if not f.ordered then wake(q.name, 1) end
   in_place(q, t)
@@ -75,18 +75,18 @@ end
 
 function park(q, t, f)
   t.state = 'P'
-  wait_for_slot(q, f, line_member(t), score(q, t), limit_of(t))
+  wait_for_slot(q, f, ready_member(t), score(q, t), limit_of(t))
   in_place(q, t)
 end
 
 local function unpark(q, t, f)
   count_aside(q, f, -1)
-  if f.ordered then drop_parked(q, f, line_member(t)) end
+  if f.ordered then drop_parked(q, f, ready_member(t)) end
   limits.unpark(q, t)
 end
 
 -- Apply the weight and max_running that a task sets on its partition.
-local function configure_flow(q, f, t)
+local function configure_partition(q, f, t)
   local weight, max_running = t.numbers.weight or f.weight, t.numbers.max_running or f.max_running
   if weight ~= f.weight or max_running ~= f.max_running then
     f.weight, f.max_running = weight, max_running
@@ -96,8 +96,8 @@ end
 
 -- Make a due task ready, or park it if its limit has no free slot.
 function enter(q, t)
-  local f = flow_or_new(q, code(t))
-  if not f.plain then configure_flow(q, f, t) end
+  local f = partition_or_new(q, code(t))
+  if not f.plain then configure_partition(q, f, t) end
   local key, n = limit_of(t)
   if key then
     if not q.limited then q.limited, q.dirty = true, true end
@@ -108,7 +108,7 @@ function enter(q, t)
   end
   if f.ordered and f.live and q.limited then
     local m, s = zfirst(f.line)
-    if has_limit(q, spec_in(m)) and sorts_before(score(q, t), line_member(t), s, m) then
+    if has_limit(q, spec_in(m)) and sorts_before(score(q, t), ready_member(t), s, m) then
       limits.missed(q, task(id_in(m))) -- the more urgent task displaces the head
     end
   end
@@ -120,7 +120,7 @@ end
 function leave(q, t, f)
   if t.numbers.expires_at then zrem(queue_set(q, 'expiring'), due_member(t)) end
   if t.state == 'W' then
-    zrem(line_of(q, t, f), line_member(t))
+    zrem(ready_list_of(q, t, f), ready_member(t))
     out_of_place(q, t)
   elseif t.state == 'P' then
     unpark(q, t, f)
@@ -180,12 +180,12 @@ local function due_page(q, entries, blocks, k)
   for _ = #loaded + 1, #ids do
     while table.remove(page)[2] == blocks do end
   end
-  load_with_flows(q, loaded)
+  load_with_partitions(q, loaded)
   return page, cut
 end
 
 local function enter_due(q, t, m, aside)
-  local f = flow(q, code(t))
+  local f = get_partition(q, code(t))
   if t.numbers.expires_at then zrem(queue_set(q, 'expiring'), m) end
   if aside then count_aside(q, f, -1) end
   enter(q, t)
@@ -215,7 +215,7 @@ function promote(q, most)
       local t = z ~= blocks and task(id_in(m))
       zrem(z, m)
       if z == blocks then
-        free_due(q, blocked_flow(q, m))
+        free_due(q, blocked_partition(q, m))
       elseif t then
         enter_due(q, t, m, z == retries)
       end
@@ -231,12 +231,12 @@ function return_parked(q, most)
   if not q.limited then return 0 end
   local moved, opened, owing = 0, limits.open(q, most), limits.owing_lines(q)
   for i = 1, #owing do
-    load_with_flows(q, limits.owed_ids(q, owing[i], most - moved))
+    load_with_partitions(q, limits.owed_ids(q, owing[i], most - moved))
     while moved < most do
       local m = limits.first_owed(q, owing[i])
       if not m then break end
       local t = task(id_in(m))
-      local f = flow(q, code(t))
+      local f = get_partition(q, code(t))
       leave(q, t, f)
       make_ready(q, t, f)
       update_eligibility(q, f)

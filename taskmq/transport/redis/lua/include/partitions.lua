@@ -22,8 +22,9 @@
 -- Between calls, a partition exists if it has a ready list or a state string. A million partitions therefore cost only
 -- their ready lists and serving-order entries.
 
-local know_flows, load_flows, load_with_flows, forget, flow, tag_of, touch, has_line, stopped, flow_room, flow_or_new
-local update_eligibility, sync, unblock, block, blocked_flow, run_add, run_drop, add_parked, drop_parked
+local cache_partitions, load_partitions, load_with_partitions, forget, get_partition, tag_of, touch
+local has_ready_tasks, stopped, partition_room, partition_or_new
+local update_eligibility, sync, unblock, block, blocked_partition, run_add, run_drop, add_parked, drop_parked
 do
 
 -- Return the set and member of a partition with this head in the serving order.
@@ -33,25 +34,25 @@ end
 
 -- Return a flow that does not exist yet. Rare fields, from max_running to parked, are omitted until they are set,
 -- because a table with all of them takes twice as long to create.
-local function new_flow(q, name)
+local function new_partition(q, name)
   return {
     code = name, ordered = byte(name) == 33, line = zset(K2('part', q.name, name)),
     exists = false, live = false, tag = 0, weight = 1, aside = 0, run = NONE, running = 0, paused = false
   }
 end
 
--- Create, on first use, flow_of (the queue's flows by code) and read_texts (their stored state strings).
-function know_flows(q)
-  if not q.flow_of then q.flow_of, q.read_texts = {}, {} end
+-- Create, on first use, partition_of (the queue's flows by code) and read_texts (their stored state strings).
+function cache_partitions(q)
+  if not q.partition_of then q.partition_of, q.read_texts = {}, {} end
 end
 
 -- Read the state strings of these partitions in one command, unless they are already loaded.
-function load_flows(q, names)
-  know_flows(q)
+function load_partitions(q, names)
+  cache_partitions(q)
   local unread, seen = {}, {}
   for i = 1, #names do
     local name = names[i]
-    if name ~= '' and not q.flow_of[name] and not seen[name] then unread[#unread + 1], seen[name] = name, true end
+    if name ~= '' and not q.partition_of[name] and not seen[name] then unread[#unread + 1], seen[name] = name, true end
   end
   for from = 1, #unread, 4000 do
     local upto = min(from + 3999, #unread)
@@ -61,14 +62,14 @@ function load_flows(q, names)
 end
 
 -- Read these tasks and their flows.
-function load_with_flows(q, ids)
+function load_with_partitions(q, ids)
   load_tasks(ids)
   local codes = {}
   for i = 1, #ids do
     local t = task(ids[i])
     if t then codes[#codes + 1] = code(t) end
   end
-  load_flows(q, codes)
+  load_partitions(q, codes)
 end
 
 function forget(f)
@@ -77,15 +78,15 @@ function forget(f)
 end
 
 -- Return the flow for a code. Its `exists` field may be false.
-function flow(q, name)
+function get_partition(q, name)
   if name == '' then return q.plain end
-  know_flows(q)
-  local f = q.flow_of[name]
+  cache_partitions(q)
+  local f = q.partition_of[name]
   if f then return f end
   local text = q.read_texts[name]
   if text == nil then text = redis.call('HGET', K('flows', q.name), name) end
-  f = new_flow(q, name)
-  q.flow_of[name] = f
+  f = new_partition(q, name)
+  q.partition_of[name] = f
   local head = zfirst(f.line)
   if text then
     local live, tag, weight, max_running, aside, blocked_until, blocked_seq, paused, running, held_by, parked, run =
@@ -125,7 +126,7 @@ function touch(q, f)
   end
 end
 
-function has_line(q, f)
+function has_ready_tasks(q, f)
   if not f.plain then return zfirst(f.line) ~= nil end
   local lines = sets_of_specs(q, 'line')
   for i = 1, #lines do
@@ -136,10 +137,11 @@ end
 
 function stopped(f) return f.blocked_until or f.held_by or f.paused end
 
-function flow_room(f) return f.max_running and max(0, f.max_running - f.running) end
+function partition_room(f) return f.max_running and max(0, f.max_running - f.running) end
 
 local function eligible(q, f)
-  if stopped(f) or (f.ordered and f.running > 0) or flow_room(f) == 0 or not has_line(q, f) then return false end
+  if stopped(f) or (f.ordered and f.running > 0) or partition_room(f) == 0 then return false end
+  if not has_ready_tasks(q, f) then return false end
   if not f.parked then return true end
   local m, s = zfirst(f.line)
   return sorts_before(s, m, f.parked_score, f.parked)
@@ -147,10 +149,10 @@ end
 
 -- Return the flow for a code, creating it if necessary. Once a queue has a partition, its unpartitioned tasks take
 -- turns too.
-function flow_or_new(q, name)
-  local f = flow(q, name)
+function partition_or_new(q, name)
+  local f = get_partition(q, name)
   if not f.exists then
-    if q.flows == 0 then q.plain.live = has_line(q, q.plain) end
+    if q.flows == 0 then q.plain.live = has_ready_tasks(q, q.plain) end
     f.exists, q.flows, q.dirty = true, q.flows + 1, true
     touch(q, f)
   end
@@ -181,7 +183,7 @@ function update_eligibility(q, f)
   tag_of(q, f)
   f.live = can
   touch(q, f)
-  if not can and f.running == 0 and f.aside == 0 and not stopped(f) and not has_line(q, f) then
+  if not can and f.running == 0 and f.aside == 0 and not stopped(f) and not has_ready_tasks(q, f) then
     forget(f)
     q.flows, q.dirty = q.flows - 1, true
   end
@@ -217,7 +219,7 @@ end
 -- ── temporary blocks ──
 
 -- Return the flow that a member of blocks:<q> refers to.
-function blocked_flow(q, member) return flow(q, sub(member, 9)) end
+function blocked_partition(q, member) return get_partition(q, sub(member, 9)) end
 
 function unblock(q, f)
   if f.blocked_until then
