@@ -117,7 +117,12 @@ def test_supports_chooses_families() -> None:
 
 def test_every_scenario_family_is_collected() -> None:
     """No module of the package is forgotten, and each has scenarios."""
-    modules = {module.name for module in pkgutil.iter_modules(package.__path__)} - {"crowd", "kit", "places", "suite"}
+    modules = {module.name for module in pkgutil.iter_modules(package.__path__)} - {
+        "claimers",
+        "kit",
+        "places",
+        "suite",
+    }
     assert modules == set(FAMILIES)
     assert all(scenarios([family]) for family in FAMILIES)
 
