@@ -25,19 +25,17 @@ from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, listed, numbers, records
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.packet import Sent
-from taskmq.transport.sql.networked.clock import ServerTime
+from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.publish import publish_plain
 from taskmq.transport.sql.rows import (
     RARELY_SET,
     ClaimedTask,
     CountRow,
-    DueTask,
     Ending,
     Entry,
     KeyRow,
@@ -51,19 +49,15 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     partition_values,
 )
-from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.schedules import NEW_MYSQL
-from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL, SharedStatements
+from taskmq.transport.sql.statements.shared import KEEP_SAMPLE_MYSQL
 
-SLOTS = 16
-LONG_SLOTS = range(SLOTS, 1 << 15)
 LIMITS, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
 
 
-class MysqlSession(ServerTime, SharedStatements):
+class MysqlSession(NetworkedSession):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -76,24 +70,15 @@ class MysqlSession(ServerTime, SharedStatements):
     also_of_namespace: ClassVar[tuple[str, ...]] = (
         "DELETE FROM taskmq_guards WHERE namespace=:namespace AND name NOT IN ('', '*')",
     )
-    batch = SHARED_BATCH
-    shared = True
+    next_due_text: ClassVar[str] = NEXT_DUE
+    statements: ClassVar[Statements] = statements
 
     def __init__(self, cursor: MysqlCursor, namespace: str, begin: Sequence[str], held: int | None = None) -> None:
-        self.namespace = namespace
-        self._hold(held)
-        self.committing = False
-        """Whether COMMIT may have reached the server."""
+        super().__init__(namespace, [Sent(statement) for statement in begin], held)
+        self._cursor = cursor
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
         self.fast: FastSession | None = None
-        self.caller: CallerTransaction | None = None
-        self.slots: Sequence[int] = range(SLOTS)
-        self._cursor = cursor
-        self._pending = [Sent(statement) for statement in begin]
-        self._foreseen: tuple[list[int], Sent] | None = None
-        """The tasks that were prefetched with the lock."""
-        self._limits_locked = False
 
     # ── round trips ──
 
@@ -112,16 +97,6 @@ class MysqlSession(ServerTime, SharedStatements):
         self.send()
         return sent
 
-    def _rows(self, statement: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
-        """Send the deferred statements and this query, and return the query's rows."""
-        return self._now(statement, parameters).rows
-
-    def send(self) -> None:
-        """Send the deferred statements in one packet, without committing."""
-        pending, self._pending = self._pending, []
-        if pending:
-            self._exchange(pending)
-
     def _exchange(self, pending: Sequence[Sent]) -> None:
         cursor = self._cursor
         cursor.execute(";".join([sent.text for sent in pending]))
@@ -135,9 +110,6 @@ class MysqlSession(ServerTime, SharedStatements):
         self.committing = True
         self.send()
         self.committing = False
-
-    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
-        return self._rows(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _execute(self, statement: str, /, **parameters: Any) -> None:
         self._later(DIALECT.text(statement), DIALECT.values(parameters))
@@ -168,22 +140,12 @@ class MysqlSession(ServerTime, SharedStatements):
         locked = self._later(statements.LOCK, parameters)
         tasks = self._later(statements.BY_SEQ.format(numbers(seqs)), (self.namespace,)) if seqs else None
         queues, handlers = self._later(statements.QUEUES, parameters), self._now(statements.HANDLERS, parameters)
-        self._foreseen = None if tasks is None else (list(seqs), tasks)
+        self._prefetched = None if tasks is None else (list(seqs), tasks)
         if len(locked.rows) < len(queues.rows):  # a queue was created concurrently and is not locked yet
             return self._read_queues(parameters, seqs)
         rows = _queue_rows(queues.rows, handlers.rows)
         self._read_clock(rows)
         return rows
-
-    def lock_later(self, names: Sequence[str]) -> None:
-        self._later(statements.LOCK, {"namespace": self.namespace, "names": list(names)})
-
-    def write_queues(self, rows: Sequence[QueueRow]) -> None:
-        for row in rows:
-            turns = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
-            self._later(
-                statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id)
-            )
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
         return self._now(statements.ADD_HANDLER, (queue_id, name, version, int(keyed))).first_id
@@ -257,12 +219,6 @@ class MysqlSession(ServerTime, SharedStatements):
             return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
         return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
 
-    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
-        return self._partitions(statements.PARTITIONS_DUE, (queue_id, now, limit))
-
-    def _partitions(self, statement: str, parameters: Parameters = ()) -> list[PartitionRow]:
-        return [PartitionRow(*row) for row in self._rows(statement, parameters)]
-
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
         gone = [partition.flow_id for partition in partitions if partition.gone and not partition.new]
         old = [
@@ -326,9 +282,6 @@ class MysqlSession(ServerTime, SharedStatements):
         self._later(statements.OLD_SEQS.format(listed(seqs)))
         return seqs
 
-    def spare_flow_id(self) -> int:
-        return int(self._rows(statements.SPARE_FLOW_ID)[0][0])
-
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
             whole = [astuple(row) for row in rows]
@@ -337,21 +290,6 @@ class MysqlSession(ServerTime, SharedStatements):
                 self._insert(statements.INSERT_USUAL, usual)
             if len(usual) < len(whole):
                 self._insert(statements.INSERT_TASKS, [row for row in whole if row[RARELY_SET:] != statements.DEFAULTS])
-
-    def known_ids(self, ids: Sequence[str]) -> set[str]:
-        return {row[0] for row in self._rows(statements.KNOWN_IDS, {"ids": list(ids)})}
-
-    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
-        return [DueTask(*row) for row in self._rows(statements.DUE_TASKS, (queue_id, now, limit))]
-
-    def next_due(self, names: Sequence[str], now: int) -> Promise[int | None]:
-        due = self._later(NEXT_DUE, {"namespace": self.namespace, "names": list(names), "now": now})
-
-        def answer() -> int | None:
-            moment = int(due.rows[0][0])
-            return None if moment == NEVER else moment
-
-        return answer
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
@@ -367,7 +305,7 @@ class MysqlSession(ServerTime, SharedStatements):
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
-        prefetched, self._foreseen = self._foreseen, None
+        prefetched, self._prefetched = self._prefetched, None
         if prefetched is not None and prefetched[0] == seqs:
             return [TaskRow(*row) for row in prefetched[1].rows]
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
@@ -386,12 +324,6 @@ class MysqlSession(ServerTime, SharedStatements):
             at = (batch, run)
             first[at] = min(first.get(at, (position, seq)), (position, seq))
         return [seq for _, seq in first.values()]
-
-    def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
-        return self._tasks(statements.EXPIRED, (queue_id, now, limit))
-
-    def _tasks(self, statement: str, parameters: Parameters = ()) -> list[TaskRow]:
-        return [TaskRow(*row) for row in self._rows(statement, parameters)]
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:
         return {row[0]: row[1] for row in self._rows(statements.ATTEMPT_LOGS.format(numbers(seqs)))} if seqs else {}

@@ -21,8 +21,9 @@ from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import numbers
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.packet import Sent
-from taskmq.transport.sql.mysql.session import LONG_SLOTS, NEW_QUEUES_GUARD, MysqlSession
+from taskmq.transport.sql.mysql.session import NEW_QUEUES_GUARD, MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
+from taskmq.transport.sql.networked.session import LONG_SLOTS
 from taskmq.transport.sql.rows import KeyRow, NewTask
 from taskmq.transport.sql.session import OwnTransactions, Session
 

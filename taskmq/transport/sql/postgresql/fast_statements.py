@@ -148,7 +148,7 @@ class PlainStatements:
     """A session mixin for the fast path."""
 
     namespace: str
-    slots: range
+    slots: Sequence[int]
     held: int | None
     """Replaces the server's time in tests."""
 

@@ -34,9 +34,8 @@ import psycopg
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
-from taskmq.transport.sql.networked.clock import ServerTime
+from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
@@ -45,7 +44,6 @@ from taskmq.transport.sql.postgresql.read_ahead import ReadAhead
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
-    DueTask,
     Ending,
     Entry,
     KeyRow,
@@ -60,15 +58,7 @@ from taskmq.transport.sql.rows import (
     TaskUpdate,
     partition_values,
 )
-from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import NEVER
-from taskmq.transport.sql.statements.shared import SharedStatements
-
-SLOTS = 16
-"""Number of rows over which the deltas of one count are spread."""
-LONG_SLOTS = range(SLOTS, 1 << 15)
-"""Slots for callers' transactions, which may stay open for long and must not block others. Maintenance merges them."""
 
 
 def _json(rows: Sequence[msgspec.Struct]) -> str:
@@ -81,14 +71,14 @@ def key_columns(rows: Sequence[KeyRow]) -> Parameters:
     return (integers(queues), list(keys), list(tasks), list(digests), integers(ends))
 
 
-class PgSession(PlainStatements, ServerTime, SharedStatements):
+class PgSession(PlainStatements, NetworkedSession):
     """One transaction. ``begin`` has the statements that open it, and ``held`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
     delete_keys: ClassVar[str] = statements.DELETE_KEYS
     clock_text: ClassVar[str] = statements.NOW
-    batch = SHARED_BATCH
-    shared = True
+    next_due_text: ClassVar[str] = NEXT_DUE
+    statements: ClassVar[Statements] = statements
 
     def __init__(
         self,
@@ -97,22 +87,12 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         begin: Sequence[str],
         held: int | None = None,
     ) -> None:
-        self.namespace = namespace
-        self._hold(held)
-        self.committing = False
-        """Whether COMMIT may have reached the server."""
+        super().__init__(namespace, [Sent(statement, ()) for statement in begin], held)
         self._connection = connection
-        self._pending = [Sent(statement, ()) for statement in begin]
         self._ahead = ReadAhead()
-        self._prefetched: tuple[list[int], Sent] | None = None
-        """The tasks that were prefetched with the lock."""
-        self._limits_locked = False
         self.unlocked: Unlocked | None = self
         self.plain: PlainPublish | None = self
-        self.caller: CallerTransaction | None = None
         self.fast: FastSession | None = self
-        self.slots = range(SLOTS)
-        """The slots for count deltas."""
 
     # ── round trips ──
 
@@ -121,18 +101,6 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         sent = Sent(statement, parameters)
         self._pending.append(sent)
         return sent
-
-    def _rows(self, statement: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
-        """Send the deferred statements and this query, and return the query's rows."""
-        sent = self._later(statement, parameters)
-        self.send()
-        return sent.rows
-
-    def send(self) -> None:
-        """Send the deferred statements in one round trip, without committing."""
-        pending, self._pending = self._pending, []
-        if pending:
-            self._exchange(pending)
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         assert isinstance(self._connection, PipelineConnection)
@@ -153,9 +121,6 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
             self.committing = not (isinstance(error, NotSent) or any(sent.failed for sent in before))
             raise
         self.committing = False
-
-    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
-        return self._rows(DIALECT.text(statement), DIALECT.values(parameters))
 
     def _execute(self, statement: str, /, **parameters: Any) -> None:
         self._ahead.clear()
@@ -198,16 +163,6 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         if look:
             self._ahead.take(rows, lines.rows, partitions.rows, look)
         return locked.count, rows
-
-    def lock_later(self, names: Sequence[str]) -> None:
-        self._later(statements.LOCK, {"namespace": self.namespace, "names": list(names)})
-
-    def write_queues(self, rows: Sequence[QueueRow]) -> None:
-        for row in rows:
-            turns = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
-            self._later(
-                statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id)
-            )
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
         return int(self._rows(statements.ADD_HANDLER, (queue_id, name, version, int(keyed)))[0][0])
@@ -263,12 +218,6 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         known = self._ahead.partitions_in_turn(queue_id, offset, limit)
         return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset)) if known is None else known
 
-    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
-        return self._partitions(statements.PARTITIONS_DUE, (queue_id, now, limit))
-
-    def _partitions(self, statement: str, parameters: Parameters) -> list[PartitionRow]:
-        return [PartitionRow(*row) for row in self._rows(statement, parameters)]
-
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
         if not partitions:
             return
@@ -317,28 +266,10 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
     def next_seqs(self, count: int) -> Sequence[int]:
         return sorted(row[0] for row in self._rows(statements.NEXT_SEQS, (count,))) if count else ()
 
-    def spare_flow_id(self) -> int:
-        return int(self._rows(statements.SPARE_FLOW_ID)[0][0])
-
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
             self._ahead.clear()
             self._later(statements.INSERT_TASKS, (_json(rows),))
-
-    def known_ids(self, ids: Sequence[str]) -> set[str]:
-        return {row[0] for row in self._rows(statements.KNOWN_IDS, {"ids": list(ids)})}
-
-    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
-        return [DueTask(*row) for row in self._rows(statements.DUE_TASKS, (queue_id, now, limit))]
-
-    def next_due(self, names: Sequence[str], now: int) -> Promise[int | None]:
-        due = self._later(NEXT_DUE, {"namespace": self.namespace, "names": list(names), "now": now})
-
-        def answer() -> int | None:
-            moment: int = due.rows[0][0]
-            return None if moment == NEVER else moment
-
-        return answer
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
@@ -371,12 +302,6 @@ class PgSession(PlainStatements, ServerTime, SharedStatements):
         return (
             [row[0] for row in self._rows(statements.FIRST_RUNNING, (queue_id, integers(batches)))] if batches else []
         )
-
-    def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
-        return self._tasks(statements.EXPIRED, (queue_id, now, limit))
-
-    def _tasks(self, statement: str, parameters: Parameters) -> list[TaskRow]:
-        return [TaskRow(*row) for row in self._rows(statement, parameters)]
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:
         return {row[0]: row[1] for row in self._rows(statements.ATTEMPT_LOGS, (integers(seqs),))} if seqs else {}

@@ -15,10 +15,11 @@ from psycopg.rows import tuple_row
 
 from taskmq.errors import InvalidArgument
 from taskmq.transport.sql.constants import COUNT_QUEUED
+from taskmq.transport.sql.networked.session import LONG_SLOTS
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
 from taskmq.transport.sql.postgresql.pipeline import Sent
-from taskmq.transport.sql.postgresql.session import LONG_SLOTS, PgSession, key_columns
+from taskmq.transport.sql.postgresql.session import PgSession, key_columns
 from taskmq.transport.sql.rows import KeyRow
 from taskmq.transport.sql.session import OwnTransactions
 

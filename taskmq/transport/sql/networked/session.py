@@ -1,0 +1,119 @@
+"""The part of ``Session`` that PostgreSQL and MySQL implement in the same way."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, ClassVar, Protocol
+
+from taskmq.transport.sql.constants import SHARED_BATCH
+from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.networked.clock import Answer, ServerTime
+from taskmq.transport.sql.rows import DueTask, PartitionRow, QueueRow, TaskRow
+from taskmq.transport.sql.session import CallerTransaction
+from taskmq.transport.sql.statements.fragments import NEVER
+from taskmq.transport.sql.statements.shared import SharedStatements
+
+SLOTS = 16
+"""Number of rows over which the deltas of one count are spread."""
+LONG_SLOTS = range(SLOTS, 1 << 15)
+"""Slots for callers' transactions, which may stay open for long and must not block others. Maintenance merges them."""
+
+
+class Statements(Protocol):
+    """The statements that have the same parameters and columns on both databases."""
+
+    DUE_TASKS: str
+    EXPIRED: str
+    KNOWN_IDS: str
+    LOCK: str
+    PARTITIONS_DUE: str
+    SPARE_FLOW_ID: str
+    WRITE_QUEUE: str
+
+
+class NetworkedSession(ServerTime, SharedStatements):
+    """One transaction whose writes are deferred and sent with the next query or with COMMIT.
+
+    ``begin`` has the deferred statements that open it, and ``held`` overrides its time in tests.
+    """
+
+    statements: ClassVar[Statements]
+    next_due_text: ClassVar[str]
+    batch = SHARED_BATCH
+    shared = True
+
+    def __init__(self, namespace: str, begin: list[Any], held: int | None) -> None:
+        self.namespace = namespace
+        self._hold(held)
+        self.committing = False
+        """Whether COMMIT may have reached the server."""
+        self.caller: CallerTransaction | None = None
+        self.slots: Sequence[int] = range(SLOTS)
+        """The slots for count deltas."""
+        self._pending = begin
+        self._prefetched: tuple[list[int], Answer] | None = None
+        """The tasks that were prefetched with the lock."""
+        self._limits_locked = False
+
+    def _later(self, statement: str, parameters: Any = ()) -> Answer:
+        """Defer a statement until the next query. Its result is available after that."""
+        raise NotImplementedError
+
+    def _exchange(self, pending: Sequence[Any]) -> None:
+        """Send statements in one round trip and store their results."""
+        raise NotImplementedError
+
+    def _rows(self, statement: str, parameters: Any = ()) -> list[tuple[Any, ...]]:
+        """Send the deferred statements and this query, and return the query's rows."""
+        sent = self._later(statement, parameters)
+        self.send()
+        return sent.rows
+
+    def send(self) -> None:
+        """Send the deferred statements in one round trip, without committing."""
+        pending, self._pending = self._pending, []
+        if pending:
+            self._exchange(pending)
+
+    def _query(self, statement: str, /, **parameters: Any) -> list[tuple[Any, ...]]:
+        return self._rows(self.dialect.text(statement), self.dialect.values(parameters))
+
+    def lock_later(self, names: Sequence[str]) -> None:
+        self._later(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})
+
+    def write_queues(self, rows: Sequence[QueueRow]) -> None:
+        for row in rows:
+            turns = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
+            self._later(
+                self.statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id)
+            )
+
+    def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
+        return self._partitions(self.statements.PARTITIONS_DUE, (queue_id, now, limit))
+
+    def _partitions(self, statement: str, parameters: Any = ()) -> list[PartitionRow]:
+        return [PartitionRow(*row) for row in self._rows(statement, parameters)]
+
+    def spare_flow_id(self) -> int:
+        return int(self._rows(self.statements.SPARE_FLOW_ID)[0][0])
+
+    def known_ids(self, ids: Sequence[str]) -> set[str]:
+        return {row[0] for row in self._rows(self.statements.KNOWN_IDS, {"ids": list(ids)})}
+
+    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
+        return [DueTask(*row) for row in self._rows(self.statements.DUE_TASKS, (queue_id, now, limit))]
+
+    def next_due(self, names: Sequence[str], now: int) -> Promise[int | None]:
+        due = self._later(self.next_due_text, {"namespace": self.namespace, "names": list(names), "now": now})
+
+        def result() -> int | None:
+            moment = int(due.rows[0][0])
+            return None if moment == NEVER else moment
+
+        return result
+
+    def expired(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
+        return self._tasks(self.statements.EXPIRED, (queue_id, now, limit))
+
+    def _tasks(self, statement: str, parameters: Any = ()) -> list[TaskRow]:
+        return [TaskRow(*row) for row in self._rows(statement, parameters)]
