@@ -20,7 +20,7 @@ QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers import
 	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-all lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-all test-windows types-win32 types-darwin lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## what there is
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -31,7 +31,15 @@ demo: $(VENV)/demo-ready  ## a small shop that publishes and works off tasks, on
 quick: lint  ## lint and the fast tests that need no server: under a minute
 	$(BIN)/pytest -q -n auto $(QUICK) $(ARGS)
 
-test: packages check pytest  ## everything that must hold before a commit: check, then the test suite on every store
+test: packages check  ## everything that must hold before a commit: check, then the test suite and the types for macOS and Windows
+	@$(MAKE) --no-print-directory --jobs=3 pytest types-win32 types-darwin
+
+# Each platform has its own cache, and the low priority leaves the processor to the tests that run alongside.
+types-win32 types-darwin: types-%: $(VENV)/ready
+	nice $(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* --package taskmq
+
+test-windows: packages $(VENV)/ready  ## the smoke test and SQLite's conformance suite with Windows' Python under Wine
+	tests/platforms/windows.sh $(BIN)/python $(ARGS)
 
 test-all: export TASKMQ_TEST_ALL = 1
 test-all: test  ## the same at large sizes, with more seeds and with every driver
