@@ -73,6 +73,17 @@ SIGNAL_POLL_INTERVAL = 0.2
 """Seconds between checks for signals on Windows, where a signal does not interrupt a wait."""
 
 
+def wait_interruptibly(wait: Callable[[float | None], bool], timeout: float | None) -> bool:
+    """Return ``wait(timeout)``. On Windows, wait in short steps so that Ctrl-C takes effect."""
+    if not WINDOWS:
+        return wait(timeout)
+    deadline = float("inf") if timeout is None else monotonic() + timeout
+    while not wait(max(0.0, min(deadline - monotonic(), SIGNAL_POLL_INTERVAL))):
+        if monotonic() >= deadline:
+            return False
+    return True
+
+
 class Poller(Protocol):
     """The part of ``select.poll`` that taskmq uses. The timeout is in milliseconds."""
 
@@ -141,9 +152,7 @@ class Waker:
         """Wait for ``set`` or for ``timeout`` seconds, then clear the waker. Signal handlers run during the wait."""
         watched = poller(self.read_fd)
         if sys.platform == "win32":
-            deadline = float("inf") if timeout is None else monotonic() + timeout
-            while (left := deadline - monotonic()) > 0 and not watched.poll(1000 * min(left, SIGNAL_POLL_INTERVAL)):
-                pass
+            wait_interruptibly(lambda seconds: bool(watched.poll(1000 * (seconds or 0))), timeout)
         else:
             watched.poll(None if timeout is None else 1000 * max(0.0, timeout))
         self.clear()

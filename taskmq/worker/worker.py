@@ -53,6 +53,7 @@ from taskmq._config.sources import complete
 from taskmq._handlers.context import about_to_block
 from taskmq._utils.clock import monotonic
 from taskmq._utils.durations import Duration, seconds
+from taskmq._utils.system import wait_interruptibly
 from taskmq._workflows.runtime import ROOT
 from taskmq.errors import ConfigError, TaskMQError
 from taskmq.logs import mark_records
@@ -285,7 +286,7 @@ class Worker:
         """
         if not self._finished.is_set():
             about_to_block("waiting for a worker", "worker.ask_to_stop() returns at once")
-        ended = self._finished.wait(timeout)
+        ended = wait_interruptibly(self._finished.wait, timeout)
         if ended and self._services.failure is not None:
             raise self._services.failure
         return ended

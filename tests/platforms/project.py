@@ -21,6 +21,8 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 WINE_PYTHON = os.environ.get("WINE_PYTHON")
 TIMEOUT = 120.0
+WINE_NOISE = "unrecognized win32 error code: 127"
+"""A warning that libpq prints under Wine."""
 
 JOBS = """
 import os, subprocess, sys, time
@@ -60,6 +62,25 @@ def crash() -> None:
         time.sleep(600)
     os._exit(3)
 
+@app.task
+def allocate(megabytes: int) -> int:
+    app.allocated = b"x" * (megabytes << 20)
+    time.sleep(0.1)
+    return os.getpid()
+
+@app.task
+def stamp() -> float:
+    return time.perf_counter()
+
+@app.task
+def kill_worker() -> None:
+    if not Path("started").exists():
+        Path("started").touch()
+        sleeper = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(100)"], stdout=sys.stdout)
+        os.kill(os.getppid(), 9)
+        sleeper.wait()
+    Path("finished").touch()
+
 def outcome(handle):
     try:
         return handle.result(timeout=60)
@@ -91,7 +112,7 @@ class Command:
         assert self.process.stdout is not None
         with self.process.stdout as lines:
             for line in lines:
-                self.output += line
+                self.output += line.replace(WINE_NOISE, "")
 
     def wait_until(self, condition: Callable[[], object]) -> None:
         """Wait for a condition. Fail if the command exits first."""
@@ -110,6 +131,11 @@ class Command:
         code = self.process.wait(TIMEOUT)
         self._reader.join(10)
         return code
+
+    @property
+    def output_closed(self) -> bool:
+        """Whether every process that shared the command's output has exited."""
+        return not self._reader.is_alive()
 
     def press_ctrl_c(self) -> None:
         os.killpg(self.process.pid, signal.SIGINT)
@@ -136,8 +162,8 @@ class Project:
     def __init__(self, folder: Path, url: str) -> None:
         self.folder = folder
         self._commands: list[Command] = []
-        self._env = {name: value for name, value in os.environ.items() if not name.startswith(("TASKMQ_", "PYTEST_"))}
-        self._env |= {
+        self.env = {name: value for name, value in os.environ.items() if not name.startswith(("TASKMQ_", "PYTEST_"))}
+        self.env |= {
             "TASKMQ_URL": url,
             "TASKMQ_NAMESPACE": f"n{uuid.uuid4().hex[:8]}",
             "PYTHONPATH": os.pathsep.join([str(Path(__file__).with_name("macos")), str(ROOT)]),
@@ -148,7 +174,7 @@ class Project:
 
     def start(self, *arguments: str) -> Command:
         """Start Python with these arguments."""
-        self._commands.append(Command(arguments, self.folder, self._env))
+        self._commands.append(Command(arguments, self.folder, self.env))
         return self._commands[-1]
 
     def run(self, *arguments: str, code: int = 0) -> str:

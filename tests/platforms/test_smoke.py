@@ -14,7 +14,7 @@ import pytest
 
 from tests.platforms.project import JOBS, WINE_PYTHON, Project
 from tests.sizes import exhaustive
-from tests.support.servers import redis_server
+from tests.support.servers import free_port, redis_server
 from tests.support.silent_proxy import SilentProxy
 from tests.support.sql_servers import postgres_server
 
@@ -118,6 +118,63 @@ def test_second_ctrl_c_abandons_running_task(project: Project) -> None:
     assert not (project.folder / "finished").exists()
 
 
+@exhaustive
+def test_ctrl_c_interrupts_join_of_embedded_worker(project: Project) -> None:
+    program = project.start("-uc", "from jobs import *\nwith app.worker() as worker: print('ready'); worker.join()")
+    program.wait_for("ready")
+    program.press_ctrl_c()
+    assert program.wait() != 0
+    assert "KeyboardInterrupt" in program.output
+
+
+@exhaustive
+def test_child_is_replaced_above_its_memory_limit(project: Project) -> None:
+    options = ("--pool", "processes", "--concurrency", "1", "--max-memory-per-child", "200")
+    project.start(*TASKMQ, "worker", "jobs:app", *options).wait_for("handlers: ")
+    pids = project.evaluate("for size in (0, 0, 300, 0): print(outcome(allocate.enqueue(size))); time.sleep(1)").split()
+    assert pids[0] == pids[1] == pids[2] != pids[3]
+
+
+@exhaustive
+def test_killed_worker_takes_its_subprocesses_along_and_loses_no_task(project: Project) -> None:
+    project.env["TASKMQ_LEASE"] = "5s"
+    project.evaluate("kill_worker.enqueue()")
+    options = ("worker", "jobs:app", "--pool", "processes", "--concurrency", "1")
+    first = project.start(*TASKMQ, *options)
+    assert first.wait() != 0
+    assert first.output_closed, "a subprocess still has the worker's output open"
+    project.start(*TASKMQ, *options).wait_until((project.folder / "finished").exists)
+
+
+@exhaustive
+def test_concurrent_processes_run_each_task_once_and_in_order(project: Project) -> None:
+    program = (
+        "from jobs import *\n"
+        "with app.worker():\n"
+        "    handles = [stamp.using(ordered_by=sys.argv[1]).enqueue() for _ in range(50)]\n"
+        "    times = [handle.result(timeout=100) for handle in handles]\n"
+        "print(times == sorted(times), {handle.info().attempt for handle in handles})"
+    )
+    for program_run in [project.start("-c", program, key) for key in "abc"]:
+        program_run.assert_clean_exit()
+        assert program_run.output.endswith("True {1}\n")
+
+
+@exhaustive
+def test_server_runs_the_priority_example(project: Project) -> None:
+    url, database = f"127.0.0.1:{free_port()}", ("--database", "sqlite:///server.db")
+    project.run(*TASKMQ, "migrate", "up", *database)
+    names = ("--application", "shop", "--namespace", "shop", "--environment", "prod", "--queue", "initial")
+    project.run(*TASKMQ, "admin", "bootstrap", *database, *names, "--worker-access", "--output", "shop.json")
+    server = project.start(*TASKMQ, "server", *database, "--http-addr", url)
+    server.wait_for("listening=")
+    project.env |= {"TASKMQ_URL": f"http://{url}", "TASKMQ_CREDENTIALS_FILE": "shop.json"}
+    assert "executed_priorities=9,4,0" in project.run("-m", "examples.priority.main")
+    server.press_ctrl_c()
+    server.wait()
+    assert "AttributeError" not in server.output
+
+
 @every_store
 def test_dev_finishes_running_task_before_reloading(project: Project) -> None:
     project.evaluate("slow.enqueue()")
@@ -128,7 +185,7 @@ def test_dev_finishes_running_task_before_reloading(project: Project) -> None:
     (project.folder / "release").touch()
     dev.wait_for("handlers: ", count=2)
     assert (project.folder / "finished").exists()
-    assert project.evaluate("print(outcome(echo.enqueue('a')))") == "reloaded\n"
+    assert project.evaluate("print(outcome(echo.enqueue('a')))").endswith("reloaded\n")
     dev.press_ctrl_c()
     dev.assert_clean_exit()
 

@@ -31,7 +31,7 @@ fi
 [[ -e $folder/uv/bin/uv ]] || "$python" -m pip install -q --disable-pip-version-check --target "$folder/uv" uv
 "$folder/uv/bin/uv" pip install -q --python "$python" --python-platform windows --python-version "$version" \
   --only-binary :all: --target "$packages" -r pyproject.toml --extra redis,postgres,mysql,web,server,client,reload,testing \
-  pytest-timeout
+  pytest-timeout pytest-xdist
 
 # Register the pytest plugin. The code is imported from the checkout.
 mkdir -p "$packages/fairturn-0.dist-info"
@@ -84,7 +84,7 @@ with_wine winecfg -v win10
 status=0
 WINE_PYTHON=$folder/python TASKMQ_TEST_ALL=1 "$python" -m pytest tests/platforms/test_smoke.py "${@:2}" || status=1
 "$folder/python" -m pytest -p no:cacheprovider -v -rfE tests/conformance/test_sqlite.py "${@:2}" </dev/null |
-  tr -d '\r' | grep -v ' PASSED ' || status=1
+  sed -u 's/\r//; / PASSED /d' || status=1
 cat <<'END'
 
 Wine cannot run the scenarios marked SKIPPED above, which fork, and cannot test:
