@@ -88,7 +88,7 @@ def new_url(store: str) -> str:
 
 def empty_rabbitmq() -> str:
     """The URL of the broker, with nothing of ours and no queue of Celery's."""
-    url = rabbitmq_server().url()
+    url = rabbitmq_server().url("guest")
     with closing(open_store(url)) as store:
         store.flush()
     with closing(pika.Connection(pika.URLParameters(url))) as connection:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
+from taskmq._utils.connections import is_async
 from taskmq.transport.base import Store
 
 S = TypeVar("S")
@@ -53,13 +54,14 @@ def async_variant(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenat
 async def run_in_thread(call: Callable[[Any], R], connection: Any) -> R:
     """Run ``call(connection)`` without blocking the event loop. ``connection`` may be None.
 
-    An async SQLAlchemy connection must stay on its loop, so the call runs in ``run_sync`` and receives the synchronous
-    connection.
+    An async connection must stay on its loop, so the call receives a ``LoopBridge`` in its place.
     """
     import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
-    if hasattr(connection, "run_sync"):
-        return cast(R, await connection.run_sync(call))
+    if connection is not None and is_async(connection):
+        from taskmq._utils.loop_bridge import LoopBridge
+
+        return await LoopBridge(connection).call(call)
     if under_async_to_sync():
         return cast(R, await sys.modules["asgiref.sync"].sync_to_async(call)(connection))
     return await asyncio.to_thread(call, connection)

@@ -70,7 +70,7 @@ _LIBRARIES = (
     *(
         "tests/transport/sql/test_outages.py",
         "tests/transport/sql/test_pgbouncer.py",
-        "tests/transport/sql/test_async_sqlalchemy.py",
+        "tests/transport/sql/test_async_connections.py",
         *_SERVED,
     ),
     *(

@@ -20,6 +20,25 @@ MASK = "***"
 MAX_NESTING = 3
 """Levels of URLs inside options that are examined. Anything deeper is masked as a whole."""
 
+_OTHER_SPELLINGS = {
+    "postgresql": ("postgres", "postgis", "pgsql"),
+    "mysql": ("mysql2",),
+    "sqlite": ("sqlite3",),
+    "rediss": ("valkeys",),
+    "amqp": ("pyamqp",),
+}
+_DRIVERS = {
+    "postgresql": ("psycopg", "psycopg2", "psycopg2cffi", "asyncpg", "pg8000"),
+    "mysql": ("pymysql", "aiomysql", "asyncmy", "mysqlconnector"),
+    "mariadb": ("pymysql", "aiomysql", "asyncmy", "mariadbconnector"),
+    "sqlite": ("pysqlite", "aiosqlite"),
+}
+_SCHEME_ALIASES = {
+    **{alias: scheme for scheme, aliases in _OTHER_SPELLINGS.items() for alias in aliases},
+    **{f"{scheme}+{driver}": scheme for scheme, drivers in _DRIVERS.items() for driver in drivers},
+}
+"""Schemes of hosting services and other libraries. A store uses its own driver, whichever one the URL names."""
+
 _MASKED_NAME = (
     r"(?:[\w.-]{0,40}(?:passw|passphrase|pwd|secret|token|signature|credential|api.?key)\w{0,40}|pass|key|sig|auth)"
 )
@@ -160,8 +179,15 @@ def sqlite_file(url: str) -> Path | None:
 
 
 def scheme_of(url: str) -> str:
-    """Return the scheme of a URL, even if the rest of the URL is invalid."""
-    return urlsplit(url.partition("/")[0]).scheme
+    """Return taskmq's name for the scheme of a URL, even if the rest of the URL is invalid."""
+    scheme = urlsplit(url.partition("/")[0]).scheme
+    return _SCHEME_ALIASES.get(scheme, scheme)
+
+
+def with_own_scheme(url: str) -> str:
+    """Return the URL with taskmq's name for its scheme: ``postgres://…`` becomes ``postgresql://…``."""
+    given, separator, rest = url.partition("://")
+    return _SCHEME_ALIASES.get(given.lower(), given) + separator + rest
 
 
 def address_of(text: str) -> tuple[str, int]:

@@ -12,7 +12,7 @@ import click
 
 from taskmq._config.sources import named
 from taskmq._utils.extras import how_to_install
-from taskmq._utils.urls import without_secrets
+from taskmq._utils.urls import scheme_of, without_secrets
 from taskmq.cli.errors import FAILED, USAGE, CliError
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
@@ -49,7 +49,7 @@ def database_url(given: str | None) -> str:
     if url:
         return url
     url = named("url") or ""
-    if url.partition(":")[0] in SQL:
+    if scheme_of(url) in SQL:
         return str(url)
     raise ConfigError("no database is configured: pass --database or set TASKMQ_DATABASE_URL, e.g. sqlite:///taskmq.db")
 

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from taskmq._utils.clock import Clock
 from taskmq._utils.extras import how_to_install
-from taskmq._utils.urls import check_url, scheme_of, without_secrets
+from taskmq._utils.urls import check_url, scheme_of, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Schema, Store
 
@@ -56,7 +56,7 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
     if scheme in _STORES:  # a third-party store defines its own URL syntax
         check_url(url)
     more = {"credentials": credentials} if scheme in SERVERS else {}
-    return cast(Store, _import_factory(scheme, factory)(url, namespace=namespace, clock=clock, **more))
+    return cast(Store, _import_factory(scheme, factory)(with_own_scheme(url), namespace=namespace, clock=clock, **more))
 
 
 def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
@@ -73,7 +73,7 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
             f"only {known} is migrated"
         )
     check_url(url)
-    return cast(Schema, _import_factory(scheme, factory)(url, *plan))
+    return cast(Schema, _import_factory(scheme, factory)(with_own_scheme(url), *plan))
 
 
 def open_broker_migrator(url: str, namespace: str) -> Any:
@@ -82,7 +82,7 @@ def open_broker_migrator(url: str, namespace: str) -> Any:
     if scheme not in BROKERS:
         return None
     check_url(url)
-    return _import_factory(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(url, namespace)
+    return _import_factory(scheme, "taskmq.transport.amqp.migrate:AmqpMigrator")(with_own_scheme(url), namespace)
 
 
 def open_database(url: str) -> Any:

@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pika
 
-from taskmq._utils.urls import check_files, without_secrets
+from taskmq._utils.urls import check_files, scheme_of, without_secrets
 from taskmq.errors import ConfigError
 
 HEARTBEAT = 10
@@ -74,7 +74,7 @@ class Settings:
             raise ConfigError(f"{self.shown}: {error}") from error
 
     def _state(self, url: str | None) -> str | None:
-        scheme = urlsplit(url).scheme if url else ""
+        scheme = scheme_of(url) if url else ""
         if scheme in ("redis", "rediss", "valkey", "unix"):
             raise ConfigError(
                 f"{self.shown}: use this Redis as the store itself: it does everything amqp:// does, and more"

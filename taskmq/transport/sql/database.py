@@ -11,7 +11,7 @@ from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.pool import QueuePool
 
-from taskmq._utils.urls import check_url, without_secrets
+from taskmq._utils.urls import check_url, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 
 # SQLAlchemy's "mysql" dialect detects MySQL or MariaDB, whereas its "mariadb" dialect rejects MySQL.
@@ -27,6 +27,7 @@ _DIALECTS = {
 def _open(url: str) -> Engine:
     """Return an engine. Raise ConfigError if the URL does not name a SQL database."""
     check_url(url)
+    url = with_own_scheme(url)
     parts = urlsplit(url)
     if parts.scheme not in ("sqlite", *_DIALECTS):
         known = ", ".join(f"{scheme}://" for scheme in ("sqlite", *_DIALECTS) if "+" not in scheme)

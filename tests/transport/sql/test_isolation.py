@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import psycopg
+import psycopg2
 import pymysql
 import pytest
 
@@ -23,9 +24,11 @@ from taskmq.outcome import Retry
 from taskmq.task import Ref
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.server_store import Begin, Keep, ServingStore
+from tests.sizes import size
 from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
+from tests.transport.sql.blocking_asyncpg import BlockingAsyncpg
 from tests.transport.sql.helpers import claim, work_off
 from tests.transport.sql.server_faults import Side, shared
 
@@ -39,12 +42,18 @@ LEVELS = {
     "postgresql, serializable": ("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",),
 }
 
+LEVELS |= {
+    level.replace("postgresql", f"postgresql, {driver}"): LEVELS[level]
+    for driver in ("psycopg2", "asyncpg")
+    for level in size(["postgresql, repeatable read"], [level for level in LEVELS if "postgresql" in level])
+}
+
 
 class Place:
     """A store, and users' connections to its database at one level."""
 
     def __init__(self, level: str) -> None:
-        self.settings = LEVELS[level]
+        self.level, self.settings = level, LEVELS[level]
         self.kind = level.partition(",")[0]
         self.side: Side = shared(self.kind)
         self.place = self.side.place()
@@ -60,7 +69,10 @@ class Place:
     def _connect(self) -> Any:
         if self.kind == "mariadb":
             return pymysql.connect(unix_socket=mariadb_server().socket, user="root", database=self.place)
-        return psycopg.connect(postgres_server().dsn(), options=f"-csearch_path={self.place}")
+        if "asyncpg" in self.level:
+            return BlockingAsyncpg(postgres_server(), self.place)
+        driver = psycopg2 if "psycopg2" in self.level else psycopg
+        return driver.connect(postgres_server().dsn(), options=f"-csearch_path={self.place}")
 
     @contextmanager
     def user(self) -> Iterator[Any]:

@@ -12,10 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+import psycopg2
 import pymysql
 import pytest
 import sqlalchemy
 from psycopg.rows import dict_row
+from psycopg2.extras import RealDictCursor
 from pymysql.cursors import DictCursor
 from sqlalchemy.orm import Session as OrmSession
 
@@ -85,6 +87,22 @@ def postgresql(server: PostgresServer) -> Place:
     )
 
 
+def with_psycopg2(server: PostgresServer) -> Place:
+    schema = server.place(uuid.uuid4().hex)
+    engine = sqlalchemy.create_engine(
+        "postgresql+psycopg2://", creator=lambda: psycopg2.connect(server.dsn()), poolclass=sqlalchemy.NullPool
+    )
+    return Place(
+        server.url(schema).replace("postgresql:", "postgresql+psycopg2:"),
+        {
+            "driver": lambda: psycopg2.connect(server.dsn(), options=f"-csearch_path={schema}"),
+            "driver with dictionaries": lambda: psycopg2.connect(server.dsn(), cursor_factory=RealDictCursor),
+            "sqlalchemy": engine.connect,
+            "sqlalchemy session": lambda: OrmSession(engine),
+        },
+    )
+
+
 def mariadb(server: MariadbServer) -> Place:
     database = server.place(uuid.uuid4().hex)
     words = {"unix_socket": server.socket, "user": "root", "database": database, "charset": "utf8mb4"}
@@ -102,12 +120,14 @@ def mariadb(server: MariadbServer) -> Place:
     )
 
 
-@pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
+@pytest.fixture(params=["sqlite", "postgresql", "psycopg2", "mariadb"])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
     if request.param == "sqlite":
         place = sqlite(tmp_path)
     elif request.param == "mariadb":
         place = mariadb(mariadb_server())
+    elif request.param == "psycopg2":
+        place = with_psycopg2(postgres_server())
     else:
         place = postgresql(postgres_server())
     yield place

@@ -313,7 +313,7 @@ class Server:
 
     def _connect(self, protocol: int = 2) -> Any:
         settings, now = self.settings, monotonic()
-        options, shown = {**settings.kwargs, "protocol": protocol}, settings.shown
+        options, shown = {**settings.kwargs, **settings.password(), "protocol": protocol}, settings.shown
         timeout = options["socket_timeout"]
         options["socket_timeout"] = min(timeout, options["socket_connect_timeout"])
         if self.sentinels:

@@ -12,6 +12,7 @@ from redis.connection import parse_url
 from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
+from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
 from taskmq.transport.reconnect import keep_alive
 from taskmq.transport.redis.keys import DEFAULT_PREFIX
 from taskmq.transport.server_probe import REDIS, TLS, reject_wrong_server
@@ -33,7 +34,7 @@ _DRIVER_OPTIONS = frozenset(
         *(*_FILES, "ssl_password", "ssl_cert_reqs", "ssl_check_hostname"),
     }
 )
-_OWN_OPTIONS = ("prefix", "lua", "cluster", "min_replicas", "allow_eviction")
+_OWN_OPTIONS = ("prefix", "lua", "cluster", "min_replicas", "allow_eviction", *PASSWORD_OPTIONS)
 _OF_SENTINELS = ("sentinel_username", "sentinel_password")
 _SENTINEL = "+sentinel"
 
@@ -62,6 +63,7 @@ class Settings:
             known = ", ".join((*own, *sorted(_DRIVER_OPTIONS)))
             raise ConfigError(f"{self.shown}: unknown option {unknown[0]!r}; there are {known}")
         check_files(self.shown, given, _FILES)
+        self.password = password_source(self.shown, given, bool(parts.password))
         self.prefix = given.get("prefix", DEFAULT_PREFIX)
         self.lua = self._switch(given, "lua", {"on": True, "off": False}, True)
         self.cluster = self._switch(given, "cluster", {"1": True, "0": False}, False)

@@ -139,7 +139,9 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         """Run ``work`` in the caller's transaction. Workers see the tasks at their first poll after the commit."""
         self._check()
         driver = self.driver
-        user = driver_connection(connection, driver.connection, driver.named, driver.async_driver)
+        user = driver_connection(
+            connection, lambda found: isinstance(found, driver.connection), driver.named, driver.async_drivers
+        )
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")
         with map_errors(driver.error, translate_for_caller), within(driver.cursor(user), self.settings):
@@ -162,7 +164,7 @@ def connect(settings: Settings, answer: float | None = None) -> MysqlConnection:
 
     def enter() -> MysqlConnection:
         try:
-            return driver.connect(settings.parameters, settings.tls, answer)
+            return driver.connect(settings.parameters | settings.password(), settings.tls, answer)
         except driver.error as error:
             settings.probe.known |= from_server(error)
             raise refused(error, settings.where) from error

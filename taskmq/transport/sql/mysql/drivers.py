@@ -109,8 +109,8 @@ class Driver(Protocol):
     connection: type[Any]
     named: str
     """A description of the driver's connection class, for messages."""
-    async_driver: str
-    """The package of an async driver that raises the same errors, or an empty string."""
+    async_drivers: tuple[str, ...]
+    """The packages of async drivers that raise the same errors."""
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, answer: float | None) -> MysqlConnection:
         """Open an autocommit connection with multi-statement support. ``answer`` is the read timeout in seconds."""
@@ -162,7 +162,7 @@ class PyMysql:
     """The PyMySQL adapter."""
 
     named = "a pymysql.Connection"
-    async_driver = "aiomysql"
+    async_drivers: tuple[str, ...] = ("aiomysql",)
 
     def __init__(self) -> None:
         try:
@@ -271,7 +271,7 @@ class MysqlClient:
     """The mysqlclient adapter. It cannot detect transactions, so an autocommit connection counts as having none."""
 
     named = "a MySQLdb connection"
-    async_driver = ""
+    async_drivers: tuple[str, ...] = ()
 
     def __init__(self) -> None:
         try:

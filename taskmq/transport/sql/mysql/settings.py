@@ -8,13 +8,25 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
+from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
 from taskmq.transport.server_probe import MYSQL, ServerProbe
 from taskmq.transport.sql.mysql.drivers import Tls, driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
 
 POOL, POOL_TIMEOUT = 4, 30.0
 _FILES = ("ssl_ca", "ssl_cert", "ssl_key")
-_KNOWN = ("pool", "timeout", "read_timeout", "connect_timeout", "unix_socket", *_FILES, "ssl_verify_identity")
+_KNOWN = (
+    "pool",
+    "timeout",
+    "read_timeout",
+    "connect_timeout",
+    "unix_socket",
+    *_FILES,
+    "ssl_verify_identity",
+    *PASSWORD_OPTIONS,
+)
+_IGNORED = ("charset", "use_unicode", "binary_prefix", "reconnect")
+"""Options for an application's own connections, which are common in URLs that it shares with taskmq."""
 
 MODE = "STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION"
 """The sql_mode of the store's sessions, so that the server's default cannot change the meaning of statements."""
@@ -34,11 +46,14 @@ class Settings:
         except ValueError as error:
             raise ConfigError(f"{shown!r}: {error}") from error
         self.driver = driver_of(parts.scheme)
-        options = dict(parse_qsl(parts.query, keep_blank_values=True))
+        options = {
+            name: value for name, value in parse_qsl(parts.query, keep_blank_values=True) if name not in _IGNORED
+        }
         unknown = sorted(options.keys() - set(_KNOWN))
         if unknown:
             raise ConfigError(f"{shown!r}: unknown option {unknown[0]!r}; known: {', '.join(_KNOWN)}")
         check_files(repr(shown), options, _FILES)
+        self.password = password_source(repr(shown), options, bool(parts.password))
         if options.get("unix_socket"):
             system.UNIX_SOCKETS.require()
         self.database = unquote(parts.path.strip("/"))
@@ -70,7 +85,7 @@ class Settings:
             "password": unquote(parts.password) if parts.password else "",
             "database": self.database,
             "connect_timeout": wait,
-            **options,
+            **{name: value for name, value in options.items() if name not in PASSWORD_OPTIONS},
         }
         place = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
         self.where = f"database {self.database} on {place}"

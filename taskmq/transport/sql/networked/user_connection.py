@@ -1,78 +1,99 @@
 """Unwrap and validate the connection that a caller passes to enqueue in its own transaction.
 
-SQLAlchemy's async connections wrap an async driver, whose coroutines must be awaited on their event loop. Inside
-``run_sync``, SQLAlchemy can await them on behalf of synchronous code, so ``Awaited`` makes such a connection behave
-like the synchronous driver's. ``aenqueue`` enters ``run_sync`` automatically.
+The coroutines of an async driver must be awaited on their event loop. ``Awaited`` makes such a connection behave like
+a synchronous one, either through the ``LoopBridge`` that ``aenqueue`` creates, or through SQLAlchemy if the caller is
+inside ``run_sync``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from inspect import isawaitable
 from typing import Any, TypeVar, cast
 
+from taskmq._utils.connections import Bridge, is_async
+from taskmq._utils.connections import driver_of as _driver_of
 from taskmq.errors import InvalidArgument
 from taskmq.transport.sql.session import OwnTransactions, Session
 
-C = TypeVar("C")
 T = TypeVar("T")
 
 Run = Callable[[Callable[[Any], Any]], Any]
-"""Calls a function and awaits its result on the calling event loop."""
+"""Calls a function and awaits its result on the connection's event loop."""
 
 _ADVICE = (
     "can only be used by coroutines: await …aenqueue(…) with it, "
-    "or await session.run_sync(lambda session: ….using(connection=session).enqueue(…))"
+    "or with SQLAlchemy, await session.run_sync(lambda session: ….using(connection=session).enqueue(…))"
 )
 
 
-def driver_connection(connection: Any, kind: type[C], what: str, async_driver: str) -> C:
-    """Return the driver connection, given either that or a SQLAlchemy Connection or Session that wraps it.
+def driver_connection(given: Any, accepts: Callable[[Any], bool], what: str, async_drivers: Collection[str]) -> Any:
+    """Return the driver's connection, given that or a wrapper from SQLAlchemy or Django.
 
-    Raises InvalidArgument for anything else. ``what`` describes the expected connection in the message.
-    ``async_driver`` is the package of an async driver that raises the same errors.
+    Raises InvalidArgument unless ``accepts`` is true for it, or it belongs to one of ``async_drivers``. ``what``
+    describes the expected connection in the message.
     """
-    if hasattr(connection, "run_sync"):
-        raise InvalidArgument(f"a connection that is an {type(connection).__qualname__} {_ADVICE}")
-    try:
-        found, adapted = _unwrapped(connection)
-    except Exception as error:
-        raise _translated(error) from error
-    driver = type(found).__module__.partition(".")[0]
-    if adapted is not None and driver == async_driver:
-        return cast(C, Awaited(found, adapted.run_async))
-    if adapted is not None and async_driver:
-        raise InvalidArgument(
-            f"connection is SQLAlchemy's over {driver}, whose transactions this store cannot use: make the engine with "
-            f'{async_driver}, create_async_engine("…+{async_driver}://…")'
-        )
-    if not isinstance(found, kind):
-        name = f"{type(found).__module__}.{type(found).__qualname__}"
-        raise InvalidArgument(f"connection is a {name}: this store takes {what}, or SQLAlchemy's over that driver")
+    if is_async(given):
+        raise InvalidArgument(f"a connection that is an {_name(given)} {_ADVICE}")
+    if isinstance(given, Bridge):
+        found, run = given.connection, given.run
+        if hasattr(found, "run_sync"):
+            found, _ = run(lambda wrapper: wrapper.run_sync(_unwrapped))
+        return _awaited(Awaited, found, run, async_drivers)
+    with _outside_of_greenlet_rejected():
+        found, adapted = _unwrapped(given)
+    if adapted is not None:
+        return _awaited(_Greenlet, found, adapted.run_async, async_drivers)
+    if not accepts(found):
+        raise InvalidArgument(f"connection is a {_name(found)}: this store takes {what}, directly or from SQLAlchemy")
     return found
 
 
+def driver_of(connection: object) -> str:
+    """Return the package name of the driver of a connection that ``driver_connection`` has returned."""
+    return _driver_of(connection._own if isinstance(connection, Awaited) else connection)
+
+
+def _awaited(kind: type[Awaited], connection: Any, run: Run, async_drivers: Collection[str]) -> Awaited:
+    if driver_of(connection) not in async_drivers:
+        advice = f"use {' or '.join(async_drivers)}" if async_drivers else "use a synchronous connection"
+        raise InvalidArgument(f"this store cannot join the transaction of an {_name(connection)}: {advice}")
+    return kind(connection, run)
+
+
+def _name(value: object) -> str:
+    return f"{type(value).__module__}.{type(value).__qualname__}"
+
+
 def _unwrapped(connection: Any) -> tuple[Any, Any]:
-    """Return the driver connection and, for an async driver, SQLAlchemy's adapter around it."""
+    """Return the driver's connection and, for an async driver, SQLAlchemy's adapter around it."""
     found, adapted = connection, None
+    if hasattr(found, "ensure_connection"):  # Django's
+        found.ensure_connection()
+        return found.connection, None
     if hasattr(found, "get_bind") and callable(getattr(found, "connection", None)):  # a Session
         found = found.connection()
     if hasattr(found, "in_transaction") and hasattr(getattr(found, "connection", None), "driver_connection"):
         if not found.in_transaction():
             found.begin()  # otherwise its commit() would do nothing
-        pooled = found.connection
-        found = pooled.driver_connection
-        if hasattr(pooled.dbapi_connection, "run_async"):
-            adapted = pooled.dbapi_connection
+        wrapper, found = found, found.connection.driver_connection
+        if hasattr(wrapper.connection.dbapi_connection, "run_async"):
+            adapted = wrapper.connection.dbapi_connection
+        if _driver_of(found) == "asyncpg" and not found.is_in_transaction():
+            wrapper.exec_driver_sql("SELECT 1")  # SQLAlchemy sends BEGIN to asyncpg only with the first statement
     return found, adapted
 
 
-def _translated(error: Exception) -> Exception:
-    if type(error).__name__ == "MissingGreenlet":
-        return InvalidArgument(f"SQLAlchemy's connection over an async driver {_ADVICE}")
-    return error
+@contextmanager
+def _outside_of_greenlet_rejected() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if "MissingGreenlet" in (type(error).__name__, type(error.__cause__).__name__):
+            raise InvalidArgument(f"SQLAlchemy's connection over an async driver {_ADVICE}") from error
+        raise
 
 
 async def _wait(result: Awaitable[Any], _: object) -> Any:
@@ -94,11 +115,12 @@ class Awaited:
             result = found(*args, **kwargs)
             if isawaitable(result):
                 try:
-                    result = self._run(partial(_wait, result))
-                except Exception as error:
+                    with _outside_of_greenlet_rejected():
+                        result = self._run(partial(_wait, result))
+                except Exception:
                     with suppress(AttributeError):
                         result.close()  # the coroutine may never have been awaited
-                    raise _translated(error) from error
+                    raise
             return Awaited(result, self._run) if hasattr(result, "fetchall") else result
 
         return call
@@ -114,6 +136,10 @@ class Awaited:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class _Greenlet(Awaited):
+    """A connection inside SQLAlchemy's ``run_sync``, where synchronous code runs on the event loop's thread."""
 
 
 class ThreadedTransactions:
@@ -139,7 +165,7 @@ class ThreadedTransactions:
 
 def separate_transactions(connection: object, own: OwnTransactions) -> OwnTransactions:
     """Return the runner of the store's own transactions that suits the caller's connection."""
-    return ThreadedTransactions(own, connection._run) if isinstance(connection, Awaited) else own
+    return ThreadedTransactions(own, connection._run) if isinstance(connection, _Greenlet) else own
 
 
 def no_transaction(what: str) -> InvalidArgument:

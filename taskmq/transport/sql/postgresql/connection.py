@@ -16,8 +16,9 @@ from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.server_probe import is_silent
 from taskmq.transport.sql.networked.engine import ServerEngine
 from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector
-from taskmq.transport.sql.networked.user_connection import driver_connection, no_transaction, separate_transactions
+from taskmq.transport.sql.networked.user_connection import separate_transactions
 from taskmq.transport.sql.postgresql import statements
+from taskmq.transport.sql.postgresql.caller_drivers import caller_connection
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
     READ_ONLY,
@@ -191,11 +192,9 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         self._check()
-        user = driver_connection(connection, psycopg.Connection, "a psycopg.Connection", "psycopg")
-        if user.autocommit and user.info.transaction_status == _IDLE:
-            raise no_transaction("use connection.transaction()")
-        with map_errors(translate_for_caller), within(user, self._schema, self.settings.where) as cursor:
-            session = CallerSession(cursor, self.namespace, separate_transactions(user, self))
+        caller = caller_connection(connection)
+        with map_errors(translate_for_caller), within(caller, self._schema, self.settings.where):
+            session = CallerSession(caller, self.namespace, separate_transactions(caller.connection, self))
             session.keep_queues(queues)
             result = work(session)
             if self._notifier is not None:
@@ -221,7 +220,7 @@ def plain_connection(settings: Settings, kind: type[K], options: Mapping[str, st
 
     def connect() -> K:
         try:
-            return kind.connect(**parameters, autocommit=True)
+            return kind.connect(**parameters, **settings.password(), autocommit=True)
         except psycopg.Error as error:
             settings.probe.known |= "FATAL: " in str(error)  # only a PostgreSQL server reports this
             raise refused(error, settings.where) from error

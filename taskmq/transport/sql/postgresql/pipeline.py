@@ -35,7 +35,7 @@ _Prepared = tuple[bytes, tuple[int, ...]]
 """A statement with the types of its parameters."""
 _UNKNOWN, _BIGINT, _DOUBLE, _TEXTS = 0, 20, 701, 1009
 """Parameter type OIDs. The server infers the type of a string or NULL."""
-_PLACE = re.compile(r"%(?:\((\w+)\))?s")
+PLACEHOLDER = re.compile(r"%(?:\((\w+)\))?s")
 _TO_BE_QUOTED = re.compile(r'(["\\])')
 
 
@@ -70,7 +70,7 @@ def _compiled(statement: str) -> tuple[bytes, tuple[str, ...]]:
             names.append(match[1])
         return f"${names.index(match[1]) + 1}"
 
-    return _PLACE.sub(number, statement).encode(), tuple(names)
+    return PLACEHOLDER.sub(number, statement).encode(), tuple(names)
 
 
 def _bound(value: Any) -> tuple[int, bytes | None]:

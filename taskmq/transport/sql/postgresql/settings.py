@@ -10,6 +10,7 @@ from psycopg.conninfo import conninfo_to_dict
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport import reconnect
+from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
 from taskmq.transport.server_probe import POSTGRESQL, ServerProbe
 from taskmq.transport.sql.networked.timeouts import (
     CONNECT_TIMEOUT,
@@ -52,7 +53,7 @@ FAILOVER_READ_TIMEOUT = 5.0
 """The default read timeout in seconds if the URL lists several hosts, to speed up failover."""
 FAILOVER_PARAMETERS = {"target_session_attrs": "read-write", "connect_timeout": 2}
 """Default libpq parameters for several hosts: select the primary, and skip a dead host quickly."""
-_OWN_OPTIONS = ("prepared", "pool", "timeout", "read_timeout", "listen")
+_OWN_OPTIONS = ("prepared", "pool", "timeout", "read_timeout", "listen", *PASSWORD_OPTIONS)
 _CREDENTIALS = ("user", "password", "sslpassword", "oauth_client_secret")
 
 
@@ -67,6 +68,7 @@ class Settings:
         shown = without_secrets(url)
         parts = urlsplit(url)
         options = parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True)  # for libpq, + is not a space
+        options = [_translated(name, value) for name, value in options]
         own = {name: value for name, value in options if name in _OWN_OPTIONS}
         # libpq splits at the first @ and quotes what it cannot decode, so the credentials bypass its URL parser.
         userinfo = {"user": parts.username, "password": parts.password}
@@ -74,6 +76,7 @@ class Settings:
         credentials |= {name: value for name, value in options if name in _CREDENTIALS}
         if any("\0" in value for value in credentials.values()):
             raise ConfigError(f"{shown!r}: the user or password contains %00; write a literal % as %25")
+        self.password = password_source(repr(shown), own, "password" in credentials)
         rest = [(name, value) for name, value in options if name not in (*_OWN_OPTIONS, *_CREDENTIALS)]
         hosts = parts.netloc.rpartition("@")[2]
         conninfo = f"postgresql://{hosts}{parts.path}?{urlencode(rest, quote_via=quote)}"
@@ -134,6 +137,17 @@ def _places(hosts: list[str], ports: list[str]) -> list[tuple[str, int]]:
     """Pair each host with its port. A single port applies to all hosts."""
     pairs = zip(hosts, ports if len(ports) == len(hosts) else ports[:1] * len(hosts), strict=True)
     return [(host, int(port or 5432)) for host, port in pairs if host]
+
+
+def _translated(name: str, value: str) -> tuple[str, str]:
+    """Return the equivalent of an option of asyncpg or of a hosting service, and any other option unchanged."""
+    if name == "ssl":
+        return "sslmode", {"true": "require", "false": "disable"}.get(value.lower(), value)
+    if name == "pgbouncer":
+        return "prepared", "off" if value.lower() == "true" else "on"
+    if name in ("statement_cache_size", "prepared_statement_cache_size"):
+        return "prepared", "off" if value == "0" else "on"
+    return name, value
 
 
 def _switch(shown: str, name: str, value: str) -> bool:

@@ -8,22 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, cast
+from typing import cast
 
 import psycopg
-from psycopg.rows import tuple_row
 
 from taskmq.errors import InvalidArgument
 from taskmq.transport.sql.constants import COUNT_QUEUED
 from taskmq.transport.sql.networked.session import LONG_SLOTS
 from taskmq.transport.sql.postgresql import statements
+from taskmq.transport.sql.postgresql.caller_drivers import CallerConnection
 from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
 from taskmq.transport.sql.postgresql.pipeline import Sent
 from taskmq.transport.sql.postgresql.session import PgSession, key_columns
 from taskmq.transport.sql.rows import KeyRow
 from taskmq.transport.sql.session import OwnTransactions
 
-Cursor = psycopg.Cursor[tuple[Any, ...]]
 FIND = """
 SELECT current_setting('search_path'), n.nspname, (SELECT oid FROM pg_namespace WHERE nspname=%s) IS NOT NULL
 FROM (SELECT 1) one LEFT JOIN pg_class c ON c.oid=to_regclass('taskmq_schema')
@@ -33,43 +32,39 @@ SET_PATH = "SELECT set_config('search_path', %s, true)"
 
 
 @contextmanager
-def within(connection: psycopg.Connection[Any], schema: str, where: str) -> Iterator[Cursor]:
-    """Yield a cursor inside a savepoint, with the search path set to find this schema's tables."""
-    with connection.cursor(row_factory=tuple_row) as cursor:
-        cursor.execute("SAVEPOINT taskmq")
-        try:
-            cursor.execute(FIND, (schema,))
-            path, found, there = cursor.fetchone() or ("", None, False)
-            if found != schema:
-                if not there:
-                    raise InvalidArgument(f"the connection is to another database than the tasks are in: {where}")
-                cursor.execute(SET_PATH, ('"' + schema.replace('"', '""') + '"',))
-            yield cursor
-            if found != schema:
-                cursor.execute(SET_PATH, (path,))
-        except BaseException:
-            if not connection.closed:
-                cursor.execute("ROLLBACK TO SAVEPOINT taskmq")
-                cursor.execute("RELEASE SAVEPOINT taskmq")
-            raise
-        cursor.execute("RELEASE SAVEPOINT taskmq")
+def within(caller: CallerConnection, schema: str, where: str) -> Iterator[None]:
+    """Open a savepoint, with the search path set to find this schema's tables."""
+    caller.execute("SAVEPOINT taskmq")
+    try:
+        ((path, found, there),), _ = caller.execute(FIND, (schema,))
+        if found != schema:
+            if not there:
+                raise InvalidArgument(f"the connection is to another database than the tasks are in: {where}")
+            caller.execute(SET_PATH, ('"' + schema.replace('"', '""') + '"',))
+        yield
+        if found != schema:
+            caller.execute(SET_PATH, (path,))
+    except BaseException:
+        if not caller.closed:
+            caller.execute("ROLLBACK TO SAVEPOINT taskmq")
+            caller.execute("RELEASE SAVEPOINT taskmq")
+        raise
+    caller.execute("RELEASE SAVEPOINT taskmq")
 
 
 class CallerSession(PgSession):
     """A session that enqueues in the caller's transaction."""
 
-    def __init__(self, cursor: Cursor, namespace: str, own: OwnTransactions) -> None:
-        super().__init__(cursor.connection, namespace, (), None)
+    def __init__(self, caller: CallerConnection, namespace: str, own: OwnTransactions) -> None:
+        super().__init__(caller.connection, namespace, (), None)
         self.own = own
         self.caller = self
         self.slots = LONG_SLOTS
-        self._cursor = cursor
+        self._execute_for_caller = caller.execute
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
-        cursor = self._cursor
         for sent in pending:
-            cursor.execute(sent.statement, sent.parameters)
-            sent.rows, sent.count = cursor.fetchall() if cursor.description else [], cursor.rowcount
+            sent.rows, sent.count = self._execute_for_caller(sent.statement, sent.parameters)
 
     def count_waiting(self, handler_ids: Sequence[int]) -> int:
         """Return the number of these handlers' ready or scheduled tasks.

@@ -63,6 +63,7 @@ class Settings:
             raise ConfigError(f"{without_secrets(url)!r} has a NUL in its path, which no file can have")
         self.path = os.path.abspath(path[1:])
         options = dict(parse_qsl(parts.query, keep_blank_values=True))
+        options.pop("check_same_thread", None)  # common in URLs that are shared with SQLAlchemy
         self.synchronous = options.pop("synchronous", "full").lower()
         if self.synchronous not in _SYNCHRONOUS:
             raise ConfigError(f"synchronous={self.synchronous!r} is not one of {', '.join(_SYNCHRONOUS)}")
@@ -141,7 +142,9 @@ class SqliteEngine:
         """Run ``work`` in the caller's transaction, which then holds the file's write lock until it ends."""
         self._check()
         self._files.check()
-        user = driver_connection(connection, sqlite3.Connection, "a sqlite3.Connection", "aiosqlite")
+        user = driver_connection(
+            connection, lambda found: isinstance(found, sqlite3.Connection), "a sqlite3.Connection", ["aiosqlite"]
+        )
         if not user.in_transaction:
             if user.isolation_level is None:
                 raise no_transaction('execute("BEGIN IMMEDIATE")')

@@ -1,8 +1,10 @@
-"""A publish in a transaction of SQLAlchemy's async connections."""
+"""Enqueueing in the transaction of an async connection, with and without SQLAlchemy."""
 
 from __future__ import annotations
 
 import asyncio
+import json
+import threading
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -10,6 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import asyncpg
 import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
@@ -30,16 +33,16 @@ class Place:
         self.send: Ref = self.app.ref("h", queue="q")
 
 
-@pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
+@pytest.fixture(params=["sqlite", "psycopg", "asyncpg", "mariadb"])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
     pool = {"poolclass": sqlalchemy.NullPool}
     if request.param == "sqlite":
         file = tmp_path / "q.db"
         place = Place(f"sqlite:///{file}", create_async_engine(f"sqlite+aiosqlite:///{file}", **pool))
-    elif request.param == "postgresql":
+    elif request.param in ("psycopg", "asyncpg"):
         server = postgres_server()
         schema = server.place(uuid.uuid4().hex)
-        address = f"postgresql+psycopg://postgres@/postgres?host={quote(server.folder)}"
+        address = f"postgresql+{request.param}://postgres@/postgres?host={quote(server.folder)}"
         place = Place(server.url(schema), create_async_engine(address, **pool))
     else:
         maria = mariadb_server()
@@ -64,6 +67,25 @@ async def connection(place: Place) -> AsyncIterator[Any]:
     await place.engine.dispose()
 
 
+@asynccontextmanager
+async def driver(place: Place) -> AsyncIterator[Any]:
+    """Yield the driver's own connection. asyncpg has no implicit transactions, so this one begins them."""
+    async with connection(place) as opened:
+        found = (await opened.get_raw_connection()).driver_connection
+        if not isinstance(found, asyncpg.Connection):
+            yield found
+            return
+        await found.execute("BEGIN")
+        yield found
+
+
+async def end(opened: Any, how: str) -> None:
+    if isinstance(opened, asyncpg.Connection):
+        await opened.execute(f"{how}; BEGIN")
+    else:
+        await getattr(opened, how)()
+
+
 async def directly(place: Place, opened: Any, **options: Any) -> Handle[Any]:
     return await place.send.using(connection=opened, **options).aenqueue(1)
 
@@ -75,10 +97,10 @@ async def inside(place: Place, opened: Any, **options: Any) -> Handle[Any]:
     return handle
 
 
-WAYS = [(session, directly), (connection, directly), (session, inside)]
+WAYS = [(session, directly), (connection, directly), (session, inside), (driver, directly)]
 
 
-@pytest.mark.parametrize(("opening", "publish"), WAYS, ids=["session", "connection", "run_sync"])
+@pytest.mark.parametrize(("opening", "publish"), WAYS, ids=["session", "connection", "run_sync", "driver"])
 def test_the_task_exists_if_and_only_if_the_transaction_commits(
     place: Place, opening: Callable[[Place], Any], publish: Callable[..., Awaitable[Handle[Any]]]
 ) -> None:
@@ -88,12 +110,12 @@ def test_the_task_exists_if_and_only_if_the_transaction_commits(
     async def main() -> list[str]:
         async with opening(place) as opened:
             await publish(place, opened, key="undone")
-            await opened.rollback()
+            await end(opened, "rollback")
             kept = [await publish(place, opened, **options) for options in ({"key": "k"}, {"partition": "!p"})]
             with pytest.raises(IdempotencyConflict):
                 await publish(place, opened, key="k", priority=9)
             assert place.app.store.get([handle.id for handle in kept]) == [None, None]
-            await opened.commit()
+            await end(opened, "commit")
         return [handle.id for handle in kept]
 
     assert sorted(asyncio.run(main())) == sorted(work_off(place.app.store))
@@ -126,3 +148,60 @@ def test_a_workflow_exists_if_the_transaction_commits(place: Place) -> None:
         return ids
 
     assert None not in place.app.store.get(asyncio.run(main()))
+
+
+@pytest.mark.parametrize("opening", [session, driver])
+def test_store_is_opened_and_called_outside_the_event_loop(place: Place, opening: Callable[[Place], Any]) -> None:
+    threads = []
+    place.app.on("before_enqueue")(lambda message: threads.append(threading.current_thread()))
+
+    async def main() -> None:
+        async with opening(place) as opened:
+            await directly(place, opened)
+
+    asyncio.run(main())
+    assert len(threads) == 1
+    assert threads[0] is not threading.current_thread()
+
+
+@pytest.mark.parametrize("place", ["psycopg", "asyncpg"], indirect=True)
+def test_cancelled_enqueue_stores_nothing_and_leaves_the_transaction_usable(place: Place) -> None:
+    """The enqueue waits for another transaction's key, while the event loop continues and cancels it."""
+    waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
+
+    async def main() -> str:
+        async with driver(place) as holder, driver(place) as waiter:
+            await directly(place, holder, key="k")
+            blocked = asyncio.create_task(directly(place, waiter, key="k"))
+            while not postgres_server().execute(waiting):  # noqa: ASYNC110  # the server sends no notification
+                await asyncio.sleep(0.01)
+            blocked.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await blocked
+            await end(holder, "rollback")
+            kept = await directly(place, waiter)
+            await end(waiter, "commit")
+        return kept.id
+
+    kept = asyncio.run(main())
+    assert list(work_off(place.app.store)) == [kept]
+    assert not place.send.using(key="k").enqueue(1).duplicate
+
+
+@pytest.mark.parametrize("place", ["asyncpg"], indirect=True)
+def test_asyncpg_pool_connection_with_custom_codecs_is_accepted_only_in_a_transaction(place: Place) -> None:
+    async def set_codecs(opened: asyncpg.Connection) -> None:
+        await opened.set_type_codec("json", encoder=json.dumps, decoder=json.loads, schema="pg_catalog")
+
+    async def main() -> str:
+        address = {"host": postgres_server().folder, "user": "postgres"}
+        async with asyncpg.create_pool(**address, min_size=1, init=set_codecs) as pool, pool.acquire() as opened:
+            for outside in (pool, opened):
+                with pytest.raises(InvalidArgument, match=r"connection\.transaction\(\)"):
+                    await directly(place, outside)
+            async with opened.transaction():
+                with pytest.raises(InvalidArgument, match="aenqueue"):
+                    place.send.using(connection=opened).enqueue(1)
+                return (await directly(place, opened, tags=["it's"])).id
+
+    assert place.app.get(asyncio.run(main())).tags == ["it's"]
