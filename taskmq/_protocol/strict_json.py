@@ -96,6 +96,19 @@ def dumps(value: Any) -> bytes:
 pack = msgspec.json.Encoder().encode
 """A faster ``dumps`` for values that are known to be valid JSON: those from ``loads`` or created by taskmq."""
 
+ITEMS = msgspec.Raw(b"\0")
+"""Marks the place of the array in the document for ``pack_in_parts``. Encoded JSON never contains NUL."""
+
+
+def pack_in_parts(document: Any, items: Iterable[Any]) -> list[bytes]:
+    """Encode a document in which ``ITEMS`` stands for an array of these items. The parts form the JSON text.
+
+    The encoder holds the GIL until it returns, which takes too long for an array of many large items.
+    """
+    before, after = pack(document).split(b"\0")
+    encoded = [(b"," if index else b"") + pack(item) for index, item in enumerate(items)]
+    return [before + b"[", *encoded, b"]" + after]
+
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 

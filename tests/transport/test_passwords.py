@@ -102,7 +102,7 @@ def test_work_continues_while_the_password_is_rotated(
             note.enqueue(150).result(timeout=60)
             until(lambda: len(finished) == 151)
     if not account.url.startswith("unix"):
-        assert open_schema(f"{account.url}&{option}").status().version
+        assert open_schema(f"{account.url}&{option}").status().found
 
 
 def test_wrong_password_from_a_file_is_reported_without_the_password(account: Account, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ParamSpec, Protocol, TypeVar
 from weakref import WeakValueDictionary
@@ -167,12 +167,12 @@ class Call:
 
 @dataclass(slots=True)
 class Reply:
-    """A handler's response: ``data`` for the JSON envelope, or an encoded ``raw`` body."""
+    """A handler's response: ``data`` for the JSON envelope, or an encoded ``raw`` body, whole or in parts."""
 
     data: dict[str, Any] | None = None
     status: int = 200
     headers: dict[str, str] = field(default_factory=dict)
-    raw: bytes | None = None
+    raw: bytes | list[bytes] | None = None
     content_type: str = "application/json"
 
     def encoded(self) -> Reply:
@@ -392,9 +392,10 @@ async def respond(
     operating system discard the response, so the rest of the body is read and discarded for a while.
     """
     body = reply.raw if reply.raw is not None else strict_json.pack({"data": reply.data or {}})
+    parts = [body] if isinstance(body, bytes) else body
     headers = {
         "content-type": reply.content_type,
-        "content-length": str(len(body)),
+        "content-length": str(sum(map(len, parts))),
         "request-id": request_id,
         "cache-control": "no-store",
         "taskmq-version": __version__,
@@ -404,16 +405,30 @@ async def respond(
         headers["connection"] = "close"
     raw = [(name.encode(), value.encode("latin-1")) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": reply.status, "headers": raw})
-    start = 0
-    while not head and len(body) - start > CHUNK:
-        await send({"type": "http.response.body", "body": body[start : start + CHUNK], "more_body": True})
-        await asyncio.sleep(0)
-        start += CHUNK
-    await send({"type": "http.response.body", "body": b"" if head else body[start:], "more_body": rest is not None})
+    pending = b""
+    for chunk in () if head else _chunks(parts):
+        if pending:
+            await send({"type": "http.response.body", "body": pending, "more_body": True})
+            await asyncio.sleep(0)
+        pending = chunk
+    await send({"type": "http.response.body", "body": pending, "more_body": rest is not None})
     if rest is not None:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(_drop(rest), DISCARD_SECONDS)
         await send({"type": "http.response.body", "body": b""})
+
+
+def _chunks(parts: list[bytes]) -> Iterator[bytes]:
+    """Regroup the parts of a body into chunks of one to two times ``CHUNK`` bytes, and a shorter last one."""
+    buffer = bytearray()
+    for part in parts:
+        for start in range(0, len(part), CHUNK):
+            buffer += part[start : start + CHUNK]
+            if len(buffer) >= CHUNK:
+                yield bytes(buffer)
+                buffer.clear()
+    if buffer:
+        yield bytes(buffer)
 
 
 async def _drop(receive: Receive) -> None:

@@ -12,7 +12,6 @@ import time
 from collections.abc import Sequence
 from weakref import WeakValueDictionary
 
-from msgspec import Raw
 from msgspec.structs import replace
 
 from taskmq._protocol import store_api, strict_json
@@ -28,7 +27,7 @@ from taskmq.server.metrics import OUTCOME_LABELS
 from taskmq.server.store_api import deliveries
 from taskmq.server.store_api.deliveries import SignedDelivery
 from taskmq.server.store_api.names import as_stored, owner, queues_of
-from taskmq.server.store_api.responses import answer
+from taskmq.server.store_api.responses import answer, answer_with_items
 from taskmq.server.store_api.validation import check_left_body
 from taskmq.server.task_waiters import wait_for
 from taskmq.server.workers.messages import MAX_CLAIM
@@ -61,14 +60,9 @@ async def exchange(call: Call) -> Reply:
             raise
         reserved = Reserved(deliveries=[], more=True)  # the worker must learn what was settled; it claims again
     if reserved is not None and sum(len(delivery.body) for delivery in reserved.deliveries) > ENCODE_ON_LOOP:
-        return await call.on_thread(_large_response, settled, reserved)
+        rest = store_api.Exchanged(settled, replace(reserved, deliveries=strict_json.ITEMS))
+        return await call.on_thread(answer_with_items, rest, reserved.deliveries)
     return answer(store_api.Exchanged(settled, reserved))
-
-
-def _large_response(settled: list[bool], reserved: Reserved) -> Reply:
-    """Encode the deliveries one at a time, because the encoder holds the GIL until it returns."""
-    encoded = [Raw(strict_json.pack(delivery)) for delivery in reserved.deliveries]
-    return answer(store_api.Exchanged(settled, replace(reserved, deliveries=encoded)))
 
 
 async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._protocol import store_api, strict_json
+from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
 from taskmq._workflows.runtime import cancel_steps
 from taskmq.server.authorization import CANCEL, READ, REPLAY
@@ -21,7 +22,7 @@ from taskmq.server.http.params import ID
 from taskmq.server.http.routes.queues import ANY
 from taskmq.server.http.routes.tasks import note_cancel
 from taskmq.server.store_api.names import as_named, queue_of, queues_of, visible_queues
-from taskmq.server.store_api.responses import answer
+from taskmq.server.store_api.responses import answer, answer_with_items
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, WorkerInfo
 from taskmq.transport.server_store import Search
@@ -44,7 +45,7 @@ def _named(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | N
 
 async def get(call: Call) -> Reply:
     """Return tasks by id."""
-    return await call.on_thread(lambda: answer(_named(call, call.access.get(READ, call.body.ids))))
+    return await call.on_thread(lambda: answer_with_items(ITEMS, _named(call, call.access.get(READ, call.body.ids))))
 
 
 async def find(call: Call) -> Reply:
@@ -72,7 +73,7 @@ async def find(call: Call) -> Reply:
         cursor = found.cursor
         if cursor is not None and not (found.tasks and found.tasks[-1].id == cursor):  # it may be a foreign task's id
             cursor = Cursors(call.node.cursor_key).make(cursor, call.identity.environment_id, {}, time.time())
-        return answer({"tasks": _named(call, found.tasks), "cursor": cursor})
+        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, _named(call, found.tasks))
 
     return await call.on_thread(work)
 
@@ -98,7 +99,7 @@ async def line(call: Call) -> Reply:
         store = call.node.store_of(call.identity)
         found = store.line(dataclasses.replace(wanted, queue=next(iter(queues))))
         tasks = call.access.without_step_errors(found.tasks) if wanted.brief else found.tasks
-        return answer({"tasks": _named(call, tasks), "cursor": found.cursor})
+        return answer_with_items({"tasks": ITEMS, "cursor": found.cursor}, _named(call, tasks))
 
     return await call.on_thread(work)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from taskmq._protocol import strict_json
@@ -11,3 +12,8 @@ from taskmq.server.http.endpoint import Reply
 def answer(value: Any) -> Reply:
     """Return a response with ``value`` as its ``data``."""
     return Reply(raw=strict_json.pack({"data": value}))
+
+
+def answer_with_items(value: Any, items: Iterable[Any]) -> Reply:
+    """Return a response like ``answer``, with a list of possibly large items in place of ``strict_json.ITEMS``."""
+    return Reply(raw=strict_json.pack_in_parts({"data": value}, items))

@@ -33,8 +33,9 @@ from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
 
-Answer = dict[str, msgspec.Raw]
-_read = msgspec.json.Decoder(Answer).decode
+Answer = dict[str, Any]
+"""The encoded fields of a reply. ``tasks`` is a list of encoded tasks."""
+_read = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _read_tasks = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _FRAME = ("type", "ref")
 
@@ -130,12 +131,8 @@ class RequestConnection(Connection):
                 raise _error(strict_json.loads(data))
             tasks += _read_tasks(answer.get("tasks", b"[]"))
             if "more" not in answer:
-                if tasks:
-                    packed = await self.node.by_size(
-                        self.session.environment_id, sum(map(len, tasks)), strict_json.pack, tasks
-                    )
-                    answer["tasks"] = msgspec.Raw(packed)
-                return {name: value for name, value in answer.items() if name not in _FRAME}
+                fields: Answer = {name: value for name, value in answer.items() if name not in _FRAME}
+                return fields | {"tasks": tasks} if tasks else fields
             await asyncio.sleep(0)  # a full dispatch has 25 messages of 1 MiB
 
     async def wait(self, claim: messages.Claim, seconds: float) -> Answer:
@@ -261,9 +258,11 @@ async def claim(call: Call) -> Reply:
             if items:
                 await question.ask(messages.Release(type="release", ref=2, items=items))
             return Reply({})
-        data = {"session_id": session.session_id, "tasks": (), **await waiting}
-        reply = Reply({name: data[name] for name in ("session_id", "tasks")})
-        return await call.node.by_size(session.environment_id, len(data["tasks"]), reply.encoded)
+        tasks = (await waiting).get("tasks", ())
+        document = {"data": {"session_id": session.session_id, "tasks": strict_json.ITEMS}}
+        size = sum(map(len, tasks))
+        body = await call.node.by_size(session.environment_id, size, strict_json.pack_in_parts, document, tasks)
+        return Reply(raw=body)
     finally:
         for task in (waiting, gone):
             task.cancel()
