@@ -132,7 +132,7 @@ def change(store: Store, name: str, wanted: Change) -> policy.Schedule | None:
             return schedule
         if schedules.write_schedules([writing(stored, name, changed, now, ())]) == [True]:
             return changed
-    raise TransportUnavailable(f"schedule {name} keeps being changed by others; nothing was stored, try again")
+    raise TransportUnavailable(f"schedule {name} keeps being changed by other processes; nothing was stored, try again")
 
 
 def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None = None) -> bool:
@@ -188,7 +188,7 @@ def _declare(
     name: str, definition: Definition, declared: Collection[str], schedule: policy.Schedule | None, now: int
 ) -> policy.Schedule | None:
     if schedule is not None and not schedule.state.declared:
-        log.error("schedule %s was made by hand, so the code's is not used: delete it, or rename one", name)
+        log.error("schedule %s was created manually and overrides the one in code: delete or rename one", name)
         return None
     return policy.declare(schedule, name, definition, now, declared)
 

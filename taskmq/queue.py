@@ -177,13 +177,13 @@ class QueueConfig:
 class Partition:
     """A group of tasks within a queue that gets a fair share of the workers.
 
-    An ordered partition runs its tasks one at a time, in order. A parallel partition runs several at once.
+    An ordered partition runs its tasks one at a time, in order. A parallel partition runs several concurrently.
 
     Args:
         code: 1 to 255 bytes without control characters. A leading ``!`` makes the partition ordered, so ``"!x"`` and
             ``"x"`` are different partitions.
         weight: The partition's share of claims within the queue. None keeps the current weight, which is initially 1.
-        max_running: The maximum number of tasks that run at once. For parallel partitions only.
+        max_running: The maximum number of concurrently running tasks. For parallel partitions only.
         ordered: Optional. If given, it must agree with ``code``.
 
     Raises:
@@ -225,7 +225,7 @@ class Limit:
 
     Args:
         key: The name of the limited resource. With a rate, it may have at most 470 bytes.
-        n: The maximum number of tasks that run at once.
+        n: The maximum number of concurrently running tasks.
         rate: How often tasks may start, as a ``Rate`` or a string such as ``"100/m"``.
 
     Raises:

@@ -41,7 +41,7 @@ class ScheduleOptions(TypedDict, total=False):
     * ``misfire``: Which missed ticks to run late. ``"once"`` (the default) runs the newest, ``"all"`` runs the newest
       1,000, and ``"skip"`` runs only those that are at most ``grace`` late.
     * ``overlap``: What to do while the previous tick's task is unfinished. ``"skip"`` (the default) skips the tick,
-      ``"queue"`` lets one task wait behind it, and ``"allow"`` runs both at once.
+      ``"queue"`` lets one task wait behind it, and ``"allow"`` runs both concurrently.
     * ``jitter``: Delay each start by a random time below this duration, at most an hour.
     * ``grace``: How late a tick may be under ``misfire="skip"``. Defaults to a minute; at most a day.
     """

@@ -65,7 +65,7 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
         line += text.count("\n", start, at)
         if array and text[at : at + 1] == "]":
             if any(map(str.strip, chain([text[at + 1 :]], lines))):
-                raise RowError(line, "there is more after the end of the array")
+                raise RowError(line, "unexpected data after the end of the array")
             return
         try:
             _, end = scan(text, at)
@@ -79,7 +79,7 @@ def _scanned(lines: Iterator[str], line: int) -> Iterator[Row]:
             if not rest and not array:
                 return
             if cut:
-                raise RowError(line, "the file ends before its JSON does") from error
+                raise RowError(line, "the file ends in the middle of a JSON value") from error
             if isinstance(error, json.JSONDecodeError):
                 raise RowError(line, f"not JSON: {error.msg}{_at(text[error.pos :])}") from error
             raise RowError(line, f"not JSON: {error}") from error

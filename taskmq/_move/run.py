@@ -116,7 +116,7 @@ class Move:
     def check(self) -> list[QueueStats]:
         """Return the source's queues. Raise ConfigError, InvalidArgument or QueueFull if they cannot move."""
         if _is_same_store(self.source, self.target):
-            raise ConfigError("--from and --to lead to the same store")
+            raise ConfigError("--from and --to refer to the same store")
         found = self.source.stats(self.queues)
         if missing := sorted(set(self.queues) - {stats.name for stats in found}):
             raise ConfigError(f"the store that --from names has no queue {missing[0]!r}")
@@ -210,7 +210,7 @@ class Move:
 
     def _renew_lock(self) -> None:
         if not self.target.lock(_MOVE_LOCK, self._owner, _LEASE):
-            raise TaskMQError("another taskmq move into this store is under way; repeat this when it has ended")
+            raise TaskMQError("another taskmq move into this store is in progress; try again when it has finished")
 
     # ── queues ──
 

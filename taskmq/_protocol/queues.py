@@ -17,7 +17,7 @@ from taskmq.queue import OnDead, Order, QueueConfig, Rate
 
 
 class StartRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """At most ``count`` starts, or submits, in ``period_ms``, up to ``burst`` at once (default: ``count``)."""
+    """At most ``count`` starts, or submits, in ``period_ms``, in bursts of up to ``burst`` (default: ``count``)."""
 
     count: Count
     period_ms: Annotated[int, Meta(ge=1000, le=86_400_000)]

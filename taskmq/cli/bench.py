@@ -75,7 +75,7 @@ def _temporary_app(app: App) -> App:
     from taskmq.transport.registry import SERVERS
 
     if urlsplit(app.config.url).scheme in SERVERS:
-        raise ConfigError("bench needs a namespace of its own, and a server's token has only one: measure its database")
+        raise ConfigError("bench needs a separate namespace, but a server token has only one: pass the database's URL")
     namespace = f"bench-{secrets.token_hex(6)}"
     return App(replace(app.config, namespace=namespace, queues={}, max_payload=MAX_BODY))
 

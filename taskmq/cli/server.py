@@ -65,7 +65,7 @@ def command(
                                           (by default, each application leaves room for the others)
       TASKMQ_PUSH_REQUESTS                concurrent push requests for each application
       TASKMQ_AUDIT_DAYS                   days to keep the audit log
-      TASKMQ_CLAIM_SLOTS                  claims that query the database at once
+      TASKMQ_CLAIM_SLOTS                  maximum concurrent claim queries
       TASKMQ_CLAIMS_PER_APPLICATION       one application's share of those slots
       TASKMQ_MAX_CLAIMS                   waiting claims
       TASKMQ_EMPTY_CLAIMS                 empty claims for each connection in one cycle

@@ -37,7 +37,7 @@ def _prefetch(ctx: click.Context, param: click.Parameter, text: str | None) -> i
     "--concurrency",
     metavar="N",
     type=int,
-    help="Number of tasks to run at once. [default: a few more than the CPUs; 100 for asyncio]",
+    help="Number of concurrent tasks. [default: a few more than the CPUs; 100 for asyncio]",
 )
 @click.option(
     "--pool", metavar="KIND", help="threads, asyncio, processes, or solo (one task at a time). [default: threads]"

@@ -58,7 +58,7 @@ def book(rate: Rate, booked: int, now: int, count: int = 1) -> int:
 
 
 def room_at(rate: Rate, booked: int, count: int) -> int:
-    """Return when ``count`` tasks may start at once. ``count`` must not exceed ``burst``."""
+    """Return when ``count`` tasks may start in one burst. ``count`` must not exceed ``burst``."""
     return booked - (burst(rate) - count) * _cost(rate)
 
 

@@ -173,7 +173,7 @@ class LimitedKey(Generic[L]):
 
 
 def _max_starts(limit: Limit) -> int:
-    """Return the maximum number of tasks with this limit that can ever start at once."""
+    """Return the maximum number of tasks with this limit that can ever start together."""
     return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else 0
 
 

@@ -33,7 +33,7 @@ Outcome = Literal["fired", "overlap", "missed"]
 MINUTE, HOUR, DAY = 60_000_000, 3_600_000_000, 86_400_000_000
 GRACE = MINUTE
 MAX_CATCH_UP = 1000
-"""The maximum number of missed ticks that are run at once."""
+"""The maximum number of missed ticks that are run in one catch-up."""
 KEPT_VERSIONS, KEPT_DECISIONS = 20, 100
 UNDECLARED_RETENTION = 7 * DAY
 """How long a schedule that no worker declares is kept before it is deleted."""

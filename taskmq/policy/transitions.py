@@ -1,6 +1,6 @@
 """What happens to a task when its delivery ends, through an outcome or an expired lease (model.md §2, §6).
 
-Every Python store calls these functions and applies the result without making decisions of its own. The Redis scripts
+Every Python store calls these functions and applies the result without further decisions. The Redis scripts
 have a Lua port (``lua/settle.lua``, ``lua/include/ending.lua``).
 """
 

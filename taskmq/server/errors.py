@@ -120,7 +120,7 @@ def _of_quota(error: QuotaReached) -> ApiError:
     details: dict[str, Any] = {"limit": f"application.{error.limit}", "max": error.most}
     if error.never:
         return ApiError(
-            "PAYLOAD_TOO_LARGE", f"{error}: the batch can never fit; send fewer tasks at once", details=details
+            "PAYLOAD_TOO_LARGE", f"{error}: the batch can never fit; send fewer tasks per batch", details=details
         )
     if error.wait is None:
         return ApiError("QUOTA_EXCEEDED", str(error), details={**details, "current": error.queued})

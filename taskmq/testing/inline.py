@@ -195,7 +195,7 @@ class InlineWorker:
         self._moment = now
         if self._ran > MAX_TASKS_PER_INSTANT:
             raise TaskMQError(
-                f"{MAX_TASKS_PER_INSTANT:,} tasks have run and more are due at once: does a handler enqueue itself?"
+                f"{MAX_TASKS_PER_INSTANT:,} tasks have run and more are already due: does a handler enqueue itself?"
             )
 
     def _start(self) -> Work[None]:

@@ -51,7 +51,7 @@ class Capabilities:
     durable: bool
     """Data outlives this process."""
     shared: bool
-    """Several processes can use the store at once."""
+    """Several processes can use the store concurrently."""
     records: bool = True
     """Running and finished tasks can be inspected, including their results."""
     waiting: bool = True

@@ -147,7 +147,7 @@ SLOTS, MAX_SAMPLE_BYTES, MAX_SAMPLES_PER_CALL = 10_000, 65_536, 1000
 def check_samples(slots: Sequence[int], data: str = "") -> None:
     """Raise InvalidArgument if there are too many slots, a slot is out of range, or the data is too long."""
     if len(slots) > MAX_SAMPLES_PER_CALL:
-        raise InvalidArgument(f"cannot read {len(slots)} slots at once; the maximum is {MAX_SAMPLES_PER_CALL}")
+        raise InvalidArgument(f"cannot read {len(slots)} slots in one call; the maximum is {MAX_SAMPLES_PER_CALL}")
     for slot in slots:
         if not 0 <= slot < SLOTS:
             raise InvalidArgument(f"slot {slot} is not between 0 and {SLOTS - 1}")

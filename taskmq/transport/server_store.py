@@ -181,7 +181,7 @@ class QuotaReached(QueueFull):
     """The tasks would exceed one of the application's quotas. Nothing was stored.
 
     * ``limit``: the name of the quota.
-    * ``most``: the largest number of tasks that the quota admits at once.
+    * ``most``: the largest number of tasks that the quota admits in one call.
     * ``wait``: microseconds until the tasks fit, or None if unknown.
     * ``never``: whether the batch is too large ever to fit.
     """

@@ -114,4 +114,4 @@ class Outage:
         self.failures = 0
         tries = self._trouble.ends(self._what)
         if tries:
-            log.info("%s answers again after %d failed tries", self._what, tries)
+            log.info("%s is available again after %d failed attempts", self._what, tries)

@@ -164,7 +164,7 @@ class Heartbeat:
             return
         job.lost = True
         job.usable_until = NEVER
-        what = "while it ran; it is told to stop" if job.started else "before it was started"
+        what = "while it ran; requesting that it stop" if job.started else "before it was started"
         delivery = job.delivery
         log.warning("task %s (%s, epoch %d): LeaseLost %s", delivery.id, delivery.handler, delivery.epoch, what)
         if job.started:

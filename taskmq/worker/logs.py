@@ -31,7 +31,9 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
         if level is not None:
             ours.setLevel(level)
         if form is not None:
-            log.warning("the app sets up logging itself, and its format holds; taskmq.logs.JsonFormatter writes JSON")
+            log.warning(
+                "the app configures logging itself, so its format is used; taskmq.logs.JsonFormatter writes JSON"
+            )
         return
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else _text())

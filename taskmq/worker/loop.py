@@ -70,10 +70,10 @@ class LoopThread:
             try:
                 loop.run_forever()
             except BaseException as error:  # SystemExit and KeyboardInterrupt escape any loop
-                log.error("%s got out of a task on the worker's event loop; it runs on", type(error).__name__)
+                log.error("%s escaped from a task on the worker's event loop; the loop continues", type(error).__name__)
             else:
                 if not self._stopping:
-                    log.error("a handler stopped the worker's event loop; it runs again")
+                    log.error("a handler stopped the worker's event loop; restarting the loop")
 
     def stop(self, timeout: float) -> None:
         """Cancel the remaining tasks and stop the loop, if it was started. Close it if it stops within the timeout."""

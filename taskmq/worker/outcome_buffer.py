@@ -150,12 +150,12 @@ class OutcomeBuffer:
     def _rejected(self, job: Job) -> None:
         """Record an outcome that the store rejected because the delivery is stale. It is never sent again."""
         if job.unsure:
-            log.info("task %s: settled before, or its lease was lost (the first answer was lost)", job.delivery.id)
+            log.info("task %s: already settled, or its lease was lost (the first response was lost)", job.delivery.id)
             return
         self._stats.lost += 1
         self.meter.ended([job], LOST)
         log.warning(
-            "task %s (%s, epoch %d): LeaseLost: its outcome was refused, the task had moved on",
+            "task %s (%s, epoch %d): LeaseLost: its outcome was rejected because the worker no longer holds the task",
             job.delivery.id,
             job.delivery.handler,
             job.delivery.epoch,

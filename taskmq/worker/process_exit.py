@@ -30,7 +30,7 @@ def leave_by(deadline: float, code: int) -> None:
 def _leave(deadline: float, code: int) -> None:
     # Look up time.sleep at the call: under gevent this is a greenlet, and the unpatched function blocks the process.
     time.sleep(max(0.0, deadline - monotonic()))
-    log.warning("leaving without the threads and processes that handlers have left behind")
+    log.warning("exiting without waiting for threads and processes that handlers left running")
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None:
         for process in multiprocessing.active_children():

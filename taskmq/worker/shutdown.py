@@ -53,7 +53,7 @@ class Shutdown:
         """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
         if not self._begun:
             self._begun = True
-            log.info("stopping: %d running, %d held go back", self._running(), self._queue.offered())
+            log.info("stopping: %d running, %d prefetched are handed back", self._running(), self._queue.offered())
             self._queue.close()
             self._pool.withdraw()
         self._settling.give_back(self._queue.take_back_all())
@@ -106,6 +106,6 @@ class Shutdown:
         for job in running:
             task = job.delivery.id, job.delivery.handler
             if isinstance(job.outcome, Dead):
-                log.error("task %s (%s) still runs and has no attempt left: it is dead (max_attempts)", *task)
+                log.error("task %s (%s) is still running and has no attempt left: it is dead (max_attempts)", *task)
             else:
-                log.warning("task %s (%s) still runs: given back", *task)
+                log.warning("task %s (%s) is still running and was handed back", *task)

@@ -50,13 +50,13 @@ def _ask(ask: Callable[[], T], future: Future[T], over: Event) -> None:
         except (TransportError, RecoverableConfigError) as error:
             failures += 1
             if trouble.begins("start", error):
-                log.warning("the store is not ready; the start waits for it: %s", error)
+                log.warning("the store is not ready; waiting for it before starting: %s", error)
             over.wait(pause(failures, MIN_RETRY_DELAY, MAX_RETRY_DELAY))
         except BaseException as error:
             future.set_exception(error)
             return
         else:
             if failures:
-                log.info("the store answers after %d tries", failures + 1)
+                log.info("the store is available after %d attempts", failures + 1)
             future.set_result(found)
             return

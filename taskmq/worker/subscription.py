@@ -60,7 +60,7 @@ class Subscription:
     def _warn_of_many_queues(self) -> None:
         if len(self.queues) > QUEUE_WARNING_THRESHOLD:
             log.warning(
-                "this worker takes tasks from %s queues. Each claim asks which of them have work: "
+                "this worker takes tasks from %s queues. Each claim checks which of them have work: "
                 "above %s, split them among workers, or use partitions of one queue",
                 *(f"{len(self.queues):,}", f"{QUEUE_WARNING_THRESHOLD:,}"),
             )

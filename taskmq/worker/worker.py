@@ -117,8 +117,8 @@ class Worker:
         queues: Queue names, as an iterable or a string such as ``"a,b"``. Defaults to the queues of all handlers. ``*``
             is a wildcard, as in ``"api.*"``, and new matching queues are found within a second. ``"b=3"`` also sets b's
             initial weight, as ``Config.queues`` would.
-        concurrency: The number of tasks to run at once, from 1 to 1,000. Defaults to a few more than the number of CPUs
-            for threads, 1 for solo, 100 for asyncio, and the number of CPUs for processes.
+        concurrency: The number of tasks to run concurrently, from 1 to 1,000. Defaults to a few more than the number of
+            CPUs for threads, 1 for solo, 100 for asyncio, and the number of CPUs for processes.
         pool: ``"threads"`` (the default), ``"solo"``, ``"asyncio"`` or ``"processes"``.
         prefetch: The number of tasks to hold in addition to the running ones, from 0 to 1,000. The default, ``"auto"``,
             holds up to about 20 ms of work.
@@ -234,7 +234,7 @@ class Worker:
             self._log_startup()
             store = open_store()
             if store is None:
-                log.info("worker %s has stopped before there was a store", self.name)
+                log.info("worker %s stopped before its store became available", self.name)
                 self._finished.set()
                 return
             if self.app.declared:
@@ -285,7 +285,7 @@ class Worker:
 
         """
         if not self._finished.is_set():
-            about_to_block("waiting for a worker", "worker.ask_to_stop() returns at once")
+            about_to_block("waiting for a worker", "worker.ask_to_stop() returns immediately")
         ended = wait_interruptibly(self._finished.wait, timeout)
         if ended and self._services.failure is not None:
             raise self._services.failure
@@ -387,7 +387,7 @@ class Worker:
     def _check_store(self) -> None:
         """Raise an error if the worker is not ready."""
         if not self._threads:
-            raise TaskMQError("the worker starts, or waits for its store to do so")
+            raise TaskMQError("the worker is starting or waiting for its store")
         self._store.workers()
 
     def _make_pool(self) -> Pool:

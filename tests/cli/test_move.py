@@ -159,7 +159,7 @@ def test_task_that_was_claimed_meanwhile_stays(old: App, new: App, monkeypatch: 
 @pytest.mark.parametrize(
     ("words", "code", "told"),
     [
-        (("--from", OLD, "--to", "sqlite:///./old.db"), 2, "--from and --to lead to the same store"),
+        (("--from", OLD, "--to", "sqlite:///./old.db"), 2, "--from and --to refer to the same store"),
         (("--from", OLD, "--to", "sqlit:///new.db"), 2, "no store for the URL 'sqlit:///new.db'"),
         (("--from", "sqlite:///none.db", "--to", NEW), 2, "there is no store to move from: no file"),
         (("--from", OLD, "--to", NEW, "--queue", "nosuch"), 2, "has no queue 'nosuch'"),

@@ -389,6 +389,6 @@ def test_commands_take_a_server_s_url(own: Running, tmp_path: Path) -> None:
     assert own.token not in log
     assert "HTTP Request" not in log
     _, refusal = taskmq("bench").communicate(timeout=60)
-    assert "measure its database" in refusal
+    assert "pass the database's URL" in refusal
     listed, _ = taskmq("status", "--json").communicate(timeout=60)
     assert "default" in {queue["name"] for queue in json.loads(listed)["queues"]}

@@ -111,7 +111,7 @@ def test_supports_chooses_families() -> None:
     tests = conformance(memory, supports=["order", "locks"])
     wanted = {f"test_{name}" for name in scenarios(["order", "locks"])}
     assert set(tests) == wanted | {"test_limitations_name_scenarios_that_exist", "test_capabilities_are_as_declared"}
-    with pytest.raises(ValueError, match="no such family of scenarios: odrer"):
+    with pytest.raises(ValueError, match="unknown scenario family: odrer"):
         conformance(memory, supports=["odrer"])
 
 

@@ -66,8 +66,8 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
         ("jsonl", b'{"a": 1}\n{"a": \n', "line 2: not JSON"),
         ("jsonl", b"[[1]]\n", "line 1: not a JSON object but an array"),
         ("json", b'[\n{"a": 1},\n{"a" 2}]', "line 3: not JSON"),
-        ("json", b'[\n{"a": 1},\n', "line 3: the file ends before its JSON does"),
-        ("json", b'[{"a": 1}]\n{"a": 2}', "line 1: there is more after the end"),
+        ("json", b'[\n{"a": 1},\n', "line 3: the file ends in the middle of a JSON value"),
+        ("json", b'[{"a": 1}]\n{"a": 2}', "line 1: unexpected data after the end"),
         ("json", b'[{"a": NaN}]', "line 1: not JSON: JSON is malformed: invalid character (byte 6), at 'NaN}'"),
         ("json", b"[\n// first\n{}]", "line 2: not JSON: Expecting value, at '// first"),
         ("jsonl", b"1\n", "line 1: not a JSON object but a number"),
@@ -90,7 +90,7 @@ def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.Monk
     for size in range(1, len(data)):
         monkeypatch.setattr("taskmq._importer.reader._PIECE", size)
         assert rows(data, "json") == [(1, one) for one in values]
-        with pytest.raises(RowError, match="more after the end"):
+        with pytest.raises(RowError, match="data after the end"):
             rows(data + b"\n\n" + data, "json")
         with pytest.raises(RowError, match=rf"line 1: not UTF-8 \(byte {len(data)}\)"):
             rows(data[:-1] + b"\xff", "json")

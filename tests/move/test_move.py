@@ -190,7 +190,7 @@ def test_two_moves_into_a_store_do_not_run_at_once(tmp_path: Path) -> None:
         new.lock("move", "other", 15 * SECOND)
 
     other_goes_on(0)
-    with pytest.raises(TaskMQError, match="another taskmq move into this store is under way"):
+    with pytest.raises(TaskMQError, match="another taskmq move into this store is in progress"):
         Move(old, new, sleep=other_goes_on).run()
     assert (new.stats(), [stats.config.paused for stats in old.stats()]) == ([], [False] * len(QUEUES))
 

@@ -300,7 +300,7 @@ def test_a_server_waits_for_its_database(tmp_path: Path) -> None:
         try:
             assert process.stdout is not None
             assert process.stderr is not None
-            assert any("the start waits for it" in line for line in process.stderr)
+            assert any("waiting for it before starting" in line for line in process.stderr)
             side.start()
             assert process.stdout.readline().startswith("listening=")
             process.send_signal(signal.SIGTERM)

@@ -109,5 +109,5 @@ def test_a_database_from_before_the_first_release_is_refused(tmp_path: Path) -> 
     path = tmp_path / "q.db"
     App(f"sqlite:///{path}").store.close()
     tamper(path, "UPDATE taskmq_schema SET version=1")
-    with pytest.raises(ConfigError, match="before its first release"):
+    with pytest.raises(ConfigError, match="first release"):
         open_store(f"sqlite:///{path}")

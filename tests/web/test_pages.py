@@ -383,9 +383,9 @@ def test_the_badge_counts_stopped_partitions(app: App) -> None:
 @pytest.mark.parametrize(
     ("queue", "state", "said"),
     [
-        ("imports", "QUEUED", "What would let it run Resuming queue imports"),
-        ("orders", "QUEUED", "What would let it run Retrying or skipping the dead head"),
-        ("mail", "QUEUED", "What would let it run A worker for mail alone"),
+        ("imports", "QUEUED", "How to unblock it Resuming queue imports"),
+        ("orders", "QUEUED", "How to unblock it Retrying or skipping the dead head"),
+        ("mail", "QUEUED", "How to unblock it A worker for mail alone"),
         ("mail", "FAILED", "2 other tasks failed the same way since"),
         ("orders", "FAILED", "Other failures in orders"),
     ],

@@ -49,7 +49,7 @@ def test_shared_outage_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     assert said == [
         "fetch fails (password of 1)",
         "fetch fails (right of 1)",
-        "waiter answers again after 8 failed tries",
+        "waiter is available again after 8 failed attempts",
     ]
 
 
@@ -74,7 +74,7 @@ def test_outage_and_recovery_are_each_logged_once(caplog: pytest.LogCaptureFixtu
     first, second, end = caplog.messages[:3]
     assert first.startswith("the store fails (gone); 3 outcomes kept, next try in 0.0")
     assert second.startswith("the store fails (gone); next try in 0.")
-    assert end == "the store answers again after 2 failed tries"
+    assert end == "the store is available again after 2 failed attempts"
 
 
 @pytest.mark.parametrize(

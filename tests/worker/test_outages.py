@@ -162,7 +162,7 @@ def _worker(url: str, folder: Path) -> Iterator[subprocess.Popen[str]]:
     """A worker whose start waits for its store, as it says."""
     with _start(url, folder) as process:
         try:
-            _until(process, "the start waits for it")
+            _until(process, "waiting for it before starting")
             yield process
         finally:
             process.kill()
@@ -196,7 +196,7 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
         with _worker(place.url, tmp_path) as worker:
             if sys.platform == "linux":
                 assert health.ask(worker.pid, health.ALIVE) == health.ALIVE
-                assert "waits for its store" in health.ask(worker.pid, health.READY)
+                assert "waiting for its store" in health.ask(worker.pid, health.READY)
             place.start()
             with App(place.url) as app:
                 pack = app.ref("shop.pack")
@@ -206,7 +206,7 @@ def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) ->
                     hurt()
                     said = _until(worker, words or " WARNING ")
                     mend()
-                    said += _until(worker, "answers again")
+                    said += _until(worker, "is available again")
                     assert len([line for line in said if words in line]) == 1, said
                     assert pack.enqueue(number).result(timeout=60) == number
             worker.send_signal(signal.SIGTERM)

@@ -91,10 +91,12 @@ def status(url: str) -> Status:
     """Return the database's migration status. Raises NewerDatabase."""
     found = Status(open_schema(url).status(), _steps(url).status())
     if found.current > LATEST:
-        raise NewerDatabase(f"the database is at {found.current:06d}, this program knows {LATEST:06d}: upgrade taskmq")
+        raise NewerDatabase(
+            f"the database is at version {found.current:06d}, this taskmq supports {LATEST:06d}: upgrade taskmq"
+        )
     if (found.store.found or 0) > found.store.needed:
         has, needed = found.store.found, found.store.needed
-        raise NewerDatabase(f"the store's tables are of schema {has}, this program knows {needed}: upgrade taskmq")
+        raise NewerDatabase(f"the store's tables have schema {has}, this taskmq supports {needed}: upgrade taskmq")
     return found
 
 

@@ -8,8 +8,8 @@ CREATE TABLE IF NOT EXISTS taskmq_migrations (
 );
 COMMENT ON TABLE taskmq_migrations IS 'migrations that were applied to this database';
 COMMENT ON COLUMN taskmq_migrations.version IS 'number of the migration';
-COMMENT ON COLUMN taskmq_migrations.name IS 'what it brings';
-COMMENT ON COLUMN taskmq_migrations.applied_at IS 'when';
+COMMENT ON COLUMN taskmq_migrations.name IS 'description of the migration';
+COMMENT ON COLUMN taskmq_migrations.applied_at IS 'when it was applied';
 
 CREATE TABLE IF NOT EXISTS taskmq_applications (
     application_id VARCHAR(32) COLLATE "C" NOT NULL,
@@ -18,10 +18,10 @@ CREATE TABLE IF NOT EXISTS taskmq_applications (
     PRIMARY KEY (application_id),
     CONSTRAINT uq_taskmq_applications_name UNIQUE (name)
 );
-COMMENT ON TABLE taskmq_applications IS 'who pays: the unit of fairness and quota';
+COMMENT ON TABLE taskmq_applications IS 'applications: the unit of fairness and quotas';
 COMMENT ON COLUMN taskmq_applications.application_id IS 'id';
-COMMENT ON COLUMN taskmq_applications.name IS 'as users write it';
-COMMENT ON COLUMN taskmq_applications.created_at IS 'when';
+COMMENT ON COLUMN taskmq_applications.name IS 'display name';
+COMMENT ON COLUMN taskmq_applications.created_at IS 'when the row was created';
 
 CREATE TABLE IF NOT EXISTS taskmq_namespaces (
     namespace_id VARCHAR(32) COLLATE "C" NOT NULL,
@@ -33,9 +33,9 @@ CREATE TABLE IF NOT EXISTS taskmq_namespaces (
 );
 COMMENT ON TABLE taskmq_namespaces IS 'namespaces of applications';
 COMMENT ON COLUMN taskmq_namespaces.namespace_id IS 'id';
-COMMENT ON COLUMN taskmq_namespaces.application_id IS 'who owns it';
-COMMENT ON COLUMN taskmq_namespaces.name IS 'as users write it';
-COMMENT ON COLUMN taskmq_namespaces.created_at IS 'when';
+COMMENT ON COLUMN taskmq_namespaces.application_id IS 'owning application';
+COMMENT ON COLUMN taskmq_namespaces.name IS 'display name';
+COMMENT ON COLUMN taskmq_namespaces.created_at IS 'when the row was created';
 
 CREATE TABLE IF NOT EXISTS taskmq_environments (
     environment_id VARCHAR(32) COLLATE "C" NOT NULL,
@@ -45,11 +45,11 @@ CREATE TABLE IF NOT EXISTS taskmq_environments (
     PRIMARY KEY (environment_id),
     CONSTRAINT uq_taskmq_environments_name UNIQUE (namespace_id, name)
 );
-COMMENT ON TABLE taskmq_environments IS 'environments of namespaces: each has queues and tasks of its own';
+COMMENT ON TABLE taskmq_environments IS 'environments of namespaces, each with separate queues and tasks';
 COMMENT ON COLUMN taskmq_environments.environment_id IS 'id, and the namespace of the store';
-COMMENT ON COLUMN taskmq_environments.namespace_id IS 'where it belongs';
-COMMENT ON COLUMN taskmq_environments.name IS 'as users write it';
-COMMENT ON COLUMN taskmq_environments.created_at IS 'when';
+COMMENT ON COLUMN taskmq_environments.namespace_id IS 'parent in the tenant hierarchy';
+COMMENT ON COLUMN taskmq_environments.name IS 'display name';
+COMMENT ON COLUMN taskmq_environments.created_at IS 'when the row was created';
 
 CREATE TABLE IF NOT EXISTS taskmq_server_queues (
     queue_id VARCHAR(32) COLLATE "C" NOT NULL,
@@ -66,14 +66,14 @@ CREATE TABLE IF NOT EXISTS taskmq_server_queues (
 );
 COMMENT ON TABLE taskmq_server_queues IS 'queues of environments, as the API names them';
 COMMENT ON COLUMN taskmq_server_queues.queue_id IS 'id, and the name of the store''s queue';
-COMMENT ON COLUMN taskmq_server_queues.environment_id IS 'where it belongs';
-COMMENT ON COLUMN taskmq_server_queues.name IS 'as users write it';
-COMMENT ON COLUMN taskmq_server_queues.alias IS 'name while it lives; NULL once it is deleted';
-COMMENT ON COLUMN taskmq_server_queues.settings IS 'as the API shows them, JSON';
+COMMENT ON COLUMN taskmq_server_queues.environment_id IS 'parent in the tenant hierarchy';
+COMMENT ON COLUMN taskmq_server_queues.name IS 'display name';
+COMMENT ON COLUMN taskmq_server_queues.alias IS 'name; NULL once the queue is deleted';
+COMMENT ON COLUMN taskmq_server_queues.settings IS 'settings in the API''s form, JSON';
 COMMENT ON COLUMN taskmq_server_queues.revision IS 'grows with every change';
 COMMENT ON COLUMN taskmq_server_queues.applied IS 'revision that the store''s queue has';
-COMMENT ON COLUMN taskmq_server_queues.created_at IS 'when';
-COMMENT ON COLUMN taskmq_server_queues.deleted_at IS 'when, if it is deleted';
+COMMENT ON COLUMN taskmq_server_queues.created_at IS 'when the row was created';
+COMMENT ON COLUMN taskmq_server_queues.deleted_at IS 'deletion time';
 
 CREATE TABLE IF NOT EXISTS taskmq_tokens (
     token_id VARCHAR(16) COLLATE "C" NOT NULL,
@@ -86,14 +86,14 @@ CREATE TABLE IF NOT EXISTS taskmq_tokens (
     revoked_at BIGINT,
     PRIMARY KEY (token_id)
 );
-COMMENT ON TABLE taskmq_tokens IS 'credentials; the secret itself is nowhere';
+COMMENT ON TABLE taskmq_tokens IS 'credentials; the secret itself is not stored';
 COMMENT ON COLUMN taskmq_tokens.token_id IS 'public part of the token';
-COMMENT ON COLUMN taskmq_tokens.environment_id IS 'all that it opens';
-COMMENT ON COLUMN taskmq_tokens.name IS 'what it is for';
-COMMENT ON COLUMN taskmq_tokens.secret_sha256 IS 'of the secret part';
+COMMENT ON COLUMN taskmq_tokens.environment_id IS 'the only environment that the token can access';
+COMMENT ON COLUMN taskmq_tokens.name IS 'purpose';
+COMMENT ON COLUMN taskmq_tokens.secret_sha256 IS 'SHA-256 of the secret part';
 COMMENT ON COLUMN taskmq_tokens.scopes IS 'scopes and their queues, JSON';
-COMMENT ON COLUMN taskmq_tokens.created_at IS 'when';
-COMMENT ON COLUMN taskmq_tokens.expires_at IS 'when it ends; NULL: never';
+COMMENT ON COLUMN taskmq_tokens.created_at IS 'when the row was created';
+COMMENT ON COLUMN taskmq_tokens.expires_at IS 'expiry; NULL: never';
 COMMENT ON COLUMN taskmq_tokens.revoked_at IS 'when it was revoked';
 
 CREATE TABLE IF NOT EXISTS taskmq_secrets (
@@ -101,8 +101,8 @@ CREATE TABLE IF NOT EXISTS taskmq_secrets (
     value VARCHAR(128) COLLATE "C" NOT NULL,
     PRIMARY KEY (name)
 );
-COMMENT ON TABLE taskmq_secrets IS 'what the servers of one database share';
-COMMENT ON COLUMN taskmq_secrets.name IS 'what it is for';
+COMMENT ON TABLE taskmq_secrets IS 'secrets shared by the servers of this database';
+COMMENT ON COLUMN taskmq_secrets.name IS 'purpose';
 COMMENT ON COLUMN taskmq_secrets.value IS 'hex';
 
 CREATE TABLE IF NOT EXISTS taskmq_audit (
@@ -117,11 +117,11 @@ CREATE TABLE IF NOT EXISTS taskmq_audit (
 );
 COMMENT ON TABLE taskmq_audit IS 'changes by operators';
 COMMENT ON COLUMN taskmq_audit.audit_id IS 'id, in order of time';
-COMMENT ON COLUMN taskmq_audit.at IS 'when';
-COMMENT ON COLUMN taskmq_audit.environment_id IS 'where';
+COMMENT ON COLUMN taskmq_audit.at IS 'time of the action';
+COMMENT ON COLUMN taskmq_audit.environment_id IS 'environment of the action';
 COMMENT ON COLUMN taskmq_audit.actor IS 'token id, or the command line';
 COMMENT ON COLUMN taskmq_audit.action IS 'what was done';
-COMMENT ON COLUMN taskmq_audit.subject IS 'to what';
+COMMENT ON COLUMN taskmq_audit.subject IS 'object of the action';
 COMMENT ON COLUMN taskmq_audit.detail IS 'JSON';
 
 CREATE TABLE IF NOT EXISTS taskmq_sessions (
@@ -135,10 +135,10 @@ CREATE TABLE IF NOT EXISTS taskmq_sessions (
     ended_at BIGINT,
     PRIMARY KEY (session_id)
 );
-COMMENT ON TABLE taskmq_sessions IS 'sessions of workers: who holds the leases';
+COMMENT ON TABLE taskmq_sessions IS 'worker sessions, which hold the leases';
 COMMENT ON COLUMN taskmq_sessions.session_id IS 'id, and the worker of the tasks it holds';
-COMMENT ON COLUMN taskmq_sessions.environment_id IS 'where it works';
-COMMENT ON COLUMN taskmq_sessions.worker_id IS 'as the worker calls itself';
+COMMENT ON COLUMN taskmq_sessions.environment_id IS 'the worker''s environment';
+COMMENT ON COLUMN taskmq_sessions.worker_id IS 'name chosen by the worker';
 COMMENT ON COLUMN taskmq_sessions.node IS 'server that it is connected to';
 COMMENT ON COLUMN taskmq_sessions.info IS 'capabilities, capacity, sdk, JSON';
 COMMENT ON COLUMN taskmq_sessions.connected_at IS 'first connection';
@@ -155,8 +155,8 @@ CREATE TABLE IF NOT EXISTS taskmq_cancels (
 );
 COMMENT ON TABLE taskmq_cancels IS 'when and why running tasks were asked to stop';
 COMMENT ON COLUMN taskmq_cancels.task_id IS 'task that runs';
-COMMENT ON COLUMN taskmq_cancels.requested_at IS 'when';
-COMMENT ON COLUMN taskmq_cancels.reason IS 'of who asked';
+COMMENT ON COLUMN taskmq_cancels.requested_at IS 'when it was requested';
+COMMENT ON COLUMN taskmq_cancels.reason IS 'reason given by the caller';
 
 CREATE TABLE IF NOT EXISTS taskmq_push_targets (
     queue_id VARCHAR(32) COLLATE "C" NOT NULL,
@@ -168,12 +168,12 @@ CREATE TABLE IF NOT EXISTS taskmq_push_targets (
     PRIMARY KEY (queue_id)
 );
 COMMENT ON TABLE taskmq_push_targets IS 'URLs to which servers deliver the tasks of queues';
-COMMENT ON COLUMN taskmq_push_targets.queue_id IS 'whose tasks go there';
-COMMENT ON COLUMN taskmq_push_targets.environment_id IS 'where the queue belongs';
+COMMENT ON COLUMN taskmq_push_targets.queue_id IS 'queue whose tasks are pushed';
+COMMENT ON COLUMN taskmq_push_targets.environment_id IS 'the queue''s environment';
 COMMENT ON COLUMN taskmq_push_targets.settings IS 'URL and limits, JSON';
-COMMENT ON COLUMN taskmq_push_targets.secrets IS 'what requests are signed with, and until when, JSON';
-COMMENT ON COLUMN taskmq_push_targets.trouble IS 'why and until when nothing is sent, JSON; NULL: it goes well';
-COMMENT ON COLUMN taskmq_push_targets.created_at IS 'when';
+COMMENT ON COLUMN taskmq_push_targets.secrets IS 'signing secrets and their expiry, JSON';
+COMMENT ON COLUMN taskmq_push_targets.trouble IS 'why and until when deliveries are suspended, JSON; NULL: healthy';
+COMMENT ON COLUMN taskmq_push_targets.created_at IS 'when the row was created';
 
 CREATE TABLE IF NOT EXISTS taskmq_quotas (
     application_id VARCHAR(32) COLLATE "C" NOT NULL,
@@ -185,14 +185,14 @@ CREATE TABLE IF NOT EXISTS taskmq_quotas (
     revision INTEGER NOT NULL,
     PRIMARY KEY (application_id, name)
 );
-COMMENT ON TABLE taskmq_quotas IS 'what applications may have and do; whoever adds to it locks its row (operations/quotas.py)';
-COMMENT ON COLUMN taskmq_quotas.application_id IS 'who is bound';
+COMMENT ON TABLE taskmq_quotas IS 'quotas of applications; a row is locked while usage is added (operations/quotas.py)';
+COMMENT ON COLUMN taskmq_quotas.application_id IS 'application that the quota applies to';
 COMMENT ON COLUMN taskmq_quotas.name IS 'max_queued, start_rate and so on';
-COMMENT ON COLUMN taskmq_quotas.most IS 'so many, of a rate in per_us; NULL: no quota';
+COMMENT ON COLUMN taskmq_quotas.most IS 'the maximum, for a rate in each per_us; NULL: no quota';
 COMMENT ON COLUMN taskmq_quotas.per_us IS 'microseconds of a rate';
-COMMENT ON COLUMN taskmq_quotas.burst IS 'of a rate: so many at once';
-COMMENT ON COLUMN taskmq_quotas.booked IS 'of a rate: until when its tokens are taken (policy/key_rate.py)';
-COMMENT ON COLUMN taskmq_quotas.revision IS 'of the application''s quotas: grows with every change';
+COMMENT ON COLUMN taskmq_quotas.burst IS 'burst size of a rate';
+COMMENT ON COLUMN taskmq_quotas.booked IS 'a rate''s tokens are booked until this time (policy/key_rate.py)';
+COMMENT ON COLUMN taskmq_quotas.revision IS 'increases with every change of the quotas';
 ALTER TABLE taskmq_quotas SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
 CREATE TABLE IF NOT EXISTS taskmq_connections (
@@ -203,6 +203,6 @@ CREATE TABLE IF NOT EXISTS taskmq_connections (
 );
 COMMENT ON TABLE taskmq_connections IS 'open connections of workers to all servers';
 COMMENT ON COLUMN taskmq_connections.connection_id IS 'id';
-COMMENT ON COLUMN taskmq_connections.application_id IS 'whose worker it is';
+COMMENT ON COLUMN taskmq_connections.application_id IS 'the worker''s application';
 COMMENT ON COLUMN taskmq_connections.seen_at IS 'when it was last open, to a few seconds';
 CREATE INDEX IF NOT EXISTS ix_taskmq_connections_application ON taskmq_connections (application_id);

@@ -3,16 +3,16 @@
 -- migrations that were applied to this database
 CREATE TABLE IF NOT EXISTS taskmq_migrations (
     version INTEGER NOT NULL,  -- number of the migration
-    name TEXT NOT NULL,  -- what it brings
-    applied_at INTEGER NOT NULL,  -- when
+    name TEXT NOT NULL,  -- description of the migration
+    applied_at INTEGER NOT NULL,  -- when it was applied
     PRIMARY KEY (version)
 ) STRICT;
 
--- who pays: the unit of fairness and quota
+-- applications: the unit of fairness and quotas
 CREATE TABLE IF NOT EXISTS taskmq_applications (
     application_id TEXT NOT NULL,  -- id
-    name TEXT NOT NULL,  -- as users write it
-    created_at INTEGER NOT NULL,  -- when
+    name TEXT NOT NULL,  -- display name
+    created_at INTEGER NOT NULL,  -- when the row was created
     PRIMARY KEY (application_id),
     CONSTRAINT uq_taskmq_applications_name UNIQUE (name)
 ) STRICT;
@@ -20,19 +20,19 @@ CREATE TABLE IF NOT EXISTS taskmq_applications (
 -- namespaces of applications
 CREATE TABLE IF NOT EXISTS taskmq_namespaces (
     namespace_id TEXT NOT NULL,  -- id
-    application_id TEXT NOT NULL,  -- who owns it
-    name TEXT NOT NULL,  -- as users write it
-    created_at INTEGER NOT NULL,  -- when
+    application_id TEXT NOT NULL,  -- owning application
+    name TEXT NOT NULL,  -- display name
+    created_at INTEGER NOT NULL,  -- when the row was created
     PRIMARY KEY (namespace_id),
     CONSTRAINT uq_taskmq_namespaces_name UNIQUE (name)
 ) STRICT;
 
--- environments of namespaces: each has queues and tasks of its own
+-- environments of namespaces, each with separate queues and tasks
 CREATE TABLE IF NOT EXISTS taskmq_environments (
     environment_id TEXT NOT NULL,  -- id, and the namespace of the store
-    namespace_id TEXT NOT NULL,  -- where it belongs
-    name TEXT NOT NULL,  -- as users write it
-    created_at INTEGER NOT NULL,  -- when
+    namespace_id TEXT NOT NULL,  -- parent in the tenant hierarchy
+    name TEXT NOT NULL,  -- display name
+    created_at INTEGER NOT NULL,  -- when the row was created
     PRIMARY KEY (environment_id),
     CONSTRAINT uq_taskmq_environments_name UNIQUE (namespace_id, name)
 ) STRICT;
@@ -40,34 +40,34 @@ CREATE TABLE IF NOT EXISTS taskmq_environments (
 -- queues of environments, as the API names them
 CREATE TABLE IF NOT EXISTS taskmq_server_queues (
     queue_id TEXT NOT NULL,  -- id, and the name of the store's queue
-    environment_id TEXT NOT NULL,  -- where it belongs
-    name TEXT NOT NULL,  -- as users write it
-    alias TEXT,  -- name while it lives; NULL once it is deleted
-    settings TEXT NOT NULL,  -- as the API shows them, JSON
+    environment_id TEXT NOT NULL,  -- parent in the tenant hierarchy
+    name TEXT NOT NULL,  -- display name
+    alias TEXT,  -- name; NULL once the queue is deleted
+    settings TEXT NOT NULL,  -- settings in the API's form, JSON
     revision INTEGER NOT NULL,  -- grows with every change
     applied INTEGER NOT NULL,  -- revision that the store's queue has
-    created_at INTEGER NOT NULL,  -- when
-    deleted_at INTEGER,  -- when, if it is deleted
+    created_at INTEGER NOT NULL,  -- when the row was created
+    deleted_at INTEGER,  -- deletion time
     PRIMARY KEY (queue_id),
     CONSTRAINT uq_taskmq_server_queues_alias UNIQUE (environment_id, alias)
 ) STRICT;
 
--- credentials; the secret itself is nowhere
+-- credentials; the secret itself is not stored
 CREATE TABLE IF NOT EXISTS taskmq_tokens (
     token_id TEXT NOT NULL,  -- public part of the token
-    environment_id TEXT NOT NULL,  -- all that it opens
-    name TEXT NOT NULL,  -- what it is for
-    secret_sha256 TEXT NOT NULL,  -- of the secret part
+    environment_id TEXT NOT NULL,  -- the only environment that the token can access
+    name TEXT NOT NULL,  -- purpose
+    secret_sha256 TEXT NOT NULL,  -- SHA-256 of the secret part
     scopes TEXT NOT NULL,  -- scopes and their queues, JSON
-    created_at INTEGER NOT NULL,  -- when
-    expires_at INTEGER,  -- when it ends; NULL: never
+    created_at INTEGER NOT NULL,  -- when the row was created
+    expires_at INTEGER,  -- expiry; NULL: never
     revoked_at INTEGER,  -- when it was revoked
     PRIMARY KEY (token_id)
 ) STRICT;
 
--- what the servers of one database share
+-- secrets shared by the servers of this database
 CREATE TABLE IF NOT EXISTS taskmq_secrets (
-    name TEXT NOT NULL,  -- what it is for
+    name TEXT NOT NULL,  -- purpose
     value TEXT NOT NULL,  -- hex
     PRIMARY KEY (name)
 ) STRICT;
@@ -75,20 +75,20 @@ CREATE TABLE IF NOT EXISTS taskmq_secrets (
 -- changes by operators
 CREATE TABLE IF NOT EXISTS taskmq_audit (
     audit_id TEXT NOT NULL,  -- id, in order of time
-    at INTEGER NOT NULL,  -- when
-    environment_id TEXT,  -- where
+    at INTEGER NOT NULL,  -- time of the action
+    environment_id TEXT,  -- environment of the action
     actor TEXT NOT NULL,  -- token id, or the command line
     action TEXT NOT NULL,  -- what was done
-    subject TEXT NOT NULL,  -- to what
+    subject TEXT NOT NULL,  -- object of the action
     detail TEXT,  -- JSON
     PRIMARY KEY (audit_id)
 ) STRICT;
 
--- sessions of workers: who holds the leases
+-- worker sessions, which hold the leases
 CREATE TABLE IF NOT EXISTS taskmq_sessions (
     session_id TEXT NOT NULL,  -- id, and the worker of the tasks it holds
-    environment_id TEXT NOT NULL,  -- where it works
-    worker_id TEXT NOT NULL,  -- as the worker calls itself
+    environment_id TEXT NOT NULL,  -- the worker's environment
+    worker_id TEXT NOT NULL,  -- name chosen by the worker
     node TEXT NOT NULL,  -- server that it is connected to
     info TEXT NOT NULL,  -- capabilities, capacity, sdk, JSON
     connected_at INTEGER NOT NULL,  -- first connection
@@ -102,38 +102,38 @@ CREATE INDEX IF NOT EXISTS ix_taskmq_sessions_seen ON taskmq_sessions (last_seen
 -- when and why running tasks were asked to stop
 CREATE TABLE IF NOT EXISTS taskmq_cancels (
     task_id TEXT NOT NULL,  -- task that runs
-    requested_at INTEGER NOT NULL,  -- when
-    reason TEXT,  -- of who asked
+    requested_at INTEGER NOT NULL,  -- when it was requested
+    reason TEXT,  -- reason given by the caller
     PRIMARY KEY (task_id)
 ) STRICT;
 
 -- URLs to which servers deliver the tasks of queues
 CREATE TABLE IF NOT EXISTS taskmq_push_targets (
-    queue_id TEXT NOT NULL,  -- whose tasks go there
-    environment_id TEXT NOT NULL,  -- where the queue belongs
+    queue_id TEXT NOT NULL,  -- queue whose tasks are pushed
+    environment_id TEXT NOT NULL,  -- the queue's environment
     settings TEXT NOT NULL,  -- URL and limits, JSON
-    secrets TEXT NOT NULL,  -- what requests are signed with, and until when, JSON
-    trouble TEXT,  -- why and until when nothing is sent, JSON; NULL: it goes well
-    created_at INTEGER NOT NULL,  -- when
+    secrets TEXT NOT NULL,  -- signing secrets and their expiry, JSON
+    trouble TEXT,  -- why and until when deliveries are suspended, JSON; NULL: healthy
+    created_at INTEGER NOT NULL,  -- when the row was created
     PRIMARY KEY (queue_id)
 ) STRICT;
 
--- what applications may have and do; whoever adds to it locks its row (operations/quotas.py)
+-- quotas of applications; a row is locked while usage is added (operations/quotas.py)
 CREATE TABLE IF NOT EXISTS taskmq_quotas (
-    application_id TEXT NOT NULL,  -- who is bound
+    application_id TEXT NOT NULL,  -- application that the quota applies to
     name TEXT NOT NULL,  -- max_queued, start_rate and so on
-    most INTEGER,  -- so many, of a rate in per_us; NULL: no quota
+    most INTEGER,  -- the maximum, for a rate in each per_us; NULL: no quota
     per_us INTEGER,  -- microseconds of a rate
-    burst INTEGER,  -- of a rate: so many at once
-    booked INTEGER NOT NULL,  -- of a rate: until when its tokens are taken (policy/key_rate.py)
-    revision INTEGER NOT NULL,  -- of the application's quotas: grows with every change
+    burst INTEGER,  -- burst size of a rate
+    booked INTEGER NOT NULL,  -- a rate's tokens are booked until this time (policy/key_rate.py)
+    revision INTEGER NOT NULL,  -- increases with every change of the quotas
     PRIMARY KEY (application_id, name)
 ) STRICT;
 
 -- open connections of workers to all servers
 CREATE TABLE IF NOT EXISTS taskmq_connections (
     connection_id TEXT NOT NULL,  -- id
-    application_id TEXT NOT NULL,  -- whose worker it is
+    application_id TEXT NOT NULL,  -- the worker's application
     seen_at INTEGER NOT NULL,  -- when it was last open, to a few seconds
     PRIMARY KEY (connection_id)
 ) STRICT;

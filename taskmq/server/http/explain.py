@@ -23,21 +23,21 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.server_store import ServingStore
 
 Holds = list[dict[str, Any]]
-WORDS = {
+RULES = {
     "not_due": ("not_due", "it is not due yet"),
     "paused": ("paused", "its queue is paused"),
-    "max_running": ("max_running", "its queue runs {}, as many as it may"),
-    "start_rate": ("start_rate", "its queue has started as many tasks as its rate allows"),
+    "max_running": ("max_running", "its queue is running {}, which is its limit"),
+    "start_rate": ("start_rate", "its queue has reached its rate limit"),
     "partition_paused": ("partition_held", "its partition is paused"),
     "partition_held": ("partition_held", "its partition is held by a dead task"),
     "partition_busy": ("partition_held", "a worker holds its ordered partition"),
-    "partition_full": ("partition_held", "its partition runs {}, as many as it may"),
+    "partition_full": ("partition_held", "its partition is running {}, which is its limit"),
     "partition_blocked": ("partition_blocked", "a retry or defer blocks its partition"),
-    "behind": ("behind", "others of its ordered partition are before it"),
-    "resource_key": ("resource_key", "its resource key runs {}"),
-    "resource_rate": ("resource_rate", "its resource key has no start left by its rate"),
-    "application_max_running": ("application_max_running", "its application runs {}, as many as it may"),
-    "application_start_rate": ("application_start_rate", "its application has no start left by its rate"),
+    "behind": ("behind", "other tasks of its ordered partition are ahead of it"),
+    "resource_key": ("resource_key", "its resource key is running {}"),
+    "resource_rate": ("resource_rate", "its resource key has reached its rate limit"),
+    "application_max_running": ("application_max_running", "its application is running {}, which is its quota"),
+    "application_start_rate": ("application_start_rate", "its application has reached its start rate quota"),
 }
 """The API name and text of each rule, in response order."""
 
@@ -46,14 +46,18 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
     """Return every rule that blocks a task. Blocking."""
     store = resources.stores.of(identity.environment_id)
     if info.state is TaskState.RUNNING:
-        return [_hold("reserved", "a worker has it and has not started it", info.lease_until)] if reserved(info) else []
+        return (
+            [_hold("reserved", "a worker has reserved it but not started it", info.lease_until)]
+            if reserved(info)
+            else []
+        )
     if info.state is TaskState.WAITING:
         readable = Authorizer(identity, store).may_read_workflow(info)
         return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
     found = {reason.rule: reason for reason in reasons(store, info)}
     blocking = [
-        _hold(name, words.format(counted(found[rule].running, "task")), found[rule].until)
-        for rule, (name, words) in WORDS.items()
+        _hold(name, text.format(counted(found[rule].running, "task")), found[rule].until)
+        for rule, (name, text) in RULES.items()
         if rule in found
     ]
     return blocking + _of_workers(resources, store, identity, info)

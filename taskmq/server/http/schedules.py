@@ -32,7 +32,7 @@ def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: 
     """Convert a request's definition to the stored format, or raise ApiError. ``now`` is the store's time."""
     task = body.task
     if body.overlap == "queue" and task.partition is not UNSET:
-        raise invalid("a schedule's task takes no partition: overlap queue gives it one", "task.partition")
+        raise invalid("a schedule's task takes no partition: overlap=queue assigns one", "task.partition")
     headers = extra_headers(task, expires_ms=task.expires_ms, deadline_ms=task.deadline_ms)
     expires, deadline = _later(task.expires_ms), _later(task.deadline_ms)
     try:

@@ -259,7 +259,7 @@ def check_left_body(body: bytes, task: TaskInfo, field: str) -> None:
     if envelope.guards and not (is_step(task.id) and all(map(ID.match, envelope.guards))):
         changed.append("guards")
     if changed:
-        raise invalid(f"a task that is left to others keeps its arguments and options: {changed[0]} differs", field)
+        raise invalid(f"a task left to other workers must keep its arguments and options: {changed[0]} differs", field)
 
 
 def _claim(claim: Reserve) -> None:

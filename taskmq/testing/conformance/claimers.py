@@ -83,7 +83,7 @@ def children(kit: Kit, count: int, job: Job) -> Iterator[list[Connection]]:
 
 def answer(pipe: Connection) -> Any:
     """Return the next value that a child process sends. Fail if none arrives before the timeout."""
-    assert pipe.poll(TIMEOUT), "a child process gave no answer"
+    assert pipe.poll(TIMEOUT), "a child process did not reply in time"
     return pipe.recv()
 
 

@@ -53,7 +53,7 @@ def _all_done(kit: Kit, holds: list[list[Hold]], most: int, *queues: str, publis
 
 
 def crowd_keeps_max_running(kit: Kit) -> None:
-    """With a queue's max_running=N, exactly N of 50 claimers get a task, and never more at once (§8, §10.6)."""
+    """With a queue's max_running=N, exactly N of 50 claimers get a task, and no more ever run (§8, §10.6)."""
     kit.configure("once", max_running=7)
     kit.publish(*names("once", 60), queue="once")
     _exactly(kit, 7, "once")
@@ -64,7 +64,7 @@ def crowd_keeps_max_running(kit: Kit) -> None:
 
 
 def crowd_keeps_limits(kit: Kit) -> None:
-    """With a key limit of N over two queues, exactly N of 50 claimers get a task, never more at once (§8, §10.6)."""
+    """With a key limit of N over two queues, exactly N of 50 claimers get a task, no more ever run (§8, §10.6)."""
     for queue in ("a", "b"):
         kit.publish(*names(f"once {queue}", 30), queue=queue, limit=Limit("once", 7))
     _exactly(kit, 7, "a", "b")
@@ -87,7 +87,7 @@ def crowd_keeps_each_task_s_own_limit(kit: Kit) -> None:
 
 
 def crowd_keeps_a_partition_s_max_running(kit: Kit) -> None:
-    """With a partition's max_running=N, exactly N of 50 claimers get a task, and never more at once (§6, §10.6)."""
+    """With a partition's max_running=N, exactly N of 50 claimers get a task, and no more ever run (§6, §10.6)."""
     kit.publish(*names("once", 60), queue="once", partition="x", most=6)
     _exactly(kit, 6, "once")
     kit.publish(*names("T", 120), partition="x", most=3)

@@ -184,9 +184,9 @@ def reserve_takes_only_from_the_queues_it_names(kit: Kit) -> None:
 
 def reserve_of_unknown_queues_is_empty(kit: Kit) -> None:
     """A worker may subscribe to a queue that does not exist yet (§5)."""
-    assert kit.claim(5, "nobody", "knows") == []
-    _fill(kit, 1, "nobody")
-    assert kit.claim(5, "nobody", "knows") == ["nobody 1"]
+    assert kit.claim(5, "unknown", "missing") == []
+    _fill(kit, 1, "unknown")
+    assert kit.claim(5, "unknown", "missing") == ["unknown 1"]
 
 
 def reserve_takes_no_turn_for_retries_and_hand_backs(kit: Kit) -> None:

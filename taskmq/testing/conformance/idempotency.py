@@ -19,7 +19,7 @@ def _conflict(kit: Kit, messages: Sequence[Message]) -> IdempotencyConflict:
         kit.publish_all(messages)
     except IdempotencyConflict as conflict:
         return conflict
-    raise AssertionError("the publish was accepted although its key is taken by different content")
+    raise AssertionError("the publish was accepted although its key belongs to a task with different content")
 
 
 def _is_free(kit: Kit, key: str = "k") -> bool:

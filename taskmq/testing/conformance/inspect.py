@@ -58,7 +58,7 @@ def find_filters_by_every_condition(kit: Kit) -> None:
     assert kit.find(tag="blue") == ["B", "A"]
     assert kit.find(states=[TaskState.SCHEDULED]) == ["D"]
     assert kit.find(queue="two", handler="h1", states=[TaskState.QUEUED]) == ["C"]
-    assert kit.find(queue="nobody") == []
+    assert kit.find(queue="missing") == []
 
 
 def find_filters_by_each_state(kit: Kit) -> None:
@@ -163,7 +163,7 @@ def stats_list_queues_by_name(kit: Kit) -> None:
     for queue in ("b", "a", "c"):
         kit.publish(f"in {queue}", queue=queue)
     assert [stats.name for stats in kit.store.stats()] == ["a", "b", "c"]
-    assert [stats.name for stats in kit.store.stats(["c", "a", "nobody"])] == ["a", "c"]
+    assert [stats.name for stats in kit.store.stats(["c", "a", "missing"])] == ["a", "c"]
 
 
 def partitions_show_what_is_in_them(kit: Kit) -> None:
@@ -193,8 +193,8 @@ def partitions_are_listed_by_code(kit: Kit) -> None:
         kit.publish(code, partition=code)
     kit.publish("elsewhere", queue="other", partition="z")
     assert [info.code for info in kit.store.partitions("q")] == ["!c", "a", "b"]
-    assert [info.code for info in kit.store.partitions("q", ["b", "nobody", "a"])] == ["a", "b"]
-    assert kit.store.partitions("nobody") == []
+    assert [info.code for info in kit.store.partitions("q", ["b", "missing", "a"])] == ["a", "b"]
+    assert kit.store.partitions("missing") == []
 
 
 def flush_deletes_everything(kit: Kit) -> None:

@@ -135,7 +135,7 @@ class Kit(Places):
             got = self.reserve(n, *queues, **options)
             if got.deliveries or not got.more:
                 return [self.name(delivery.id) for delivery in got.deliveries]
-        raise AssertionError("reserve says more for ever and brings nothing")
+        raise AssertionError("reserve keeps setting more=True but returns no tasks")
 
     def claim_one_by_one(self, n: int, *queues: str, **options: Any) -> list[str]:
         """Make ``n`` claims of one task each and return the names of the claimed tasks."""
@@ -150,7 +150,7 @@ class Kit(Places):
                 return done
             self.ack(*names)
             done += names
-        raise AssertionError("the work never ends")
+        raise AssertionError("the queues were not drained within the maximum number of claims")
 
     def name(self, task_id: str) -> str:
         """Return the name of the task with this id."""
@@ -180,13 +180,13 @@ class Kit(Places):
         return self._held[of] if isinstance(of, str) else of
 
     def _must(self, name: str, outcome: Outcome) -> None:
-        assert self.settle(name, outcome), f"{type(outcome).__name__} of {name} was refused"
+        assert self.settle(name, outcome), f"{type(outcome).__name__} of {name} was rejected"
 
     def ack(self, *names: str, result: Any = None) -> None:
         """Acknowledge the named tasks in the given order."""
         encoded = None if result is None else msgspec.json.encode(result)
         accepted = self.settle_all([(name, Ack(encoded)) for name in names])
-        assert all(accepted), f"ack of {names} was refused: {accepted}"
+        assert all(accepted), f"ack of {names} was rejected: {accepted}"
 
     def retry(self, name: str, delay: float = 0, error: str | None = None, partition: bool = False) -> None:
         """Fail the task's current attempt and schedule a retry after ``delay`` seconds."""
@@ -212,7 +212,7 @@ class Kit(Places):
     def start(self, *names: str) -> None:
         """Mark the named tasks as started."""
         answers = self.store.extend(Extend(items=[Renewal(self._held[name], True) for name in names]))
-        assert all(answer.lease_until is not None for answer in answers), f"a lease of {names} is lost"
+        assert all(answer.lease_until is not None for answer in answers), f"could not renew every lease of {names}"
 
     # ── operators ──
 
@@ -235,7 +235,7 @@ class Kit(Places):
     def info(self, name: str) -> TaskInfo:
         """Return the task's record, asserting that it exists."""
         info = self.look(name)
-        assert info is not None, f"{name} is gone"
+        assert info is not None, f"task {name} does not exist"
         return info
 
     def states(self, *names: str) -> list[TaskState | None]:

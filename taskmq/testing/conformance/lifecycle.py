@@ -148,7 +148,7 @@ def close_ends_every_verb(kit: Kit) -> None:
             operation()
         except TransportError:
             continue
-        raise AssertionError(f"verb {number} of the list answered although the store is closed")
+        raise AssertionError(f"operation {number} succeeded although the store is closed")
 
 
 def close_ends_a_wait(kit: Kit) -> None:

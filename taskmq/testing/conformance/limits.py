@@ -114,8 +114,8 @@ def limit_is_freed_by_every_end(kit: Kit) -> None:
         assert kit.claim(9) == ["A"]
         assert kit.claim(9) == []
         end()
-        assert kit.claim(9) == ["B"], f"end {number}"
-        assert kit.claim(9) == [], f"end {number}"
+        assert kit.claim(9) == ["B"], f"with outcome {number}"
+        assert kit.claim(9) == [], f"with outcome {number}"
         assert kit.limit("k") == (1, 1)
 
 
@@ -230,7 +230,7 @@ def limits_show_who_runs_and_who_waits(kit: Kit) -> None:
     assert kit.store.limits() == []
     kit.claim(9)
     assert kit.store.limits() == [LimitInfo(key="a", running=1, parked=2), LimitInfo(key="b", running=3, parked=1)]
-    assert [info.key for info in kit.store.limits(["b", "nobody", "b"])] == ["b"]
+    assert [info.key for info in kit.store.limits(["b", "missing", "b"])] == ["b"]
 
 
 def limits_leave_nothing_behind(kit: Kit) -> None:

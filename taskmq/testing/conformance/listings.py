@@ -25,7 +25,7 @@ def _line(kit: Kit, state: TaskState = QUEUED, **conditions: object) -> list[str
         found += [kit.name(task.id) for task in listed.tasks]
         if listed.cursor is None:
             return found
-        assert listed.cursor != after, "the listing does not go on"
+        assert listed.cursor != after, "the cursor did not advance"
         after = listed.cursor
 
 
@@ -88,7 +88,7 @@ def line_of_a_partition_is_whole(kit: Kit) -> None:
     kit.store.pause_partition("q", "!a", True)
     assert _line(kit, partition="!a", limit=2) == ["urgent", *names("a", 4)]
     assert _line(kit) == ["b"]
-    assert _line(kit, partition="nobody") == []
+    assert _line(kit, partition="missing") == []
 
 
 def line_keeps_each_state_in_its_order(kit: Kit) -> None:
@@ -151,7 +151,7 @@ def line_refuses_what_is_no_cursor(kit: Kit) -> None:
             kit.store.line(Line(queue="q", state=state, after=cursor))
     with pytest.raises(InvalidArgument, match="is not a valid cursor for this listing"):
         kit.store.partitions("q", by="turn", after="x")
-    assert [kit.store.line(Line(queue="nobody", state=state)).tasks for state in (QUEUED, FAILED)] == [[], []]
+    assert [kit.store.line(Line(queue="missing", state=state)).tasks for state in (QUEUED, FAILED)] == [[], []]
 
 
 def partitions_come_in_pages(kit: Kit) -> None:

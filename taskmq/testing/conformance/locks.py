@@ -48,7 +48,7 @@ def unlock_by_another_changes_nothing(kit: Kit) -> None:
     """Only the owner can release a lease, and releasing a free lease does nothing (base.py)."""
     kit.store.lock("leader", "one", TTL)
     kit.store.unlock("leader", "two")
-    kit.store.unlock("nobody's", "two")
+    kit.store.unlock("missing", "two")
     assert not kit.store.lock("leader", "two", TTL)
 
 

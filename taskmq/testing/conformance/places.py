@@ -97,4 +97,4 @@ class Places:
             promoted, reaped, deleted = promoted + done.promoted, reaped + done.reaped, deleted + done.deleted
             if not done.more:
                 return Maintained(promoted=promoted, reaped=reaped, deleted=deleted)
-        raise AssertionError("maintain never ends")
+        raise AssertionError("maintain keeps reporting more work")

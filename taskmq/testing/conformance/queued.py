@@ -123,7 +123,7 @@ def max_queued_refuses_nobody_who_comes_back(kit: Kit) -> None:
         kit.claim()
         kit.publish(f"full {number}", delay=3600)
         end()
-        assert kit.claim(9) == ["A"], f"way {number} back"
+        assert kit.claim(9) == ["A"], f"after requeueing with method {number}"
 
 
 def _ways_back(kit: Kit) -> list[Callable[[], object]]:

@@ -111,7 +111,7 @@ def _failure(run: Handle[Any]) -> str:
         run.result(0)
     except TaskFailed as error:
         return str(error)
-    raise AssertionError("it has not failed")
+    raise AssertionError("the workflow did not fail")
 
 
 # ── results ──
@@ -592,7 +592,7 @@ def workflow_with_too_many_followers_of_one_step_is_refused(kit: Kit) -> None:
     except InvalidArgument:
         assert [*shop.app.tasks()] == []
     else:
-        raise AssertionError("it was started")
+        raise AssertionError("the workflow was started instead of being rejected")
 
 
 def workflow_that_was_accepted_never_meets_a_full_queue(kit: Kit) -> None:
@@ -606,7 +606,7 @@ def workflow_that_was_accepted_never_meets_a_full_queue(kit: Kit) -> None:
             send.enqueue("x")
         except QueueFull:
             continue
-        raise AssertionError("a queue took more than its max_queued")
+        raise AssertionError("a queue accepted more tasks than its max_queued")
     shop.work()
     assert run.result(0) == "receipt 7"
 

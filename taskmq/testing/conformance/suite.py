@@ -72,7 +72,7 @@ def scenarios(families: Collection[str] = FAMILIES) -> dict[str, Scenario]:
     """Return the scenarios of the given families by name. Raise ValueError for an unknown family."""
     unknown = sorted(set(families) - set(FAMILIES))
     if unknown:
-        raise ValueError(f"no such family of scenarios: {', '.join(unknown)}; there are {', '.join(FAMILIES)}")
+        raise ValueError(f"unknown scenario family: {', '.join(unknown)}; choose from {', '.join(FAMILIES)}")
     found: dict[str, Scenario] = {}
     for family in (name for name in FAMILIES if name in families):
         module = importlib.import_module(f"{__package__}.{family}")
@@ -160,7 +160,7 @@ def _limitations_test(factory: Factory, limited: Collection[str]) -> Callable[..
             unknown = sorted(set(kit.store.limitations) - set(scenarios()) - set(FAMILIES))
             assert unknown == [], f"limitations name scenarios that do not exist: {unknown}"
             undeclared = sorted(set(limited) - set(kit.store.limitations))
-            assert undeclared == [], f"left out here, but no limitation of the store: {undeclared}"
+            assert undeclared == [], f"scenarios are left out but not listed in the store's limitations: {undeclared}"
             silent = sorted(name for name, reason in kit.store.limitations.items() if not reason.strip())
             assert silent == [], f"limitations without a reason: {silent}"
 

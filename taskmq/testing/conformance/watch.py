@@ -31,7 +31,7 @@ def _ended_by(kit: Kit, name: str, change: Callable[[], object], store: Store | 
         entered.wait(TIMEOUT)
         begun = time.monotonic()
         change()
-        assert answer.result(2 * TIMEOUT), f"the end of {name} was not noticed"
+        assert answer.result(2 * TIMEOUT), f"watch did not report that {name} finished"
         assert time.monotonic() - begun < SOON
 
 

@@ -179,7 +179,7 @@ class RedisTransport(RedisSchedules, RedisWorkflows, RedisMoving, RedisEmptying)
         return msgspec.structs.replace(claimed, more=True) if limit <= count < params.limit else claimed
 
     def _subscribe(self, queues: Sequence[str]) -> None:
-        """Send the queue names to the server. A full server may evict them at once, and calls then include them."""
+        """Send the queue names to the server. A full server may evict them immediately, and calls then include them."""
         self._run(SUBSCRIBE, self._digest_of(queues), *queues, home="", again=True)
 
     def _digest_of(self, queues: Sequence[str]) -> str:

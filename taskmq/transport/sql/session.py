@@ -77,7 +77,7 @@ class Session(Protocol):
         ...
 
     def prefetch_time(self) -> None:
-        """Fetch the time with the next round trip, so that ``now`` needs none of its own."""
+        """Fetch the time with the next round trip, so that ``now`` needs no extra one."""
         ...
 
     # ── queues ──
@@ -547,7 +547,7 @@ class OwnTransactions(Protocol):
         ...
 
     def write(self, work: Callable[[Session], T]) -> T:
-        """Run ``work`` in a transaction of its own."""
+        """Run ``work`` in a separate transaction."""
         ...
 
 

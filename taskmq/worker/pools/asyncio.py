@@ -178,7 +178,7 @@ class AsyncioPool(Pool):
 
 
 class _SyncThreads:
-    """The threads for synchronous handlers. The pool grows to the peak number that have run at once."""
+    """The threads for synchronous handlers. The pool grows to the peak number that have run concurrently."""
 
     def __init__(self, services: ThreadSupervisor, target: Callable[[int, Job], None]) -> None:
         self._services = services

@@ -118,7 +118,7 @@ def test_schema_version_mismatch_is_reported(side: Side, version: int, words: st
     try:
         with pytest.raises(ConfigError, match=words):
             open_store(side.url(place))
-        with pytest.raises(ConfigError, match="newer taskmq" if version == 99 else "no way from schema 1"):
+        with pytest.raises(ConfigError, match="newer taskmq" if version == 99 else "cannot migrate from schema 1"):
             open_schema(side.url(place)).up()
     finally:
         side.execute(f"UPDATE taskmq_schema SET version={right}", place)

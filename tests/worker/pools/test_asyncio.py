@@ -273,7 +273,7 @@ def test_an_exit_in_a_background_task_leaves_the_loop_running(site: MakeSite, ca
         assert worker.drain(PATIENCE)
         assert work.enqueue(False).result(timeout=PATIENCE) == "done"
         assert worker.drain(PATIENCE)
-    assert "SystemExit got out of a task" in caplog.text
+    assert "SystemExit escaped from a task" in caplog.text
     assert isinstance(left[0].exception(), SystemExit)
 
 

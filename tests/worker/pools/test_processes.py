@@ -676,7 +676,7 @@ def test_a_worker_whose_children_never_come_up_ends(tmp_path: Path, start: str, 
     assert ended.returncode == 1
     assert error in ended.stderr
     assert ended.stderr.count("cannot import the app") <= 4
-    assert "no child process comes up" in ended.stderr
+    assert "no child process could be started" in ended.stderr
 
 
 def test_memory_store_logs_warning(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:

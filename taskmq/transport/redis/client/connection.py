@@ -263,7 +263,7 @@ class Server:
                 return self._send_and_read(self.take(), commands, writes)
             except TransportUnavailable as error:
                 if unknown and writes:  # only the second attempt is known to have done nothing
-                    raise OutcomeUnknown(f"{first}; and then: {error}") from error
+                    raise OutcomeUnknown(f"{first}; followed by: {error}") from error
                 raise
 
     def _send_and_read(self, connection: Any, commands: Sequence[Piece], writes: bool) -> list[Any]:

@@ -23,7 +23,7 @@ except ImportError:  # installed by the redis extra; everything is slower withou
     hiredis = None  # type: ignore[assignment]
 
 _READ_SIZE = 65536
-"""Number of bytes read at once."""
+"""Number of bytes requested per read."""
 _PARTIAL = object()
 
 

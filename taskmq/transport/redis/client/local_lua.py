@@ -144,7 +144,7 @@ class Engine:
                 if lost == 1 and transaction.begun:  # the server was demoted, so try to reach its successor
                     continue
                 if doubt is not None:  # only this attempt is known to have done nothing
-                    raise OutcomeUnknown(f"{doubt}; and then: {error}") from error
+                    raise OutcomeUnknown(f"{doubt}; followed by: {error}") from error
                 raise
             if len(self._ahead) > MAX_PREFETCH:
                 self._ahead.clear()

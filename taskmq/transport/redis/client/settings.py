@@ -71,7 +71,7 @@ class Settings:
         self._switch(given, "ssl_cert_reqs", dict.fromkeys(("required", "optional", "none"), True), True)
         self.min_replicas = self._min_replicas(given.get("min_replicas", "0"))
         if not self.prefix:
-            raise ConfigError(f"{self.shown}: the prefix is empty; it keeps this program's keys apart from others'")
+            raise ConfigError(f"{self.shown}: the prefix is empty; set one to separate taskmq's keys from other keys")
         path = parts.path.strip("/")
         self.primary = ""
         if sentinels:
@@ -150,9 +150,7 @@ class Settings:
     def reject_braces(self, what: str, name: str) -> None:
         """Raise ConfigError if a name that is part of a cluster's key prefix contains a brace."""
         if self.cluster and ("{" in name or "}" in name):
-            raise ConfigError(
-                f"{self.shown}: the {what} {name!r} has a brace, which in a cluster decides where a key lives"
-            )
+            raise ConfigError(f"{self.shown}: the {what} {name!r} has a brace, which Redis Cluster reads as a hash tag")
 
     def at(self, host: str, port: int) -> Settings:
         """Return a copy of these settings for one cluster node."""

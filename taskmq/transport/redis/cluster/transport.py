@@ -24,7 +24,7 @@ tasks, and the error says what was stored.
 
 *Limits by key* are counted separately in each queue (the ``cross_queue_limits`` limitation).
 
-*Waking idle workers.* BLPOP needs all its lists in one slot, so the wake lists of all queues share a slot of their own.
+*Waking idle workers.* BLPOP needs all its lists in one slot, so the wake lists of all queues share one dedicated slot.
 A waiting worker sets a short-lived marker in each queue. A script that makes work available reports whether it found
 the marker, and its caller then pushes to the list. Nothing is pushed while all workers are busy, and a lost push costs
 at most a second.
@@ -115,7 +115,7 @@ class RedisClusterTransport(ClusterWorkflows):
     """A store in Redis Cluster or a cluster of Valkey."""
 
     limitations: Mapping[str, str] = {
-        "crowd_keeps_turns_between_queues": "global_priority: claimers that look at the same moment choose alike",
+        "crowd_keeps_turns_between_queues": "global_priority: concurrent claimers may choose the same queue",
         **dict.fromkeys(
             (
                 "limit_counts_over_all_queues",
@@ -154,7 +154,7 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def _home(self, queue: str) -> str:
         if "{" in queue or "}" in queue:
-            raise ConfigError(f"queue {queue!r} has a brace, which in a cluster decides where a key lives")
+            raise ConfigError(f"queue {queue!r} has a brace, which Redis Cluster reads as a hash tag")
         return queue
 
     def _other_home(self, name: str) -> str:

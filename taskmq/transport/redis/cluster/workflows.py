@@ -1,6 +1,6 @@
 """Workflows on a cluster, where a script cannot access two queues, or a queue and a workflow.
 
-A workflow's counts are in a slot of their own. The script that finishes a step also writes a *note* of the event to the
+A workflow's counts are in a separate slot. The script that finishes a step also writes a *note* of the event to the
 ``ends`` hash of the step's queue. Its caller then delivers the notes to the workflow, which counts each once
 (``lua/count.lua``). It opens the steps that became runnable in their queues, confirms that to the workflow, and deletes
 the notes. Every stage is repeatable. If the caller dies, maintenance resumes from the notes about a second later.

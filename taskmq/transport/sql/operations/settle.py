@@ -1,4 +1,4 @@
-"""Settle deliveries: load the affected rows, decide each item in memory, and write everything at once.
+"""Settle deliveries: load the affected rows, decide each item in memory, and write all changes together.
 
 Decisions are sequential because the order in which partitions rejoin matters, but reads and writes are batched.
 Settling takes the same few statements for one item or a thousand.

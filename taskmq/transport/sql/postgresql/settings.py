@@ -99,7 +99,7 @@ class Settings:
             }
         except ProgrammingError as error:
             detail = " ".join(str(error).split())
-            raise ConfigError(f"{shown!r}: {detail}; ours are {', '.join(_OWN_OPTIONS)}") from error
+            raise ConfigError(f"{shown!r}: {detail}; taskmq's options are {', '.join(_OWN_OPTIONS)}") from error
         host, port = str(self.parameters.get("host") or ""), str(self.parameters.get("port") or "")
         if not all(port.isdigit() and 0 < int(port) < 65536 for port in filter(None, port.split(","))):
             raise ConfigError(f"{shown!r}: port {port} is not a number from 1 to 65535")

@@ -119,7 +119,7 @@ class Plan:
         steps = [step for step in self.steps if step.version > version]
         if [step.version for step in steps] != list(range(version + 1, self.version + 1)):
             raise ConfigError(
-                f"there is no way from schema {version} to {self.version}: it is of a taskmq before its first release"
+                f"cannot migrate from schema {version} to {self.version}: it predates taskmq's first release"
             )
         return steps
 
@@ -169,7 +169,7 @@ def others_tasks(tables: Sequence[str]) -> ConfigError:
     """Return the error for a database in which these tables belong to another program."""
     return ConfigError(
         f"here are the tasks of another program (table{'s' * (len(tables) > 1)} {', '.join(tables)}), which this one "
-        "cannot run: give taskmq a database, a schema or a file of its own"
+        "cannot run: give taskmq a separate database, schema or file"
     )
 
 

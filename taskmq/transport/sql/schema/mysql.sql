@@ -1,25 +1,25 @@
 -- Written by `make schema` from tables.py, which says more about the tables.
 
 CREATE TABLE IF NOT EXISTS taskmq_queues (
-    queue_id INTEGER NOT NULL COMMENT 'small number that tasks carry' AUTO_INCREMENT,
-    namespace VARCHAR(64) NOT NULL COMMENT 'tenant of the server, prefix of the library',
+    queue_id INTEGER NOT NULL COMMENT 'compact id that tasks refer to' AUTO_INCREMENT,
+    namespace VARCHAR(64) NOT NULL COMMENT 'the app''s namespace, or the server''s environment id',
     name VARCHAR(128) NOT NULL,
-    aging_us BIGINT NOT NULL COMMENT 'worth of a priority level; 0: strict order' DEFAULT '0',
-    weight DOUBLE NOT NULL COMMENT 'share among queues of one band' DEFAULT '1',
-    served DOUBLE NOT NULL COMMENT 'tasks claimed, as the clamp left it' DEFAULT '0',
-    v BIGINT NOT NULL COMMENT 'virtual time of the turns between flows' DEFAULT '0',
-    j BIGINT NOT NULL COMMENT 'join counter of the flows' DEFAULT '0',
-    utag BIGINT NOT NULL COMMENT 'tag of the unpartitioned flow' DEFAULT '0',
-    ulive SMALLINT NOT NULL COMMENT 'the unpartitioned flow has joined' DEFAULT '0',
-    flows INTEGER NOT NULL COMMENT 'its rows in taskmq_flows' DEFAULT '0',
-    paused SMALLINT NOT NULL COMMENT 'nothing is claimed' DEFAULT '0',
-    max_running INTEGER COMMENT 'most tasks in workers'' hands; NULL: no limit',
-    max_queued INTEGER COMMENT 'most tasks that wait or are due later; NULL: no limit',
+    aging_us BIGINT NOT NULL COMMENT 'waiting time equal to one priority level; 0: strict order' DEFAULT '0',
+    weight DOUBLE NOT NULL COMMENT 'share among the queues at one priority level' DEFAULT '1',
+    served DOUBLE NOT NULL COMMENT 'tasks claimed, adjusted by the catch-up limit' DEFAULT '0',
+    v BIGINT NOT NULL COMMENT 'virtual time for fairness between partitions' DEFAULT '0',
+    j BIGINT NOT NULL COMMENT 'join counter of the partitions' DEFAULT '0',
+    utag BIGINT NOT NULL COMMENT 'fairness tag of the unpartitioned tasks' DEFAULT '0',
+    ulive SMALLINT NOT NULL COMMENT 'the unpartitioned tasks are in the serving order' DEFAULT '0',
+    flows INTEGER NOT NULL COMMENT 'number of rows in taskmq_flows' DEFAULT '0',
+    paused SMALLINT NOT NULL COMMENT 'no task can be claimed' DEFAULT '0',
+    max_running INTEGER COMMENT 'maximum number of running tasks; NULL: no limit',
+    max_queued INTEGER COMMENT 'maximum number of waiting and delayed tasks; NULL: no limit',
     rate MEDIUMTEXT COMMENT 'count, microseconds, burst as JSON; NULL: no rate',
-    level BIGINT COMMENT 'of the rate''s bucket at level_at; NULL: full',
-    level_at BIGINT NOT NULL COMMENT 'when the level was taken' DEFAULT '0',
+    level BIGINT COMMENT 'level of the rate''s bucket at level_at; NULL: full',
+    level_at BIGINT NOT NULL COMMENT 'when the level was measured' DEFAULT '0',
     open_at BIGINT COMMENT 'when the rate lets the next task start; NULL: now',
-    limited SMALLINT NOT NULL COMMENT 'it has seen a task with a concurrency limit' DEFAULT '0',
+    limited SMALLINT NOT NULL COMMENT 'the queue has had a task with a concurrency limit' DEFAULT '0',
     hold SMALLINT NOT NULL COMMENT 'a dead task stops its ordered partition' DEFAULT '0',
     lease_us BIGINT COMMENT 'lease of a delivery; NULL: the worker''s',
     config MEDIUMTEXT COMMENT 'settings as configured, JSON; NULL: never configured',
@@ -28,14 +28,14 @@ CREATE TABLE IF NOT EXISTS taskmq_queues (
 ) COMMENT='queues: settings, service and virtual time' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_handlers (
-    handler_id INTEGER NOT NULL COMMENT 'small number that tasks carry' AUTO_INCREMENT,
+    handler_id INTEGER NOT NULL COMMENT 'compact id that tasks refer to' AUTO_INCREMENT,
     queue_id INTEGER NOT NULL,
     name VARCHAR(128) NOT NULL,
     version VARCHAR(64) NOT NULL,
-    keyed SMALLINT NOT NULL COMMENT 'its tasks have a concurrency limit: one that has none counts as another handler' DEFAULT '0',
+    keyed SMALLINT NOT NULL COMMENT 'for tasks with a concurrency limit; other tasks use a separate row' DEFAULT '0',
     PRIMARY KEY (handler_id),
     CONSTRAINT uq_taskmq_handlers_name UNIQUE (queue_id, name, version, keyed)
-) COMMENT='what a claim must be able to run, for each queue' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='the handlers and versions of each queue''s tasks' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_counts (
     handler_id INTEGER NOT NULL,
@@ -43,21 +43,21 @@ CREATE TABLE IF NOT EXISTS taskmq_counts (
     priority SMALLINT NOT NULL,
     n BIGINT NOT NULL,
     PRIMARY KEY (handler_id, kind, priority)
-) COMMENT='how many tasks there are, so that nobody counts them' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='task counts, maintained to avoid scanning the tasks' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_count_deltas (
     handler_id INTEGER NOT NULL,
     kind SMALLINT NOT NULL COMMENT 'see constants.py',
     priority SMALLINT NOT NULL,
-    slot SMALLINT NOT NULL COMMENT 'so that writers do not meet',
+    slot SMALLINT NOT NULL COMMENT 'spreads concurrent writers over rows',
     n BIGINT NOT NULL,
     PRIMARY KEY (handler_id, kind, priority, slot)
-) COMMENT='to be added to taskmq_counts: what was written without the lock of a queue' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='changes to taskmq_counts made without the queue''s lock' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_limits (
     namespace VARCHAR(64) NOT NULL,
     limit_key VARCHAR(512) NOT NULL,
-    running INTEGER NOT NULL COMMENT 'its tasks in workers'' hands',
+    running INTEGER NOT NULL COMMENT 'number of running tasks',
     PRIMARY KEY (namespace, limit_key)
 ) COMMENT='concurrency limits with tasks running or parked' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
@@ -67,43 +67,43 @@ CREATE TABLE IF NOT EXISTS taskmq_parked (
     handler_id INTEGER NOT NULL,
     n INTEGER NOT NULL COMMENT 'the limit that these tasks have',
     parked INTEGER NOT NULL COMMENT 'how many tasks are parked',
-    owed INTEGER NOT NULL COMMENT 'how many of them are to return to their lines',
-    v BIGINT NOT NULL COMMENT 'virtual time of the turns between their partitions',
+    owed INTEGER NOT NULL COMMENT 'number due to return to their ready lists',
+    v BIGINT NOT NULL COMMENT 'virtual time for fairness between partitions',
     j BIGINT NOT NULL COMMENT 'join counter of their partitions',
     PRIMARY KEY (namespace, limit_key, handler_id, n),
     INDEX ix_taskmq_parked_owed (handler_id, owed)
 ) COMMENT='parked tasks by key, handler of a queue and limit (policy/limits.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_flows (
-    flow_id BIGINT NOT NULL COMMENT 'seq of the task that gave birth to it',
+    flow_id BIGINT NOT NULL COMMENT 'seq of the task that created the partition',
     queue_id INTEGER NOT NULL,
     code VARCHAR(255) NOT NULL COMMENT 'partition code; ordered when it starts with !',
     weight INTEGER NOT NULL DEFAULT '1',
     tag BIGINT NOT NULL COMMENT 'virtual tag: the smallest goes next' DEFAULT '0',
-    h1 BIGINT COMMENT 'sort key of the first task in line',
+    h1 BIGINT COMMENT 'sort key of the first ready task',
     h2 BIGINT COMMENT 'sort key, second part',
     hseq BIGINT COMMENT 'sort key, third part: seq',
-    hhandler INTEGER COMMENT 'its handler_id',
+    hhandler INTEGER COMMENT 'handler_id of the first ready task',
     k2 BIGINT COMMENT 'order of turns after h1: tag, or h2 in an aging queue',
     k3 BIGINT COMMENT 'order of turns, third part',
     elig SMALLINT NOT NULL COMMENT 'its head may be claimed now' DEFAULT '0',
-    n_run INTEGER NOT NULL COMMENT 'its tasks in workers'' hands' DEFAULT '0',
-    n_wait INTEGER NOT NULL COMMENT 'its tasks that wait outside the line: for a retry, or parked' DEFAULT '0',
-    max_running INTEGER COMMENT 'most of its tasks in workers'' hands; NULL: no limit',
+    n_run INTEGER NOT NULL COMMENT 'number of running tasks' DEFAULT '0',
+    n_wait INTEGER NOT NULL COMMENT 'number of tasks that await a retry or are parked' DEFAULT '0',
+    max_running INTEGER COMMENT 'maximum number of running tasks; NULL: no limit',
     p1 BIGINT COMMENT 'sort key of the first parked task of an ordered partition: nothing behind it may start',
     p2 BIGINT COMMENT 'sort key, second part',
     pseq BIGINT COMMENT 'sort key, third part: seq',
-    blocked_until BIGINT COMMENT 'nothing of it starts before',
+    blocked_until BIGINT COMMENT 'no task of the partition starts before this time',
     blocked_seq BIGINT COMMENT 'seq of the task that blocked it',
-    held_by VARCHAR(32) COMMENT 'the dead task that stops it',
-    paused SMALLINT NOT NULL COMMENT 'an operator stopped it' DEFAULT '0',
+    held_by VARCHAR(32) COMMENT 'the dead task that holds the partition',
+    paused SMALLINT NOT NULL COMMENT 'paused by an operator' DEFAULT '0',
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code),
     INDEX ix_taskmq_flows_turn (queue_id, elig, h1, k2, k3, code),
     INDEX ix_taskmq_flows_of_handler (hhandler, elig, h1, k2, k3, code),
     INDEX ix_taskmq_flows_due (queue_id, blocked_until, blocked_seq),
     INDEX ix_taskmq_flows_moment (paused, blocked_until, queue_id)
-) COMMENT='partitions with something in line, running, retrying or blocked' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='partitions that are blocked or have ready, running or retrying tasks' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_tasks (
     seq BIGINT NOT NULL COMMENT 'order of acceptance; never reused',
@@ -115,40 +115,40 @@ CREATE TABLE IF NOT EXISTS taskmq_tasks (
     aging_us BIGINT NOT NULL COMMENT 'copied from the queue' DEFAULT '0',
     available_at BIGINT NOT NULL COMMENT 'earliest start',
     dispatch_at BIGINT GENERATED ALWAYS AS (available_at - priority * aging_us) STORED COMMENT 'order in an aging queue; equals available_at in a strict one',
-    s1 BIGINT GENERATED ALWAYS AS (CASE WHEN aging_us > 0 THEN available_at - priority * aging_us ELSE 9 - priority END) STORED COMMENT 'order in line, first part',
-    s2 SMALLINT GENERATED ALWAYS AS (CASE WHEN aging_us > 0 THEN priority ELSE 0 END) STORED COMMENT 'order in line, second part',
+    s1 BIGINT GENERATED ALWAYS AS (CASE WHEN aging_us > 0 THEN available_at - priority * aging_us ELSE 9 - priority END) STORED COMMENT 'order in the ready list, first part',
+    s2 SMALLINT GENERATED ALWAYS AS (CASE WHEN aging_us > 0 THEN priority ELSE 0 END) STORED COMMENT 'order in the ready list, second part',
     due_at BIGINT COMMENT 'state 0: when it falls due; state 2: end of the lease',
     retry_at BIGINT COMMENT 'end of the last retry''s or defer''s delay',
     code VARCHAR(255) COMMENT 'partition code',
-    pweight INTEGER COMMENT 'partition weight that it brings along',
-    pmax INTEGER COMMENT 'partition''s max_running that it brings along',
+    pweight INTEGER COMMENT 'weight that the task sets on its partition',
+    pmax INTEGER COMMENT 'max_running that the task sets on its partition',
     epoch INTEGER NOT NULL COMMENT 'claims so far: the fencing token' DEFAULT '0',
     attempts INTEGER NOT NULL COMMENT 'executions that were started and have ended' DEFAULT '0',
     max_attempts INTEGER NOT NULL,
-    blamed INTEGER NOT NULL COMMENT 'leases that ended while it was taken for started' DEFAULT '0',
-    expiries INTEGER NOT NULL COMMENT 'leases that ended' DEFAULT '0',
+    blamed INTEGER NOT NULL COMMENT 'leases that expired while the task was assumed to be started' DEFAULT '0',
+    expiries INTEGER NOT NULL COMMENT 'leases that expired' DEFAULT '0',
     batch BIGINT COMMENT 'the claim that took it; below 0: a reservation, minus its time',
-    position INTEGER COMMENT 'its place in that claim',
+    position INTEGER COMMENT 'position in that claim',
     run_lane BIGINT COMMENT 'lane, while it is claimed in a run longer than one',
     started SMALLINT NOT NULL COMMENT 'known to have been started in this epoch' DEFAULT '0',
     started_at BIGINT COMMENT 'first known start of this epoch',
     worker VARCHAR(128),
     cancel_requested SMALLINT NOT NULL COMMENT 'end as CANCELLED unless it succeeds' DEFAULT '0',
-    replays INTEGER NOT NULL COMMENT 'times it came back from the dead letters' DEFAULT '0',
+    replays INTEGER NOT NULL COMMENT 'number of replays from the dead letters' DEFAULT '0',
     created_at BIGINT NOT NULL,
     expires_at BIGINT COMMENT 'must be started before',
     deadline_at BIGINT COMMENT 'must be finished before',
-    retention BIGINT COMMENT 'microseconds to keep the record once ended; NULL: the default of its end',
+    retention BIGINT COMMENT 'microseconds to keep the finished record; NULL: its state''s default',
     handler VARCHAR(128) NOT NULL,
     handler_id INTEGER NOT NULL,
-    version VARCHAR(64) COMMENT 'of the handler',
-    limit_key VARCHAR(512) COMMENT 'its concurrency limit',
-    limit_n INTEGER COMMENT 'most running tasks of that key',
-    rtag BIGINT COMMENT 'turn of its return, once it was parked',
-    progress MEDIUMTEXT COMMENT 'what the running handler says of itself, JSON',
+    version VARCHAR(64) COMMENT 'handler version',
+    limit_key VARCHAR(512) COMMENT 'key of the concurrency limit',
+    limit_n INTEGER COMMENT 'maximum running tasks for that key',
+    rtag BIGINT COMMENT 'fairness tag for returning from parking',
+    progress MEDIUMTEXT COMMENT 'progress reported by the handler, JSON',
     idem_key VARCHAR(512) COMMENT 'idempotency key',
-    digest VARCHAR(32) COMMENT 'hash of the content, where there is a key: a replay takes it again',
-    key_mode SMALLINT NOT NULL COMMENT '0: key lives as long as the record, 1: until the end, 2: by its own time' DEFAULT '0',
+    digest VARCHAR(32) COMMENT 'content hash of a keyed task; a replay reuses it',
+    key_mode SMALLINT NOT NULL COMMENT 'key lifetime: 0 as the record, 1 until finished, 2 its TTL' DEFAULT '0',
     tags MEDIUMTEXT COMMENT 'JSON array',
     attempt_log MEDIUMTEXT COMMENT 'JSON array of failed attempts',
     body MEDIUMTEXT NOT NULL COMMENT 'envelope: arguments and options, JSON',
@@ -184,8 +184,8 @@ CREATE TABLE IF NOT EXISTS taskmq_history (
     max_attempts INTEGER NOT NULL,
     replays INTEGER NOT NULL,
     created_at BIGINT NOT NULL,
-    started_at BIGINT COMMENT 'start of the execution that ended it',
-    worker VARCHAR(128) COMMENT 'who ran it',
+    started_at BIGINT COMMENT 'start of the last execution',
+    worker VARCHAR(128) COMMENT 'worker that ran the task',
     finished_at BIGINT NOT NULL,
     delete_at BIGINT NOT NULL COMMENT 'end of its retention',
     retention BIGINT COMMENT 'as in tasks',
@@ -209,14 +209,14 @@ CREATE TABLE IF NOT EXISTS taskmq_history (
     INDEX ix_taskmq_history_delete (delete_at),
     INDEX ix_taskmq_history_dead (queue_id, state, id),
     INDEX ix_taskmq_history_died (queue_id, state, finished_at, id)
-) COMMENT='ended tasks until their retention is over' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='finished tasks, until their retention ends' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_keys (
     queue_id INTEGER NOT NULL,
     idem_key VARCHAR(512) NOT NULL,
     task_id VARCHAR(32) NOT NULL,
     digest VARCHAR(32) NOT NULL COMMENT 'hash of the content',
-    expires_at BIGINT COMMENT 'end of its own life; NULL: lives with the task''s record',
+    expires_at BIGINT COMMENT 'end of the key''s TTL; NULL: expires with the task''s record',
     PRIMARY KEY (queue_id, idem_key),
     INDEX ix_taskmq_keys_expiry (expires_at)
 ) COMMENT='idempotency keys' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
@@ -239,37 +239,37 @@ CREATE TABLE IF NOT EXISTS taskmq_workers (
 CREATE TABLE IF NOT EXISTS taskmq_schedules (
     namespace VARCHAR(64) NOT NULL,
     name VARCHAR(128) NOT NULL,
-    queue VARCHAR(128) NOT NULL COMMENT 'where its tasks go',
-    revision BIGINT NOT NULL COMMENT 'another number after each write: what a write must have read',
-    due_at BIGINT COMMENT 'when the next tick is to be decided; NULL: it rests',
-    versions MEDIUMTEXT NOT NULL COMMENT 'what it is, newest last, JSON',
-    body MEDIUMTEXT NOT NULL COMMENT 'how it stands and what was decided, JSON',
+    queue VARCHAR(128) NOT NULL COMMENT 'queue of the schedule''s tasks',
+    revision BIGINT NOT NULL COMMENT 'changes with each write, for compare-and-set',
+    due_at BIGINT COMMENT 'when the next tick is due; NULL: inactive',
+    versions MEDIUMTEXT NOT NULL COMMENT 'definitions, newest last, JSON',
+    body MEDIUMTEXT NOT NULL COMMENT 'state and recent decisions, JSON',
     PRIMARY KEY (namespace, name),
     INDEX ix_taskmq_schedules_due (namespace, due_at)
 ) COMMENT='schedules' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_stages (
     namespace VARCHAR(64) NOT NULL,
-    workflow VARCHAR(32) NOT NULL COMMENT 'what the ids of its steps begin with',
+    workflow VARCHAR(32) NOT NULL COMMENT 'common prefix of the step ids',
     first INTEGER NOT NULL COMMENT 'number of its first step',
     last INTEGER NOT NULL COMMENT 'number of its last step',
-    size INTEGER NOT NULL COMMENT 'steps of it that will run',
-    waits INTEGER NOT NULL COMMENT 'ends that it waits for; stage 0: steps that may still run',
-    opens MEDIUMTEXT COMMENT 'what its ends count for: when, and a follower''s first step, JSON',
+    size INTEGER NOT NULL COMMENT 'number of steps that will run',
+    waits INTEGER NOT NULL COMMENT 'unmet dependencies; stage 0: steps that may still run',
+    opens MEDIUMTEXT COMMENT 'dependents: condition and first step of each, JSON',
     root VARCHAR(32) COMMENT 'stage 0: the task to open at the end',
-    look_at BIGINT COMMENT 'when maintenance looks at the workflow; NULL: it need not',
+    look_at BIGINT COMMENT 'next check by maintenance; NULL: none needed',
     PRIMARY KEY (namespace, workflow, first),
     INDEX ix_taskmq_stages_look (namespace, look_at)
-) COMMENT='steps of workflows that wait for the same ends and have the same followers' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='groups of workflow steps with the same dependencies and dependents' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_rates (
     namespace VARCHAR(64) NOT NULL,
     limit_key VARCHAR(512) NOT NULL,
-    n INTEGER NOT NULL COMMENT '0, or 1 with parked tasks: the key; below: its line in taskmq_parked',
-    moment BIGINT NOT NULL COMMENT 'booked until; of a line: until when it has counted tokens',
-    handler_id INTEGER COMMENT 'of a line',
-    terms VARCHAR(40) COMMENT 'of a line: n, count, microseconds, burst',
-    opens_at BIGINT COMMENT 'when the next token comes for a line',
+    n INTEGER NOT NULL COMMENT '0 (1 with parked tasks): the key''s row; negative: a list in taskmq_parked',
+    moment BIGINT NOT NULL COMMENT 'booked until; for a parked list: tokens counted until',
+    handler_id INTEGER COMMENT 'for a parked list',
+    terms VARCHAR(40) COMMENT 'for a parked list: n, count, microseconds, burst',
+    opens_at BIGINT COMMENT 'time of a parked list''s next token',
     PRIMARY KEY (namespace, limit_key, n),
     INDEX ix_taskmq_rates_opens (handler_id, opens_at),
     INDEX ix_taskmq_rates_spent (namespace, moment)
@@ -277,21 +277,21 @@ CREATE TABLE IF NOT EXISTS taskmq_rates (
 
 CREATE TABLE IF NOT EXISTS taskmq_samples (
     namespace VARCHAR(64) NOT NULL,
-    slot INTEGER NOT NULL COMMENT 'each is written again and again',
+    slot INTEGER NOT NULL COMMENT 'position in the ring buffer',
     data MEDIUMTEXT NOT NULL,
     PRIMARY KEY (namespace, slot)
-) COMMENT='what dashboards keep: samples of the last days' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='dashboard samples of recent days' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)
-) COMMENT='which schema this database has' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='schema version of this database' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_guards (
     namespace VARCHAR(64) NOT NULL,
     name VARCHAR(128) NOT NULL,
     PRIMARY KEY (namespace, name)
-) COMMENT='what a publish shares and delete_queue takes; no name: the lock of all limits' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+) COMMENT='lock rows: shared by enqueues, exclusive for delete_queue; empty name: all limits' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_seqs (
     seq BIGINT NOT NULL AUTO_INCREMENT,

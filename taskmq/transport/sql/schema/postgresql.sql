@@ -31,24 +31,24 @@ CREATE TABLE IF NOT EXISTS taskmq_queues (
     CONSTRAINT uq_taskmq_queues_name UNIQUE (namespace, name)
 );
 COMMENT ON TABLE taskmq_queues IS 'queues: settings, service and virtual time';
-COMMENT ON COLUMN taskmq_queues.queue_id IS 'small number that tasks carry';
-COMMENT ON COLUMN taskmq_queues.namespace IS 'tenant of the server, prefix of the library';
-COMMENT ON COLUMN taskmq_queues.aging_us IS 'worth of a priority level; 0: strict order';
-COMMENT ON COLUMN taskmq_queues.weight IS 'share among queues of one band';
-COMMENT ON COLUMN taskmq_queues.served IS 'tasks claimed, as the clamp left it';
-COMMENT ON COLUMN taskmq_queues.v IS 'virtual time of the turns between flows';
-COMMENT ON COLUMN taskmq_queues.j IS 'join counter of the flows';
-COMMENT ON COLUMN taskmq_queues.utag IS 'tag of the unpartitioned flow';
-COMMENT ON COLUMN taskmq_queues.ulive IS 'the unpartitioned flow has joined';
-COMMENT ON COLUMN taskmq_queues.flows IS 'its rows in taskmq_flows';
-COMMENT ON COLUMN taskmq_queues.paused IS 'nothing is claimed';
-COMMENT ON COLUMN taskmq_queues.max_running IS 'most tasks in workers'' hands; NULL: no limit';
-COMMENT ON COLUMN taskmq_queues.max_queued IS 'most tasks that wait or are due later; NULL: no limit';
+COMMENT ON COLUMN taskmq_queues.queue_id IS 'compact id that tasks refer to';
+COMMENT ON COLUMN taskmq_queues.namespace IS 'the app''s namespace, or the server''s environment id';
+COMMENT ON COLUMN taskmq_queues.aging_us IS 'waiting time equal to one priority level; 0: strict order';
+COMMENT ON COLUMN taskmq_queues.weight IS 'share among the queues at one priority level';
+COMMENT ON COLUMN taskmq_queues.served IS 'tasks claimed, adjusted by the catch-up limit';
+COMMENT ON COLUMN taskmq_queues.v IS 'virtual time for fairness between partitions';
+COMMENT ON COLUMN taskmq_queues.j IS 'join counter of the partitions';
+COMMENT ON COLUMN taskmq_queues.utag IS 'fairness tag of the unpartitioned tasks';
+COMMENT ON COLUMN taskmq_queues.ulive IS 'the unpartitioned tasks are in the serving order';
+COMMENT ON COLUMN taskmq_queues.flows IS 'number of rows in taskmq_flows';
+COMMENT ON COLUMN taskmq_queues.paused IS 'no task can be claimed';
+COMMENT ON COLUMN taskmq_queues.max_running IS 'maximum number of running tasks; NULL: no limit';
+COMMENT ON COLUMN taskmq_queues.max_queued IS 'maximum number of waiting and delayed tasks; NULL: no limit';
 COMMENT ON COLUMN taskmq_queues.rate IS 'count, microseconds, burst as JSON; NULL: no rate';
-COMMENT ON COLUMN taskmq_queues.level IS 'of the rate''s bucket at level_at; NULL: full';
-COMMENT ON COLUMN taskmq_queues.level_at IS 'when the level was taken';
+COMMENT ON COLUMN taskmq_queues.level IS 'level of the rate''s bucket at level_at; NULL: full';
+COMMENT ON COLUMN taskmq_queues.level_at IS 'when the level was measured';
 COMMENT ON COLUMN taskmq_queues.open_at IS 'when the rate lets the next task start; NULL: now';
-COMMENT ON COLUMN taskmq_queues.limited IS 'it has seen a task with a concurrency limit';
+COMMENT ON COLUMN taskmq_queues.limited IS 'the queue has had a task with a concurrency limit';
 COMMENT ON COLUMN taskmq_queues.hold IS 'a dead task stops its ordered partition';
 COMMENT ON COLUMN taskmq_queues.lease_us IS 'lease of a delivery; NULL: the worker''s';
 COMMENT ON COLUMN taskmq_queues.config IS 'settings as configured, JSON; NULL: never configured';
@@ -63,9 +63,9 @@ CREATE TABLE IF NOT EXISTS taskmq_handlers (
     PRIMARY KEY (handler_id),
     CONSTRAINT uq_taskmq_handlers_name UNIQUE (queue_id, name, version, keyed)
 );
-COMMENT ON TABLE taskmq_handlers IS 'what a claim must be able to run, for each queue';
-COMMENT ON COLUMN taskmq_handlers.handler_id IS 'small number that tasks carry';
-COMMENT ON COLUMN taskmq_handlers.keyed IS 'its tasks have a concurrency limit: one that has none counts as another handler';
+COMMENT ON TABLE taskmq_handlers IS 'the handlers and versions of each queue''s tasks';
+COMMENT ON COLUMN taskmq_handlers.handler_id IS 'compact id that tasks refer to';
+COMMENT ON COLUMN taskmq_handlers.keyed IS 'for tasks with a concurrency limit; other tasks use a separate row';
 
 CREATE TABLE IF NOT EXISTS taskmq_counts (
     handler_id INTEGER NOT NULL,
@@ -74,7 +74,7 @@ CREATE TABLE IF NOT EXISTS taskmq_counts (
     n BIGINT NOT NULL,
     PRIMARY KEY (handler_id, kind, priority)
 );
-COMMENT ON TABLE taskmq_counts IS 'how many tasks there are, so that nobody counts them';
+COMMENT ON TABLE taskmq_counts IS 'task counts, maintained to avoid scanning the tasks';
 COMMENT ON COLUMN taskmq_counts.kind IS 'see constants.py';
 ALTER TABLE taskmq_counts SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
@@ -86,9 +86,9 @@ CREATE TABLE IF NOT EXISTS taskmq_count_deltas (
     n BIGINT NOT NULL,
     PRIMARY KEY (handler_id, kind, priority, slot)
 );
-COMMENT ON TABLE taskmq_count_deltas IS 'to be added to taskmq_counts: what was written without the lock of a queue';
+COMMENT ON TABLE taskmq_count_deltas IS 'changes to taskmq_counts made without the queue''s lock';
 COMMENT ON COLUMN taskmq_count_deltas.kind IS 'see constants.py';
-COMMENT ON COLUMN taskmq_count_deltas.slot IS 'so that writers do not meet';
+COMMENT ON COLUMN taskmq_count_deltas.slot IS 'spreads concurrent writers over rows';
 ALTER TABLE taskmq_count_deltas SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
 CREATE TABLE IF NOT EXISTS taskmq_limits (
@@ -98,7 +98,7 @@ CREATE TABLE IF NOT EXISTS taskmq_limits (
     PRIMARY KEY (namespace, limit_key)
 );
 COMMENT ON TABLE taskmq_limits IS 'concurrency limits with tasks running or parked';
-COMMENT ON COLUMN taskmq_limits.running IS 'its tasks in workers'' hands';
+COMMENT ON COLUMN taskmq_limits.running IS 'number of running tasks';
 
 CREATE TABLE IF NOT EXISTS taskmq_parked (
     namespace VARCHAR(64) COLLATE "C" NOT NULL,
@@ -114,8 +114,8 @@ CREATE TABLE IF NOT EXISTS taskmq_parked (
 COMMENT ON TABLE taskmq_parked IS 'parked tasks by key, handler of a queue and limit (policy/limits.py)';
 COMMENT ON COLUMN taskmq_parked.n IS 'the limit that these tasks have';
 COMMENT ON COLUMN taskmq_parked.parked IS 'how many tasks are parked';
-COMMENT ON COLUMN taskmq_parked.owed IS 'how many of them are to return to their lines';
-COMMENT ON COLUMN taskmq_parked.v IS 'virtual time of the turns between their partitions';
+COMMENT ON COLUMN taskmq_parked.owed IS 'number due to return to their ready lists';
+COMMENT ON COLUMN taskmq_parked.v IS 'virtual time for fairness between partitions';
 COMMENT ON COLUMN taskmq_parked.j IS 'join counter of their partitions';
 CREATE INDEX IF NOT EXISTS ix_taskmq_parked_owed ON taskmq_parked (handler_id) WHERE owed>0;
 
@@ -145,27 +145,27 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code)
 );
-COMMENT ON TABLE taskmq_flows IS 'partitions with something in line, running, retrying or blocked';
-COMMENT ON COLUMN taskmq_flows.flow_id IS 'seq of the task that gave birth to it';
+COMMENT ON TABLE taskmq_flows IS 'partitions that are blocked or have ready, running or retrying tasks';
+COMMENT ON COLUMN taskmq_flows.flow_id IS 'seq of the task that created the partition';
 COMMENT ON COLUMN taskmq_flows.code IS 'partition code; ordered when it starts with !';
 COMMENT ON COLUMN taskmq_flows.tag IS 'virtual tag: the smallest goes next';
-COMMENT ON COLUMN taskmq_flows.h1 IS 'sort key of the first task in line';
+COMMENT ON COLUMN taskmq_flows.h1 IS 'sort key of the first ready task';
 COMMENT ON COLUMN taskmq_flows.h2 IS 'sort key, second part';
 COMMENT ON COLUMN taskmq_flows.hseq IS 'sort key, third part: seq';
-COMMENT ON COLUMN taskmq_flows.hhandler IS 'its handler_id';
+COMMENT ON COLUMN taskmq_flows.hhandler IS 'handler_id of the first ready task';
 COMMENT ON COLUMN taskmq_flows.k2 IS 'order of turns after h1: tag, or h2 in an aging queue';
 COMMENT ON COLUMN taskmq_flows.k3 IS 'order of turns, third part';
 COMMENT ON COLUMN taskmq_flows.elig IS 'its head may be claimed now';
-COMMENT ON COLUMN taskmq_flows.n_run IS 'its tasks in workers'' hands';
-COMMENT ON COLUMN taskmq_flows.n_wait IS 'its tasks that wait outside the line: for a retry, or parked';
-COMMENT ON COLUMN taskmq_flows.max_running IS 'most of its tasks in workers'' hands; NULL: no limit';
+COMMENT ON COLUMN taskmq_flows.n_run IS 'number of running tasks';
+COMMENT ON COLUMN taskmq_flows.n_wait IS 'number of tasks that await a retry or are parked';
+COMMENT ON COLUMN taskmq_flows.max_running IS 'maximum number of running tasks; NULL: no limit';
 COMMENT ON COLUMN taskmq_flows.p1 IS 'sort key of the first parked task of an ordered partition: nothing behind it may start';
 COMMENT ON COLUMN taskmq_flows.p2 IS 'sort key, second part';
 COMMENT ON COLUMN taskmq_flows.pseq IS 'sort key, third part: seq';
-COMMENT ON COLUMN taskmq_flows.blocked_until IS 'nothing of it starts before';
+COMMENT ON COLUMN taskmq_flows.blocked_until IS 'no task of the partition starts before this time';
 COMMENT ON COLUMN taskmq_flows.blocked_seq IS 'seq of the task that blocked it';
-COMMENT ON COLUMN taskmq_flows.held_by IS 'the dead task that stops it';
-COMMENT ON COLUMN taskmq_flows.paused IS 'an operator stopped it';
+COMMENT ON COLUMN taskmq_flows.held_by IS 'the dead task that holds the partition';
+COMMENT ON COLUMN taskmq_flows.paused IS 'paused by an operator';
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_due ON taskmq_flows (queue_id, blocked_until, blocked_seq) WHERE blocked_until IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_moment ON taskmq_flows ((blocked_until+0), queue_id) WHERE (blocked_until+0) IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_of_handler ON taskmq_flows (hhandler, h1, k2, k3, code) WHERE elig=1;
@@ -232,35 +232,35 @@ COMMENT ON COLUMN taskmq_tasks.lane IS 'flow_id, minus handler_id when unpartiti
 COMMENT ON COLUMN taskmq_tasks.aging_us IS 'copied from the queue';
 COMMENT ON COLUMN taskmq_tasks.available_at IS 'earliest start';
 COMMENT ON COLUMN taskmq_tasks.dispatch_at IS 'order in an aging queue; equals available_at in a strict one';
-COMMENT ON COLUMN taskmq_tasks.s1 IS 'order in line, first part';
-COMMENT ON COLUMN taskmq_tasks.s2 IS 'order in line, second part';
+COMMENT ON COLUMN taskmq_tasks.s1 IS 'order in the ready list, first part';
+COMMENT ON COLUMN taskmq_tasks.s2 IS 'order in the ready list, second part';
 COMMENT ON COLUMN taskmq_tasks.due_at IS 'state 0: when it falls due; state 2: end of the lease';
 COMMENT ON COLUMN taskmq_tasks.retry_at IS 'end of the last retry''s or defer''s delay';
 COMMENT ON COLUMN taskmq_tasks.code IS 'partition code';
-COMMENT ON COLUMN taskmq_tasks.pweight IS 'partition weight that it brings along';
-COMMENT ON COLUMN taskmq_tasks.pmax IS 'partition''s max_running that it brings along';
+COMMENT ON COLUMN taskmq_tasks.pweight IS 'weight that the task sets on its partition';
+COMMENT ON COLUMN taskmq_tasks.pmax IS 'max_running that the task sets on its partition';
 COMMENT ON COLUMN taskmq_tasks.epoch IS 'claims so far: the fencing token';
 COMMENT ON COLUMN taskmq_tasks.attempts IS 'executions that were started and have ended';
-COMMENT ON COLUMN taskmq_tasks.blamed IS 'leases that ended while it was taken for started';
-COMMENT ON COLUMN taskmq_tasks.expiries IS 'leases that ended';
+COMMENT ON COLUMN taskmq_tasks.blamed IS 'leases that expired while the task was assumed to be started';
+COMMENT ON COLUMN taskmq_tasks.expiries IS 'leases that expired';
 COMMENT ON COLUMN taskmq_tasks.batch IS 'the claim that took it; below 0: a reservation, minus its time';
-COMMENT ON COLUMN taskmq_tasks.position IS 'its place in that claim';
+COMMENT ON COLUMN taskmq_tasks.position IS 'position in that claim';
 COMMENT ON COLUMN taskmq_tasks.run_lane IS 'lane, while it is claimed in a run longer than one';
 COMMENT ON COLUMN taskmq_tasks.started IS 'known to have been started in this epoch';
 COMMENT ON COLUMN taskmq_tasks.started_at IS 'first known start of this epoch';
 COMMENT ON COLUMN taskmq_tasks.cancel_requested IS 'end as CANCELLED unless it succeeds';
-COMMENT ON COLUMN taskmq_tasks.replays IS 'times it came back from the dead letters';
+COMMENT ON COLUMN taskmq_tasks.replays IS 'number of replays from the dead letters';
 COMMENT ON COLUMN taskmq_tasks.expires_at IS 'must be started before';
 COMMENT ON COLUMN taskmq_tasks.deadline_at IS 'must be finished before';
-COMMENT ON COLUMN taskmq_tasks.retention IS 'microseconds to keep the record once ended; NULL: the default of its end';
-COMMENT ON COLUMN taskmq_tasks.version IS 'of the handler';
-COMMENT ON COLUMN taskmq_tasks.limit_key IS 'its concurrency limit';
-COMMENT ON COLUMN taskmq_tasks.limit_n IS 'most running tasks of that key';
-COMMENT ON COLUMN taskmq_tasks.rtag IS 'turn of its return, once it was parked';
-COMMENT ON COLUMN taskmq_tasks.progress IS 'what the running handler says of itself, JSON';
+COMMENT ON COLUMN taskmq_tasks.retention IS 'microseconds to keep the finished record; NULL: its state''s default';
+COMMENT ON COLUMN taskmq_tasks.version IS 'handler version';
+COMMENT ON COLUMN taskmq_tasks.limit_key IS 'key of the concurrency limit';
+COMMENT ON COLUMN taskmq_tasks.limit_n IS 'maximum running tasks for that key';
+COMMENT ON COLUMN taskmq_tasks.rtag IS 'fairness tag for returning from parking';
+COMMENT ON COLUMN taskmq_tasks.progress IS 'progress reported by the handler, JSON';
 COMMENT ON COLUMN taskmq_tasks.idem_key IS 'idempotency key';
-COMMENT ON COLUMN taskmq_tasks.digest IS 'hash of the content, where there is a key: a replay takes it again';
-COMMENT ON COLUMN taskmq_tasks.key_mode IS '0: key lives as long as the record, 1: until the end, 2: by its own time';
+COMMENT ON COLUMN taskmq_tasks.digest IS 'content hash of a keyed task; a replay reuses it';
+COMMENT ON COLUMN taskmq_tasks.key_mode IS 'key lifetime: 0 as the record, 1 until finished, 2 its TTL';
 COMMENT ON COLUMN taskmq_tasks.tags IS 'JSON array';
 COMMENT ON COLUMN taskmq_tasks.attempt_log IS 'JSON array of failed attempts';
 COMMENT ON COLUMN taskmq_tasks.body IS 'envelope: arguments and options, JSON';
@@ -318,10 +318,10 @@ CREATE TABLE IF NOT EXISTS taskmq_history (
     body TEXT NOT NULL,
     PRIMARY KEY (id)
 );
-COMMENT ON TABLE taskmq_history IS 'ended tasks until their retention is over';
+COMMENT ON TABLE taskmq_history IS 'finished tasks, until their retention ends';
 COMMENT ON COLUMN taskmq_history.state IS '4 succeeded, 5 failed, 6 cancelled, 7 expired';
-COMMENT ON COLUMN taskmq_history.started_at IS 'start of the execution that ended it';
-COMMENT ON COLUMN taskmq_history.worker IS 'who ran it';
+COMMENT ON COLUMN taskmq_history.started_at IS 'start of the last execution';
+COMMENT ON COLUMN taskmq_history.worker IS 'worker that ran the task';
 COMMENT ON COLUMN taskmq_history.delete_at IS 'end of its retention';
 COMMENT ON COLUMN taskmq_history.retention IS 'as in tasks';
 COMMENT ON COLUMN taskmq_history.key_mode IS 'as in tasks';
@@ -342,7 +342,7 @@ CREATE TABLE IF NOT EXISTS taskmq_keys (
 );
 COMMENT ON TABLE taskmq_keys IS 'idempotency keys';
 COMMENT ON COLUMN taskmq_keys.digest IS 'hash of the content';
-COMMENT ON COLUMN taskmq_keys.expires_at IS 'end of its own life; NULL: lives with the task''s record';
+COMMENT ON COLUMN taskmq_keys.expires_at IS 'end of the key''s TTL; NULL: expires with the task''s record';
 CREATE INDEX IF NOT EXISTS ix_taskmq_keys_expiry ON taskmq_keys (expires_at) WHERE expires_at IS NOT NULL;
 
 CREATE TABLE IF NOT EXISTS taskmq_locks (
@@ -374,11 +374,11 @@ CREATE TABLE IF NOT EXISTS taskmq_schedules (
     PRIMARY KEY (namespace, name)
 );
 COMMENT ON TABLE taskmq_schedules IS 'schedules';
-COMMENT ON COLUMN taskmq_schedules.queue IS 'where its tasks go';
-COMMENT ON COLUMN taskmq_schedules.revision IS 'another number after each write: what a write must have read';
-COMMENT ON COLUMN taskmq_schedules.due_at IS 'when the next tick is to be decided; NULL: it rests';
-COMMENT ON COLUMN taskmq_schedules.versions IS 'what it is, newest last, JSON';
-COMMENT ON COLUMN taskmq_schedules.body IS 'how it stands and what was decided, JSON';
+COMMENT ON COLUMN taskmq_schedules.queue IS 'queue of the schedule''s tasks';
+COMMENT ON COLUMN taskmq_schedules.revision IS 'changes with each write, for compare-and-set';
+COMMENT ON COLUMN taskmq_schedules.due_at IS 'when the next tick is due; NULL: inactive';
+COMMENT ON COLUMN taskmq_schedules.versions IS 'definitions, newest last, JSON';
+COMMENT ON COLUMN taskmq_schedules.body IS 'state and recent decisions, JSON';
 CREATE INDEX IF NOT EXISTS ix_taskmq_schedules_due ON taskmq_schedules (namespace, due_at) WHERE due_at IS NOT NULL;
 
 CREATE TABLE IF NOT EXISTS taskmq_stages (
@@ -393,15 +393,15 @@ CREATE TABLE IF NOT EXISTS taskmq_stages (
     look_at BIGINT,
     PRIMARY KEY (namespace, workflow, first)
 );
-COMMENT ON TABLE taskmq_stages IS 'steps of workflows that wait for the same ends and have the same followers';
-COMMENT ON COLUMN taskmq_stages.workflow IS 'what the ids of its steps begin with';
+COMMENT ON TABLE taskmq_stages IS 'groups of workflow steps with the same dependencies and dependents';
+COMMENT ON COLUMN taskmq_stages.workflow IS 'common prefix of the step ids';
 COMMENT ON COLUMN taskmq_stages.first IS 'number of its first step';
 COMMENT ON COLUMN taskmq_stages.last IS 'number of its last step';
-COMMENT ON COLUMN taskmq_stages.size IS 'steps of it that will run';
-COMMENT ON COLUMN taskmq_stages.waits IS 'ends that it waits for; stage 0: steps that may still run';
-COMMENT ON COLUMN taskmq_stages.opens IS 'what its ends count for: when, and a follower''s first step, JSON';
+COMMENT ON COLUMN taskmq_stages.size IS 'number of steps that will run';
+COMMENT ON COLUMN taskmq_stages.waits IS 'unmet dependencies; stage 0: steps that may still run';
+COMMENT ON COLUMN taskmq_stages.opens IS 'dependents: condition and first step of each, JSON';
 COMMENT ON COLUMN taskmq_stages.root IS 'stage 0: the task to open at the end';
-COMMENT ON COLUMN taskmq_stages.look_at IS 'when maintenance looks at the workflow; NULL: it need not';
+COMMENT ON COLUMN taskmq_stages.look_at IS 'next check by maintenance; NULL: none needed';
 CREATE INDEX IF NOT EXISTS ix_taskmq_stages_look ON taskmq_stages (namespace, look_at) WHERE look_at IS NOT NULL;
 
 CREATE TABLE IF NOT EXISTS taskmq_rates (
@@ -415,11 +415,11 @@ CREATE TABLE IF NOT EXISTS taskmq_rates (
     PRIMARY KEY (namespace, limit_key, n)
 );
 COMMENT ON TABLE taskmq_rates IS 'rates by key, while tokens are taken or tasks parked (policy/key_rate.py)';
-COMMENT ON COLUMN taskmq_rates.n IS '0, or 1 with parked tasks: the key; below: its line in taskmq_parked';
-COMMENT ON COLUMN taskmq_rates.moment IS 'booked until; of a line: until when it has counted tokens';
-COMMENT ON COLUMN taskmq_rates.handler_id IS 'of a line';
-COMMENT ON COLUMN taskmq_rates.terms IS 'of a line: n, count, microseconds, burst';
-COMMENT ON COLUMN taskmq_rates.opens_at IS 'when the next token comes for a line';
+COMMENT ON COLUMN taskmq_rates.n IS '0 (1 with parked tasks): the key''s row; negative: a list in taskmq_parked';
+COMMENT ON COLUMN taskmq_rates.moment IS 'booked until; for a parked list: tokens counted until';
+COMMENT ON COLUMN taskmq_rates.handler_id IS 'for a parked list';
+COMMENT ON COLUMN taskmq_rates.terms IS 'for a parked list: n, count, microseconds, burst';
+COMMENT ON COLUMN taskmq_rates.opens_at IS 'time of a parked list''s next token';
 CREATE INDEX IF NOT EXISTS ix_taskmq_rates_opens ON taskmq_rates (handler_id, opens_at) WHERE opens_at IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_rates_spent ON taskmq_rates (namespace, moment) WHERE n=0;
 
@@ -429,11 +429,11 @@ CREATE TABLE IF NOT EXISTS taskmq_samples (
     data TEXT NOT NULL,
     PRIMARY KEY (namespace, slot)
 );
-COMMENT ON TABLE taskmq_samples IS 'what dashboards keep: samples of the last days';
-COMMENT ON COLUMN taskmq_samples.slot IS 'each is written again and again';
+COMMENT ON TABLE taskmq_samples IS 'dashboard samples of recent days';
+COMMENT ON COLUMN taskmq_samples.slot IS 'position in the ring buffer';
 
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)
 );
-COMMENT ON TABLE taskmq_schema IS 'which schema this database has';
+COMMENT ON TABLE taskmq_schema IS 'schema version of this database';

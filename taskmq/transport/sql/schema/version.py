@@ -10,6 +10,6 @@ def is_older(place: str, found: int) -> bool:
     """Return whether the schema is older than this taskmq needs. Raise ConfigError if it is newer."""
     if found > SCHEMA_VERSION:
         raise ConfigError(
-            f"{place} has schema {found}, made by a newer taskmq; this one knows {SCHEMA_VERSION}: upgrade taskmq"
+            f"{place} has schema {found}, made by a newer taskmq; this one supports {SCHEMA_VERSION}: upgrade taskmq"
         )
     return found < SCHEMA_VERSION

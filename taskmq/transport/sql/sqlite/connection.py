@@ -328,7 +328,7 @@ def _has_schema(connection: sqlite3.Connection, path: str) -> bool:
     found = connection.execute("SELECT max(version) FROM taskmq_schema").fetchone()[0] or 0
     if is_older(path, found):
         raise ConfigError(
-            f"{path} has schema {found}, of a taskmq before its first release; there is no way from it to "
+            f"{path} has schema {found}, which predates taskmq's first release; it cannot be migrated to "
             f"{SCHEMA_VERSION}: start with a new file"
         )
     return True

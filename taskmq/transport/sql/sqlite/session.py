@@ -5,7 +5,7 @@ competes with busy handler threads would have to reacquire the GIL for every row
 value, written through ``json_each`` and read through ``json_group_array``, so a statement takes one or two steps for
 any number of rows. Queue rows are the exception, because JSON keeps only 15 digits of the double ``served``.
 
-SQLite has a single writer, so the transaction is the lock and ``lock_queues`` takes none of its own.
+SQLite has a single writer, so the transaction is the lock and ``lock_queues`` takes no further lock.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ def reject_in_child() -> None:
     """Raise ConfigError in a child process, where starting a worker means that the script lacks a main guard."""
     if _inside:
         raise ConfigError(
-            "a child process of the pool imported this program, and the program started a worker at once: "
+            "a child process of the pool imported this program, and the program started a worker on import: "
             'start it below if __name__ == "__main__":'
         )
 

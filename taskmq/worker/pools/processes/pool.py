@@ -167,7 +167,7 @@ class ProcessesPool(Pool):
         self._mail.put(self._withdraw)
 
     def abandon(self) -> None:
-        """Kill every child that has a job, so that a task that is handed back cannot run twice at once."""
+        """Kill every child that has a job, so that a task that is handed back cannot run in two places concurrently."""
         self._enforcement.abandoned = True
         for slot in self._supervisor.slots:
             if slot.child is not None and slot.child.flying:
@@ -399,7 +399,7 @@ class ProcessesPool(Pool):
         child.flying.clear()
         self._awaited.discard(child)
         if victim is None:
-            log.warning("child %d %s between two tasks; another takes its place", child.process.pid, how)
+            log.warning("child %d %s between two tasks; starting a replacement", child.process.pid, how)
         else:
             child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = victim.job

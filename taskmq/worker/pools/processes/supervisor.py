@@ -193,10 +193,10 @@ class Supervisor:
         slot.failures += 1
         failures = [one.failures for one in self.slots]
         if not self._any_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
-            raise ConfigError(f"no child process comes up: {self.complaint or f'each {how}'}")
+            raise ConfigError(f"no child process could be started: {self.complaint or f'each {how}'}")
         seconds = pause(slot.failures, MIN_RESTART_DELAY, MAX_RESTART_DELAY)
         slot.not_before = monotonic() + seconds
-        log.error("a child process never came up: it %s; next try in %.1f s", how, seconds)
+        log.error("a child process failed to start: it %s; retrying in %.1f s", how, seconds)
 
 
 def _mib(child: ChildState) -> int:

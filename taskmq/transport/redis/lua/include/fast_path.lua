@@ -51,7 +51,7 @@
 --     damaged_record          the record of a task is corrupt
 --     same_task               a task is named twice
 --     lost_lease              the delivery has ended before
---     no_retention            the task is deleted at once
+--     no_retention            the task is deleted immediately
 --     key_ends                the task's idempotency key is released when it finishes, or has a TTL
 --     out_of_order            the task is not the first of its partition's run
 --     opens_steps             the task is a step of a workflow, and another step may run after it; or any step in a

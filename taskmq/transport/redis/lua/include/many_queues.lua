@@ -208,7 +208,7 @@ local function first_of(r, band, n, least)
   return first, scores
 end
 
--- Return the first n queues in serving order, and the best of the others (the rival). Returns nil if the order depends
+-- Return the first n queues in serving order, and the best of the others (`unopened`). Returns nil if the order depends
 -- on a leading queue whose eligibility only a claim can determine.
 local function first_in_turn(r, n)
   local names = {}
